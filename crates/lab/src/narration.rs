@@ -18,7 +18,7 @@ use crate::tally::{has_copy, share};
     reason = "the other events explain themselves"
 )]
 pub(crate) fn event(server: &Server, event: &Event) -> Option<(&'static str, String)> {
-    let (id, status) = (server.id, server.node()?.status());
+    let (id, status) = (server.id, server.status()?);
     let (leads, ballot) = (status.role == RoleKind::Leader, server.ballot());
     let voted = |voter| ballot.is_some_and(|ballot| ballot.is_granted_by(voter));
     let election = |text| Some(("election", text));

@@ -80,6 +80,11 @@ impl Network {
             .collect()
     }
 
+    /// Repairs all links of a node.
+    pub(crate) fn heal(&mut self, id: NodeId) {
+        self.cuts.retain(|(a, b)| *a != id && *b != id);
+    }
+
     /// Gives a packet its number and its times.
     pub(crate) fn address(&mut self, now: Millis, from: NodeId, to: NodeId, content: Content) -> Packet {
         let on_link = self
@@ -123,15 +128,10 @@ impl Network {
     }
 
     pub(crate) fn duplicate(&mut self, now: Millis, number: u64) -> Result<(), Error> {
-        let Packet {
-            from,
-            to,
-            content,
-            reason,
-            ..
-        } = self.packets[self.find(number)?].clone();
-        let copy = self.address(now, from, to, content);
-        self.packets.push(Packet { reason, ..copy });
+        let original = self.packets[self.find(number)?].clone();
+        let mut copy = self.address(now, original.from, original.to, original.content);
+        copy.reason = original.reason;
+        self.packets.push(copy);
         Ok(())
     }
 

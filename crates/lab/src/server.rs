@@ -14,8 +14,8 @@ use quorate_node::storage::{Identity, Opened, Options, Storage};
 use quorate_node::transfer::{Received, Receiver, Stream};
 use quorate_node::{Driver, DriverInput};
 use quorate_raft::{
-    Config, Configuration, Entry, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Term,
-    Write,
+    Config, Configuration, Entry, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
+    Term, Write,
 };
 use quorate_wal::MemDisk;
 
@@ -169,6 +169,10 @@ impl Server {
 
     pub(crate) fn node(&self) -> Option<&Node> {
         self.process.as_ref().map(|process| process.driver.node())
+    }
+
+    pub(crate) fn status(&self) -> Option<Status> {
+        self.node().map(Node::status)
     }
 
     pub(crate) fn ballot(&self) -> Option<&Ballot> {

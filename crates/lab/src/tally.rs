@@ -83,7 +83,7 @@ impl Group {
 
 /// The counts of a node: its votes, and if it leads the copies of its first open entry and of its last one.
 pub(crate) fn of(server: &Server) -> Vec<Tally> {
-    let Some(status) = server.node().map(quorate_raft::Node::status) else {
+    let Some(status) = server.status() else {
         return Vec::new();
     };
     let mut tallies: Vec<Tally> = votes(server, &status).into_iter().collect();

@@ -87,7 +87,7 @@ pub(crate) fn list<T>(items: impl IntoIterator<Item = T>, show: impl FnMut(T) ->
 fn node(server: &Server) -> Value {
     let summary = Summary::of(server);
     let entries = last_entries(server, summary.base, ENTRIES_ON_PAGE);
-    let status = server.node().map(quorate_raft::Node::status);
+    let status = server.status();
     let progress = status.iter().flat_map(|status| &status.progress);
     let process = server.process.as_deref();
     let refused = |id| {
@@ -142,15 +142,8 @@ fn keys(server: &Server) -> Option<String> {
         limit: NonZeroUsize::new(8),
         ..Range::new(KeyRange::all())
     };
-    let found = server
-        .process
-        .as_ref()?
-        .applier
-        .machine()
-        .keyspace
-        .range(&range)
-        .ok()?;
-    Some(machine::pairs(&found))
+    let store = server.process.as_ref()?.applier.machine();
+    Some(machine::pairs(&store.keyspace.range(&range).ok()?))
 }
 
 /// The thousandths of the election timeout that are left.

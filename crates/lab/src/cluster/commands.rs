@@ -79,7 +79,7 @@ impl Cluster {
                 }
             }
             Command::Heal(None) => self.network.cuts.clear(),
-            Command::Heal(Some(id)) => self.network.cuts.retain(|(a, b)| *a != id && *b != id),
+            Command::Heal(Some(id)) => self.network.heal(id),
             Command::Drop(number) => self.network.take(number).map(|packet| self.lose(&packet))?,
             Command::Delay(number, by) => self.network.delay(now, number, by)?,
             Command::Duplicate(number) => self.network.duplicate(now, number)?,

@@ -145,9 +145,7 @@ impl Cluster {
         {
             self.journal.trace(format_args!("{} is taken away", server.id));
             self.clients.disconnect(server.id);
-            self.network
-                .cuts
-                .retain(|(a, b)| *a != server.id && *b != server.id);
+            self.network.heal(server.id);
         }
     }
 }

@@ -77,7 +77,7 @@ impl Cluster {
         let Message::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. }) = envelope.message else {
             return None;
         };
-        let status = self.find(envelope.to)?.node()?.status();
+        let status = self.find(envelope.to)?.status()?;
         Some(status.progress.get(&envelope.from)?.next_index)
     }
 
@@ -86,18 +86,16 @@ impl Cluster {
         let mut facts = String::new();
         for server in &self.servers {
             let id = server.id;
-            let commit = server.node().map(|node| node.status().commit_index);
+            let status = server.status();
+            let commit = status.as_ref().map(|status| status.commit_index);
             for entry in &server.log {
                 _ = writeln!(facts, "now {id} has {}", entry.id);
                 if Some(entry.id.index) <= commit {
                     _ = writeln!(facts, "now {id} committed {}", entry.id);
                 }
             }
-            if server
-                .node()
-                .and_then(|node| node.status().leader)
-                .is_some_and(|leader| leader != id)
-            {
+            let leader = status.as_ref().and_then(|status| status.leader);
+            if leader.is_some_and(|leader| leader != id) {
                 _ = writeln!(facts, "now {id} follows");
             }
             let mut others = self.servers.iter().filter(|other| other.id != id);
@@ -105,9 +103,7 @@ impl Cluster {
                 _ = writeln!(facts, "now {id} is cut off");
             }
             if let Some(ballot) = server.ballot()
-                && server
-                    .node()
-                    .is_some_and(|node| node.view().role == RoleKind::Candidate)
+                && status.is_some_and(|status| status.role == RoleKind::Candidate)
             {
                 let votes = self.servers.iter().filter(|voter| ballot.is_granted_by(voter.id));
                 _ = writeln!(facts, "now {id} counts {} votes", votes.count());
