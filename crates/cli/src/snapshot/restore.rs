@@ -21,7 +21,8 @@ Examples:
 
 Restore each member on its own machine, from the same file. Use the same flags for all, except for
 --name, --initial-advertise-peer-urls and --data-dir. The result is a new cluster, which members of
-the old cluster cannot join.";
+the old cluster cannot join. In a managed cluster, restore only one member, without
+--initial-cluster: the others join it.";
 
 /// The arguments of `quorate snapshot restore`.
 #[derive(Args)]
