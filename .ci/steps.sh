@@ -47,7 +47,7 @@ step_scripts() {
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
         check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{exams,kubernetes,released,systems}/*.sh \
-            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,kubernetes/generate}
+            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,train,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"

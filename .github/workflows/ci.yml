@@ -79,6 +79,7 @@ jobs:
         with:
           persist-credentials: false
       - run: apt-get update && apt-get install -y iproute2 man-db systemd
+      - run: rustup component add llvm-tools
       - run: packaging/build
       - run: tests/e2e/packages.sh target/packages
       - if: github.ref_type == 'tag'
