@@ -13,19 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from history import current_revision
-from processes import (
-    CLIENT_PORT,
-    PEER_PORT,
-    PROBE_PORT,
-    TIMEOUT_SECONDS,
-    Cluster,
-    Failure,
-    Json,
-    Node,
-    encode,
-)
+from launcher import CLIENT_PORT, TIMEOUT_SECONDS, Cluster, Failure, Json, Node, encode
 from stores import Store
-from writer import Writer
 
 
 class Span(NamedTuple):
@@ -78,10 +67,6 @@ class BackedCluster(Cluster):
         self.enlist(names)
         return self.start_safely()
 
-    def enlist(self, names: str) -> list[Node]:
-        self.write_file([self.add(name) for name in names])
-        return self.listed
-
     def start_safely(self) -> list[Node]:
         self.start_all()
         self.settle()
@@ -89,40 +74,16 @@ class BackedCluster(Cluster):
             self.wait_until_safe()
         return self.listed
 
-    def start_all(self) -> None:
-        for node in self.listed:
-            self.start(node)
-
-    def kill_all(self) -> None:
-        for node in self.listed:
-            if node.process:
-                node.process.kill()
-        for node in self.listed:
-            node.kill()
-
     def start(self, node: Node) -> None:
-        members = ["--members-file", str(node.folder / "members")] if self.is_managed else self.initial_cluster()
         backup = ["--backup-url", self.url] if self.url else []
         key = ["--backup-key-file", str(self.key)] if self.key else []
-        self.launch(node, [*members, *backup, *key, *self.flags])
+        self.launch(node, [*self.member_flags(node), *backup, *key, *self.flags])
 
     def initial_cluster(self) -> list[str]:
-        return ["--initial-cluster", ",".join(f"{node.name}={peer_url(node)}" for node in self.listed)]
+        return ["--initial-cluster", ",".join(f"{node.name}={node.peer_url}" for node in self.listed)]
 
-    def launch(self, node: Node, flags: list[str]) -> None:
-        command = [*node.wrapper, str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)]
-        self.spawn(node, [*command, *self.listening(node), *flags], self.store.environment | self.environment)
-
-    def listening(self, node: Node) -> list[str]:
-        return [
-            *("--listen-peer-urls", peer_url(node), "--listen-client-urls", client_url(node)),
-            *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}"),
-        ]
-
-    def spawn(self, node: Node, command: list[str], environment: dict[str, str]) -> None:
-        with (node.folder / "log").open("ab") as log:
-            node.log_start = log.tell()
-            node.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+    def variables(self) -> dict[str, str]:
+        return self.store.environment | self.environment
 
     def move_leader(self, node: Node) -> None:
         def leads() -> bool:
@@ -182,7 +143,7 @@ class BackedCluster(Cluster):
         self.wait("the finding and the lag to end", is_well, every=0.3)
 
     def bench(self, *flags: str) -> list[str]:
-        endpoints = ",".join(client_url(node) for node in self.listed)
+        endpoints = ",".join(node.client_url for node in self.listed)
         return [str(self.binary), "bench", "put", "--endpoints", endpoints, "--output", "json", *flags]
 
     @contextmanager
@@ -193,34 +154,6 @@ class BackedCluster(Cluster):
                 yield
             finally:
                 process.kill()
-
-
-class TimedWriter(Writer):
-    """Also notes when each revision was acknowledged."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__(cluster)
-        self.times: dict[int, float] = {}
-        for node in cluster.listed:
-            self.follow(node)
-
-    def put(self, node: Node, key: str, value: bytes, timeout: float = 60) -> bool:
-        super().put(node, key, value, timeout)
-        with self.lock:
-            self.times[self.acknowledged[key].revision] = time.monotonic()
-        return True
-
-    def first_time_after(self, revision: int) -> float | None:
-        with self.lock:
-            return min((when for its, when in self.times.items() if its > revision), default=None)
-
-
-def peer_url(node: Node) -> str:
-    return f"http://{node.host}:{PEER_PORT}"
-
-
-def client_url(node: Node) -> str:
-    return f"http://{node.host}:{CLIENT_PORT}"
 
 
 def disk_usage(folder: Path) -> int:

@@ -18,11 +18,11 @@ from random import Random
 from typing import NamedTuple
 
 sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parent.parent / "healing"))
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
-from backed import BackedCluster, make_key, peer_url, succeed
+from backed import BackedCluster, make_key, succeed
 from history import current_revision
-from processes import Failure, claim_network, interrupted
+from launcher import Failure, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
 from trial import Trial
 
@@ -98,8 +98,7 @@ def measure_restore(trial: Trial, options: argparse.Namespace) -> None:
     print(f"{keys} values of {options.value_bytes} bytes\n{cluster.backup('list')}", end="", flush=True)
 
     began = time.monotonic()
-    member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
-    cluster.backup("restore", *member)
+    cluster.backup("restore", *node.restore_flags())
     restored = time.monotonic()
     cluster.launch(node, [])
     current_revision(cluster, node)

@@ -13,7 +13,6 @@ root, libfaketime (or its path in $LIBFAKETIME), rclone with FUSE, openssl, ssh-
 import argparse
 import os
 import random
-import shutil
 import signal
 import sys
 import tempfile
@@ -27,7 +26,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parent.parent / "healing"))
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
 import certificates
 import clouds
@@ -42,12 +41,11 @@ import providers
 import restores
 import times
 from azurite import Azurite, AzuriteError
-from processes import Failure, Skipped, claim_network, interrupted
+from launcher import Failure, Skipped, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
 from stores import Service
 from trial import Trial
 
-LOG_LINES = 15
 FOLDER, BUCKET, CONTAINER = "folder", "bucket", "container"
 STORES = {"folder": FOLDER, "s3": BUCKET, "azure": CONTAINER}
 SERVICES: dict[str, type[Seaweed] | type[Azurite]] = {BUCKET: Seaweed, CONTAINER: Azurite}
@@ -223,21 +221,13 @@ def play(name: str, place: str, service: Service | None, seed: int, options: arg
         except Exception as error:  # noqa: BLE001 (the other trials go on)
             if not interrupted.is_set():
                 reason = str(error) if isinstance(error, Failure) else traceback.format_exc()
-                report(f"FAILED {title}: {reason}", *last_lines(trial, options.logs and options.logs / title))
+                report(f"FAILED {title}: {reason}", *(cluster.last_lines() for cluster in trial.clusters))
+                if options.logs:
+                    for cluster in trial.clusters:
+                        cluster.save_logs(options.logs / title / cluster.folder.name)
             return Outcome.FAILED
     report("; ".join([f"ok     {title}: {time.monotonic() - began:.0f} s", *trial.figures]))
     return Outcome.PASSED
-
-
-def last_lines(trial: Trial, copies: Path | None) -> list[str]:
-    lines = []
-    for cluster in trial.clusters:
-        for node in cluster.nodes:
-            lines += [f"    {node.folder.name}: {line}" for line in node.log().splitlines()[-LOG_LINES:]]
-            if copies:
-                copies.mkdir(parents=True, exist_ok=True)
-                shutil.copy(node.folder / "log", copies / f"{cluster.folder.name}-{node.folder.name}.log")
-    return lines
 
 
 def report(*lines: str) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from backed import BackedCluster, succeed
 from clouds import Cloud, in_cloud
 from honesty import restored_revision
-from processes import Failure
+from launcher import Failure
 from providers import Azure, Google
 from trial import Trial, needs, refused
 

@@ -17,7 +17,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 
 from backed import BackedCluster
 from honesty import restored_revision
-from processes import Failure
+from launcher import Failure
 from stores import Store
 from trial import Trial, complains, refused
 

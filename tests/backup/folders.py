@@ -10,9 +10,9 @@ from pathlib import Path
 
 from backed import BackedCluster, run, succeed
 from history import read_keys, read_state
+from launcher import CLIENT_PORT, Failure, Node, Skipped, encode
 from losses import waits
 from mistakes import is_refused
-from processes import CLIENT_PORT, Failure, Node, Skipped, encode
 from restored import Restorer, Way
 from stores import Folder
 from trial import Trial, complains, needs, refused

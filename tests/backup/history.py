@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-from processes import Cluster, Failure, Json, Node, Unanswered, encode
+from launcher import Cluster, Failure, Json, Node, Unanswered, encode
 
 ALL_KEYS = {"key": encode("\0"), "range_end": encode("\0")}
 KEYS = 60

@@ -6,7 +6,7 @@ import signal
 import time
 
 from backed import BackedCluster, utc
-from processes import Failure
+from launcher import Failure
 from stores import Fault
 from trial import WATCH_SECONDS, Trial, check_text, complains, refused, restore_refused
 

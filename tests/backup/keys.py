@@ -6,7 +6,7 @@ from pathlib import Path
 
 from backed import BackedCluster, make_key, succeed
 from honesty import restored_revision
-from processes import Failure, Node
+from launcher import Failure, Node
 from trial import Trial, check_text, needs, refused
 
 TITLE = b"The backup key of the production cluster\n"
@@ -59,7 +59,7 @@ def key_files(trial: Trial) -> None:
     (node,) = cluster.enlist("a")
     for name, content in (("ssh key", ssh_key(trial)), ("title", TITLE)):
         key = use(trial, cluster, name, content)
-        start = [str(trial.binary), "start", "--data-dir", str(node.data), *cluster.listening(node)]
+        start = [str(trial.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
         start += ["--backup-url", cluster.store.url, "--backup-key-file", str(key)]
         refused(cluster, start, "random key", "openssl rand")
     if names := cluster.store.names():

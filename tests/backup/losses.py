@@ -6,11 +6,12 @@ import time
 from contextlib import nullcontext
 from functools import partial
 
-from backed import BackedCluster, TimedWriter, make_key, peer_url
+from backed import BackedCluster, make_key
 from history import current_revision, read_state
-from processes import Failure, Node, Unanswered
+from launcher import Failure, Node, Unanswered
 from restored import Restorer, Way
 from trial import WATCH_SECONDS, Trial, check_text
+from writer import Writer
 
 RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 BILLION = 1_000_000_000
@@ -23,8 +24,7 @@ def all_killed(trial: Trial) -> None:
     writer = trial.writer(cluster)
     revision = lose_everything(trial, cluster, writer)
     for node in nodes:
-        member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
-        cluster.backup("restore", "--revision", str(revision), *member, *cluster.initial_cluster())
+        cluster.backup("restore", "--revision", str(revision), *node.restore_flags(), *cluster.initial_cluster())
     cluster.start_all()
     continues(cluster, writer)
 
@@ -93,8 +93,7 @@ def restored_beside(trial: Trial) -> None:
     cluster.wait("the member to wait", lambda: "--backup-auto-restore" in node.probe("/readyz")[1])
     (node.data / "unfinished-restore").mkdir()
     cluster.wait("it to see the restore", lambda: "waits for the restore" in node.probe("/readyz")[1])
-    member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
-    cluster.backup("restore", *member)
+    cluster.backup("restore", *node.restore_flags())
     cluster.settle()
     if (found := current_revision(cluster, node)) != revision:
         raise Failure(f"the member serves the revision {found} instead of {revision}")
@@ -124,7 +123,7 @@ def recovered(trial: Trial) -> None:
     continues(cluster, writer)
 
 
-def lose_everything(trial: Trial, cluster: BackedCluster, writer: TimedWriter) -> int:
+def lose_everything(trial: Trial, cluster: BackedCluster, writer: Writer) -> int:
     """Kills all members under load, and empties their directories. Returns the last revision of the backup."""
     with cluster.load(5000) if trial.is_long else nullcontext():
         writer.progress()
@@ -163,7 +162,7 @@ def waits(cluster: BackedCluster, reason: str) -> None:
     cluster.kill_all()
 
 
-def continues(cluster: BackedCluster, writer: TimedWriter) -> int:
+def continues(cluster: BackedCluster, writer: Writer) -> int:
     """Checks that the new cluster has the writes that must last, and a second lineage. Returns its revision."""
     cluster.settle()
     writer.progress()

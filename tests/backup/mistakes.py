@@ -6,7 +6,7 @@ import shutil
 
 from backed import BackedCluster, make_key, run
 from history import State, read_state
-from processes import Failure
+from launcher import Failure
 from restored import Restorer, Way
 from trial import WATCH_SECONDS, Trial, complains, refused, restore_refused
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from backed import BackedCluster, disk_usage, succeed
 from history import read_state
-from processes import Failure
+from launcher import Failure
 from restored import Restorer, Way
 from stores import Fault
 from trial import Trial, check_text

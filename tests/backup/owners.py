@@ -3,9 +3,9 @@
 import json
 import shutil
 
-from backed import BackedCluster, peer_url, succeed
+from backed import BackedCluster, succeed
 from history import History, current_revision, read_keys
-from processes import Failure, encode
+from launcher import Failure, encode
 from restored import Restorer, Way
 from trial import Trial, check_text, complains, refused, restore_refused
 
@@ -177,7 +177,6 @@ def back_twice(trial: Trial) -> None:
 
 def restore(cluster: BackedCluster, *flags: str) -> None:
     (node,) = cluster.listed
-    member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
-    succeed(cluster.command("restore", *flags, *member), cluster.store.environment)
+    succeed(cluster.command("restore", *flags, *node.restore_flags()), cluster.store.environment)
     cluster.start(node)
     cluster.settle()

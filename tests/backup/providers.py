@@ -12,7 +12,7 @@ from urllib.parse import unquote
 from backed import BackedCluster, run, succeed
 from clouds import Answer, Cloud, Request, error, in_cloud
 from honesty import restored_revision
-from processes import Failure
+from launcher import Failure
 from trial import Trial, check_text, complains, needs, refused
 
 CREDENTIALS = "refuses the credentials"
@@ -186,7 +186,7 @@ def federated(trial: Trial) -> None:
     (file := trial.folder / "external.json").write_text(json.dumps(account))
     cloud.environment["GOOGLE_APPLICATION_CREDENTIALS"] = str(file)
     (node,) = cluster.enlist("a")
-    start = [str(trial.binary), "start", "--data-dir", str(node.data), *cluster.listening(node)]
+    start = [str(trial.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
     for command in (cluster.command("list"), [*start, "--backup-url", cloud.url]):
         refused(cluster, command, "external account", "use the key of a service account")
     if requests:

@@ -4,9 +4,9 @@ import json
 import shutil
 from enum import Enum
 
-from backed import BackedCluster, client_url, peer_url, succeed
+from backed import BackedCluster, succeed
 from history import State, current_revision, digest, read_keys, read_state
-from processes import Failure
+from launcher import Failure
 
 QUICK_START = ["--heartbeat-interval", "10", "--election-timeout", "100"]
 
@@ -31,15 +31,13 @@ class Restorer:
         node.kill()
         shutil.rmtree(node.data, ignore_errors=True)
         self.file.unlink(missing_ok=True)
-        member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
-        member += ["--initial-cluster", f"{node.name}={peer_url(node)}"]
+        member = [*node.restore_flags(), "--initial-cluster", f"{node.name}={node.peer_url}"]
         target = member if way is Way.DIRECTORY else ["--file", str(self.file)]
         revision: int = json.loads(cluster.backup("restore", "--output", "json", *moment, *target))["revision"]
         if way is Way.ETCD:
             succeed([find("etcdutl", "etcdctl"), "snapshot", "restore", str(self.file), *member], {"ETCDCTL_API": "3"})
-            urls = ["--listen-peer-urls", peer_url(node), "--listen-client-urls", client_url(node)]
-            urls += ["--advertise-client-urls", client_url(node)]
-            cluster.spawn(node, [find("etcd"), *member, *urls, *QUICK_START], {})
+            urls = [*node.listen_flags(), "--advertise-client-urls", node.client_url]
+            node.spawn([find("etcd"), *member, *urls, *QUICK_START], {})
         else:
             if way is Way.FILE:
                 succeed([str(cluster.binary), "snapshot", "restore", str(self.file), *member], {})

@@ -6,9 +6,9 @@ import re
 import shlex
 import time
 
-from backed import BackedCluster, client_url, make_key, succeed, utc
+from backed import BackedCluster, make_key, succeed, utc
 from history import History, read_keys, read_state
-from processes import Failure, encode
+from launcher import Failure, encode
 from restored import Restorer, Way
 from trial import Trial, check_text, refused, restore_refused
 
@@ -109,7 +109,7 @@ def one_prefix(trial: Trial) -> None:
         last = cluster.put(key, "late")
     cluster.call(node, "kv/compaction", {"revision": last})
     cluster.wait_until_safe()
-    quorate, endpoints = str(cluster.binary), ["--endpoints", client_url(node)]
+    quorate, endpoints = str(cluster.binary), ["--endpoints", node.client_url]
     undo = [quorate, "ctl", *endpoints, "undo", "--prefix", "app/"]
     refused(cluster, [*undo, "--to", str(revision)], "was compacted", "--from")
     undo += ["--from", cluster.store.url]
@@ -149,7 +149,7 @@ def one_namespace(trial: Trial) -> None:
         last = cluster.put(name, late)
     cluster.call(node, "kv/compaction", {"revision": last})
     cluster.wait_until_safe()
-    undo = [str(cluster.binary), "ctl", "--endpoints", client_url(node), "undo", "--namespace", "shop"]
+    undo = [str(cluster.binary), "ctl", "--endpoints", node.client_url, "undo", "--namespace", "shop"]
     undo += ["--from", cluster.store.url, "--to", utc(moment)]
     refused(cluster, [*undo, "--yes"], "is encrypted")
     undo += ["--backup-key-file", str(key)]

@@ -7,10 +7,10 @@ import time
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 
-from backed import BackedCluster, peer_url, run, utc
+from backed import BackedCluster, run, utc
 from honesty import restored_revision
+from launcher import Failure, Skipped
 from owners import restore
-from processes import Failure, Skipped
 from trial import Trial, refused, restore_refused
 
 DAY = 86_400
@@ -164,8 +164,7 @@ def time_forms(trial: Trial) -> None:
     members = []
     for node in nodes:
         node.destroy()
-        member = ["--name", node.name, "--data-dir", str(node.data), "--initial-advertise-peer-urls", peer_url(node)]
-        members.append([*member, *cluster.initial_cluster()])
+        members.append([*node.restore_flags(), *cluster.initial_cluster()])
         refused(cluster, cluster.command("restore", "--time", "15s", *members[-1]), "give all of them --time 2")
         if list(node.data.iterdir()):
             raise Failure(f"a refused restore has left {list(node.data.iterdir())}")

@@ -7,9 +7,10 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from backed import BackedCluster, TimedWriter, run
-from processes import Failure, Node, Skipped
+from backed import BackedCluster, run
+from launcher import Failure, Node, Skipped
 from stores import Bucket, BucketRelay, Folder, Service, Store
+from writer import Writer
 
 # How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
 WATCH_SECONDS = 1.5
@@ -63,8 +64,11 @@ class Trial:
         cluster.environment |= relay.environment
         return relay
 
-    def writer(self, cluster: BackedCluster) -> TimedWriter:
-        return self.cleanup.enter_context(closing(TimedWriter(cluster)))
+    def writer(self, cluster: BackedCluster) -> Writer:
+        writer = self.cleanup.enter_context(closing(Writer(cluster)))
+        for node in cluster.listed:
+            writer.follow(node)
+        return writer
 
     def measured(self, what: str, seconds: float, limit: float) -> None:
         """Reports a time. Only the long form, which needs a quiet machine, fails if it is too long."""
@@ -93,7 +97,7 @@ def check_text(cluster: BackedCluster, text: str, *words: str) -> None:
 
 def refused(cluster: BackedCluster, command: list[str], *words: str) -> None:
     """Fails unless the command, with the members' variables, fails with one line that has the words."""
-    result = run(command, cluster.store.environment | cluster.environment)
+    result = run(command, cluster.variables())
     # A slow machine adds lines about the progress.
     if result.returncode != 1 or len([line for line in result.stderr.splitlines() if not line.endswith("are read")]) != 1:
         raise Failure(f"{' '.join(command)} must fail with one line, but: {result}")

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from processes import Cluster, Node
+from launcher import Cluster, Node
 
 OUTAGE_SECONDS = 5
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from processes import Failure
+from launcher import Failure
 
 
 class Operation(NamedTuple):

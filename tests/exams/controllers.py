@@ -11,7 +11,7 @@ from typing import Any
 import grpc  # type: ignore[import-untyped]
 from checker import History, Operation
 from etcd3 import etcdrpc as rpc  # type: ignore[import-not-found]
-from processes import CLIENT_PORT, Cluster, Failure
+from launcher import CLIENT_PORT, Cluster, Failure
 
 CLIENTS = 8
 TIMEOUT = 3

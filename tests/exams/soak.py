@@ -21,13 +21,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parent.parent / "healing"))
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
 from accidents import ACCIDENTS, Site
 from checker import History
 from controllers import Load
-from processes import PEER_PORT, Failure, Node, encode, interrupted
-from trials import last_lines
+from launcher import Failure, Node, encode, interrupted
 
 WARM_UP_MINUTES = 15
 MOST_GROWTH = 1.15
@@ -55,7 +54,7 @@ def main() -> int:
                 print(f"ok     {result}", flush=True)
                 passed += 1
         except Failure as failure:
-            print(f"FAILED {failure}\n{last_lines(site)}\n{passed} passed, 1 failed")
+            print(f"FAILED {failure}\n{site.last_lines()}\n{passed} passed, 1 failed")
             return 1
     print(f"{passed} passed, 0 failed")
     return 0
@@ -85,8 +84,7 @@ def run_in_namespaces() -> int:
 
 def examine(site: Site, options: argparse.Namespace) -> Iterator[str]:
     history, samples = History(options.checker.resolve()), []
-    for node in site.listed:
-        site.start(node)
+    site.start_all()
     site.settle()
     accidents = itertools.chain.from_iterable(random.sample(ACCIDENTS, len(ACCIDENTS)) for _ in itertools.count())
     with closing(Load(site, history, pause=0.08 if options.minutes else 0.002)) as load:
@@ -155,7 +153,7 @@ def compare_hashes(site: Site, quorate: Path) -> str:
         return int(site.call(node, "maintenance/hashkv", {"revision": revision})["hash"])
 
     hashes = [hash_of(node) for node in site.listed]
-    url, restored = f"http://{first.host}:{PEER_PORT}", first.folder / "restored"
+    url, restored = first.peer_url, first.folder / "restored"
     restore = [str(quorate), "backup", "restore", site.backup.as_uri(), "--revision", revision, "--name", first.name]
     restore += [f"--data-dir={restored}", f"--initial-advertise-peer-urls={url}", f"--initial-cluster={first.name}={url}"]
     site.wait("the restore", lambda: subprocess.call(restore, stdout=subprocess.DEVNULL) == 0, every=5)

@@ -6,7 +6,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
-from processes import CLIENT_PORT, PEER_PORT, RELAY_PORT, Failure, Node, Skipped, encode
+from launcher import CLIENT_PORT, PEER_PORT, RELAY_PORT, Failure, Node, Skipped, encode
 from steps import WATCH_SECONDS, Trial, recover_from, return_volume, take_volume
 
 FREQUENT_SNAPSHOTS = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 
-from processes import PEER_PORT, RELAY_PORT, Cluster, Node
+from launcher import PEER_PORT, RELAY_PORT, Cluster, Node
 
 CHUNK_BYTES = 1 << 16
 

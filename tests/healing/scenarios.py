@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 import careless
-from processes import RELAY_PORT, Failure, Node
+from launcher import RELAY_PORT, Failure, Node
 from steps import (
     RECOVER_LINE,
     WATCH_SECONDS,

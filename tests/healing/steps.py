@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from processes import RELAY_PORT, Cluster, Failure, Node, Unanswered
+from launcher import RELAY_PORT, Cluster, Failure, Node, Unanswered
 from relays import Relays
 from writer import Writer
 

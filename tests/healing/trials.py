@@ -8,7 +8,6 @@ a failure may need several runs to appear again. The trials need Linux, and keep
 import argparse
 import os
 import random
-import shutil
 import signal
 import statistics
 import sys
@@ -21,14 +20,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
-from processes import Cluster, Failure, Skipped, interrupted
+from launcher import Cluster, Failure, Skipped, interrupted
 from relays import Relays
 from scenarios import SCENARIOS
 from steps import Trial
 from writer import Writer
-
-LOG_LINES = 25
 
 
 @dataclass
@@ -113,25 +111,13 @@ def run(name: str, seed: int, options: argparse.Namespace) -> Outcome | None:
                 return None
             reason = str(error) if isinstance(error, Failure) else traceback.format_exc()
             if options.logs:
-                save_logs(cluster, options.logs / f"{name}-{seed}")
-            return Outcome(f"FAILED {name}, seed {seed}: {reason}\n{last_lines(cluster)}", False, 0, [])
+                cluster.save_logs(options.logs / f"{name}-{seed}")
+            return Outcome(f"FAILED {name}, seed {seed}: {reason}\n{cluster.last_lines()}", False, 0, [])
     writes = sum(map(writer.must_last, writer.acknowledged.values()))
     report = f"ok     {name}, seed {seed}: {writes} writes in {time.monotonic() - began:.0f} s"
     if trial.healing_times:
         report += f"; seconds until each voted again: {' '.join(f'{seconds:.1f}' for seconds in trial.healing_times)}"
     return Outcome(report, True, writes, trial.healing_times)
-
-
-def last_lines(cluster: Cluster) -> str:
-    return "\n".join(
-        f"    {node.folder.name}: {line}" for node in cluster.nodes for line in node.log().splitlines()[-LOG_LINES:]
-    )
-
-
-def save_logs(cluster: Cluster, folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
-    for node in cluster.nodes:
-        shutil.copy(node.folder / "log", folder / f"{node.folder.name}.log")
 
 
 if __name__ == "__main__":

@@ -4,29 +4,54 @@ import base64
 import itertools
 import random
 import threading
+import time
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from processes import Cluster, Failure, Json, Node, Unanswered, encode
+from launcher import Cluster, Failure, Json, Node, Unanswered, encode
 
 PAUSE_SECONDS = 0.15
 BALLAST_BYTES = 100_000
 
 
 class Write(NamedTuple):
+    """An acknowledged put."""
+
+    key: str
+    checksum: int
     cluster_id: str
     revision: int
-    checksum: int
+    through: str
+    at: float
+
+    @classmethod
+    def of(cls, key: str, value: bytes, through: str, answer: Json) -> "Write":
+        header = answer["header"]
+        return cls(key, zlib.crc32(value), header["cluster_id"], int(header["revision"]), through, time.monotonic())
+
+
+def lost_writes(writes: Iterable[Write], pairs: Iterable[Json], *, allow_repeats: bool = False) -> dict[Write, str]:
+    """The writes that the stored pairs do not have with their values and revisions, each with what is there instead."""
+    unseen, changed = {encode(write.key): write for write in writes}, {}
+    for pair in pairs:
+        if write := unseen.pop(pair["key"], None):
+            revision, checksum = int(pair["mod_revision"]), zlib.crc32(base64.b64decode(pair.get("value", "")))
+            # If a write is repeated after a timeout, its first attempt can still get a later revision.
+            is_repeated = allow_repeats and pair["version"] != "1" and revision > write.revision
+            if checksum != write.checksum or (revision != write.revision and not is_repeated):
+                changed[write] = f"the revision {revision} and the checksum {checksum}"
+    return changed | dict.fromkeys(unseen.values(), "nothing")
 
 
 class Writer:
     """One thread for each node, so that a node that hangs delays no write through the others."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, pause: float = PAUSE_SECONDS) -> None:
         self.cluster = cluster
+        self.pause = pause
         self.lock = threading.Lock()
         self.stopped = threading.Event()
         self.threads: list[threading.Thread] = []
@@ -53,7 +78,7 @@ class Writer:
     def write_through(self, node: Node, thread: int) -> None:
         try:
             for number in itertools.count():
-                if self.stopped.wait(PAUSE_SECONDS):
+                if self.stopped.wait(self.pause):
                     return
                 with suppress(Unanswered):
                     try:
@@ -65,19 +90,19 @@ class Writer:
             self.cluster.violations.append(f"the writer through {node.name} has failed: {error!r}")
             raise
 
-    def see(self, node: Node, answer: Json) -> str:
+    def see(self, node: Node, answer: Json) -> None:
         cluster_id: str = answer["header"]["cluster_id"]
         with self.lock:
             self.revisions.setdefault(cluster_id, 0)
             if len(self.revisions) > 1 + len(self.kept_until):
                 self.cluster.violations.append(f"{node.name} is in a second cluster: ids {list(self.revisions)}")
-        return cluster_id
 
     def put(self, node: Node, key: str, value: bytes, timeout: float = 60) -> bool:
         with self.lock:
             before = dict(self.revisions)
         answer = node.call("kv/put", {"key": encode(key), "value": encode(value)}, timeout)
-        write = Write(self.see(node, answer), int(answer["header"]["revision"]), zlib.crc32(value))
+        self.see(node, answer)
+        write = Write.of(key, value, node.name, answer)
         if write.revision <= before.get(write.cluster_id, 0):
             self.cluster.violations.append(f"{node.name} has acknowledged {write} after the revisions {before}")
         with self.lock:
@@ -96,6 +121,10 @@ class Writer:
         goal = len(self.acknowledged) + writes
         self.cluster.wait("writes to succeed", lambda: len(self.acknowledged) >= goal)
 
+    def first_time_after(self, revision: int) -> float | None:
+        with self.lock:
+            return min((write.at for write in self.acknowledged.values() if write.revision > revision), default=None)
+
     def allow_recovery(self, survivor: Node) -> None:
         """Allows one more cluster id, and the loss of those writes that the survivor has not applied."""
         header = self.cluster.call(survivor, "maintenance/status", {})["header"]
@@ -107,18 +136,10 @@ class Writer:
     def verify(self, node: Node, prefix: str = "small/") -> None:
         """Fails unless the node has every acknowledged write under the prefix, with its value and revision."""
         with self.lock:
-            writes = list(self.acknowledged.items())
-        missing = {key: write for key, write in writes if key.startswith(prefix) and self.must_last(write)}
-        for stored in self.read(node, prefix):
-            key = base64.b64decode(stored["key"]).decode()
-            write = missing.pop(key, None)
-            found = int(stored["mod_revision"]), zlib.crc32(base64.b64decode(stored["value"]))
-            # Some writes are repeated after a timeout, and the first attempt can still get a later revision.
-            is_repeated = write and stored["version"] != "1" and found[0] > write.revision
-            if write and (found[1] != write.checksum or (found[0] != write.revision and not is_repeated)):
-                raise Failure(f"{node.name} has {key} with the revision and checksum {found} instead of {write}")
-        if missing:
-            raise Failure(f"{node.name} has lost {len(missing)} acknowledged writes, such as {min(missing.items())}")
+            writes = [it for it in self.acknowledged.values() if it.key.startswith(prefix) and self.must_last(it)]
+        if lost := lost_writes(writes, self.read(node, prefix), allow_repeats=True):
+            write, found = min(lost.items())
+            raise Failure(f"{node.name} has lost {len(lost)} acknowledged writes: it has {found} for {write}")
         self.cluster.check()
 
     def read(self, node: Node, prefix: str) -> Iterator[Json]:

@@ -1,4 +1,8 @@
-"""Runs the processes of one cluster in a folder, and calls them through the JSON gateway."""
+"""Runs the processes of one cluster in a folder, and calls them through the JSON gateway.
+
+Each cluster claims loopback addresses of its own, so tests can run side by side. Scripts in Python import this module,
+and all others call command.py.
+"""
 
 import base64
 import errno
@@ -10,10 +14,12 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
+import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -24,6 +30,8 @@ T = TypeVar("T")
 # The ports are below those that Linux gives to outgoing connections.
 CLIENT_PORT, PEER_PORT, PROBE_PORT, RELAY_PORT, CLAIM_PORT = range(26379, 26384)
 TIMEOUT_SECONDS = 180
+LOG_LINES = 25
+STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 # Set when the run must end early. Every wait then fails, so that each trial removes its processes and files.
 interrupted = threading.Event()
@@ -56,6 +64,22 @@ def claim_network() -> tuple[str, socket.socket]:
                 raise
 
 
+@contextmanager
+def temporary_folder(purpose: str) -> Iterator[Path]:
+    """A folder for the main thread. A signal then ends the script through all its `with` blocks."""
+
+    def leave(*_: object) -> None:
+        # A second signal must not cut the cleanup short.
+        if not interrupted.is_set():
+            interrupted.set()
+            sys.exit("the run was interrupted")
+
+    for stop in STOP_SIGNALS:
+        signal.signal(stop, leave)
+    with tempfile.TemporaryDirectory(prefix=f"quorate-{purpose}-") as folder:
+        yield Path(folder)
+
+
 @dataclass(eq=False)
 class Node:
     """A machine with its own address and data directory. Two nodes can have the same name."""
@@ -63,6 +87,7 @@ class Node:
     name: str
     host: str
     folder: Path
+    # They override the launcher's own. The words `--cert-file` and `--peer-cert-file` turn its URLs into https.
     flags: list[str] = field(default_factory=list)
     is_witness: bool = False
     # The words before the command that starts it.
@@ -75,6 +100,33 @@ class Node:
     def data(self) -> Path:
         return self.folder / "data"
 
+    @property
+    def client_url(self) -> str:
+        return f"{self.scheme('--cert-file')}://{self.host}:{CLIENT_PORT}"
+
+    @property
+    def peer_url(self) -> str:
+        return f"{self.scheme('--peer-cert-file')}://{self.host}:{PEER_PORT}"
+
+    def scheme(self, certificate_flag: str) -> str:
+        return "https" if certificate_flag in self.flags else "http"
+
+    def restore_flags(self) -> list[str]:
+        """The flags with which a restore makes this node's data directory."""
+        return ["--name", self.name, "--data-dir", str(self.data), "--initial-advertise-peer-urls", self.peer_url]
+
+    def listen_flags(self) -> list[str]:
+        return [
+            *("--listen-peer-urls", self.peer_url, "--listen-client-urls", self.client_url),
+            *("--listen-metrics-urls", f"http://{self.host}:{PROBE_PORT}"),
+        ]
+
+    def spawn(self, command: list[str], environment: dict[str, str], cwd: Path | None = None) -> None:
+        """Runs exactly this command as the node's process."""
+        with (self.folder / "log").open("ab") as log:
+            self.log_start = log.tell()
+            self.process = subprocess.Popen(command, env=environment, cwd=cwd, stdout=log, stderr=log)
+
     def write_file(self, text: str) -> None:
         """Gives this node alone a list of members."""
         draft = self.folder / "members.new"
@@ -84,6 +136,9 @@ class Node:
     def log(self) -> str:
         """The output of the latest process."""
         return (self.folder / "log").read_bytes()[self.log_start :].decode(errors="replace")
+
+    def whole_log(self) -> str:
+        return (self.folder / "log").read_text(errors="replace")
 
     def request(self, port: int, path: str, body: Json | None, timeout: float) -> tuple[int, bytes]:
         try:
@@ -125,6 +180,19 @@ class Node:
         if self.process:
             self.process.send_signal(how)
 
+    def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
+        self.send(how)
+        self.wait_for_exit()
+
+    def wait_for_exit(self) -> int | None:
+        """Returns the exit code, if the node had a process."""
+        try:
+            code = self.process.wait(TIMEOUT_SECONDS) if self.process else None
+        except subprocess.TimeoutExpired as error:
+            raise Failure(f"{self.name} does not end") from error
+        self.process = None
+        return code
+
     def kill(self) -> None:
         process, self.process = self.process, None
         if process:
@@ -139,7 +207,7 @@ class Node:
 
 
 class Cluster:
-    """Nodes, and the list of members that all of them should have."""
+    """Nodes, and the list of members that all of them should have. The program is Quorate or etcd."""
 
     def __init__(self, binary: Path, folder: Path) -> None:
         self.binary = binary
@@ -175,28 +243,51 @@ class Cluster:
         for node in self.nodes:
             node.write_file(self.text)
 
+    def enlist(self, names: Iterable[str]) -> list[Node]:
+        self.write_file([self.add(name) for name in names])
+        return self.listed
+
+    def start_all(self) -> None:
+        for node in self.listed:
+            self.start(node)
+
+    def kill_all(self) -> None:
+        """Kills all listed nodes at the same moment."""
+        for node in self.listed:
+            node.send(signal.SIGKILL)
+        for node in self.listed:
+            node.kill()
+
     def start(self, node: Node) -> None:
+        self.launch(node, self.member_flags(node))
+
+    def member_flags(self, node: Node) -> list[str]:
         file = node.folder / "members"
-        members = ["--members-file", str(file)]
-        if not self.is_managed:
-            members = [
-                *("--initial-cluster", ",".join(file.read_text().replace("=", "=http://").split())),
-                *("--initial-advertise-peer-urls", f"http://{node.host}:{PEER_PORT}"),
-            ]
-        command = [
-            *node.wrapper,
-            *(str(self.binary), "start", "--name", node.name, "--data-dir", str(node.data)),
-            *members,
-            *("--listen-peer-urls", f"http://{node.host}:{PEER_PORT}"),
-            *("--listen-client-urls", f"http://{node.host}:{CLIENT_PORT}"),
-            *("--listen-metrics-urls", f"http://{node.host}:{PROBE_PORT}"),
-            *node.flags,
-        ]
+        if self.is_managed:
+            return ["--members-file", str(file)]
+        members = file.read_text().replace("=", f"={node.scheme('--peer-cert-file')}://").split()
+        return ["--initial-cluster", ",".join(members), "--initial-advertise-peer-urls", node.peer_url]
+
+    def launch(self, node: Node, flags: list[str]) -> None:
+        """Starts a node with these flags in place of its list of members."""
+        start = ["--advertise-client-urls", node.client_url] if self.binary.name.startswith("etcd") else ["start"]
+        command = [*node.wrapper, str(self.binary), *start, "--name", node.name, "--data-dir", str(node.data)]
+        node.spawn([*command, *node.listen_flags(), *flags, *node.flags], self.variables())
+
+    def variables(self) -> dict[str, str]:
+        """The environment of the nodes, which has none of the caller's settings."""
         settings = ("ETCD", "QUORATE", "RUST_LOG", "NOTIFY_SOCKET")
-        environment = {key: value for key, value in os.environ.items() if not key.startswith(settings)}
-        with (node.folder / "log").open("ab") as log:
-            node.log_start = log.tell()
-            node.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+        return {key: value for key, value in os.environ.items() if not key.startswith(settings)}
+
+    def last_lines(self) -> str:
+        return "\n".join(
+            f"    {node.folder.name}: {line}" for node in self.nodes for line in node.log().splitlines()[-LOG_LINES:]
+        )
+
+    def save_logs(self, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        for node in self.nodes:
+            shutil.copy(node.folder / "log", folder / f"{node.folder.name}.log")
 
     def check(self) -> None:
         """Fails if a promise was broken, or if a listed member has ended by itself."""
