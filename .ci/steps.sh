@@ -41,7 +41,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,backup,exams,systems} benches/{stores,comparison/tls.py})
+    local python=(tests/{cluster,kubernetes,released,docs,healing,backup,exams,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py})
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)

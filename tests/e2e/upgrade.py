@@ -1,189 +1,132 @@
 #!/usr/bin/env python3
 """Changes the members of a cluster under load, one after the other, from one release to another and back.
 
-    tests/e2e/upgrade.py OLD NEW [--downgrade]     two `quorate` programs; release 0.1.0 needs the flag
-
-Clients write all the while, each a key of its own to whichever member answers. Afterwards every acknowledged write is
-there on each member, and their hashes are equal. Needs nothing but Python and a free 127.0.31.1 to 127.0.31.3.
+Clients write through all members all the while. Afterwards each member has every acknowledged write, and their hashes
+are equal.
 """
 
-import base64
-import http.client
-import json
-import pathlib
+import argparse
 import signal
 import subprocess
 import sys
-import tempfile
-import threading
-import time
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
 
-OLD, NEW = sys.argv[1:3]
-NAMES = ["a", "b", "c"]
-HOSTS = {name: f"127.0.31.{number}" for number, name in enumerate(NAMES, 1)}
-CLUSTER = ",".join(f"{name}=http://{host}:2380" for name, host in HOSTS.items())
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
+
+from launcher import Cluster, Failure, Node, encode, temporary_folder
+from writer import Writer
+
 WRITES_BETWEEN = 300
-TIMEOUT = 120
-
-scratch = tempfile.TemporaryDirectory(prefix="quorate-upgrade-")
-folder = pathlib.Path(scratch.name)
-running = {}
-acknowledged = {}
-stopping = threading.Event()
-results = {"passed": 0, "failed": 0}
+WRITERS_PER_MEMBER = 2
 
 
-def check(what, is_right, found=""):
-    results["passed" if is_right else "failed"] += 1
-    if not is_right:
-        print(f"FAILED {what}: {str(found)[:500]}")
+@dataclass
+class Upgrade:
+    cluster: Cluster
+    writer: Writer
+    old: Path
+    new: Path
+    needs_downgrade: bool
+    passed: int = 0
+
+    def play(self) -> None:
+        self.begin()
+        for program in (self.new, self.old):
+            self.rejoin(program)
+            self.compare()
+            self.replace_all(program, signal.SIGTERM)
+            self.compare()
+        self.replace_all(self.new, signal.SIGKILL)
+        self.writer.close()
+        self.compare()
+        self.cluster.wait("the members' hashes to be equal", self.has_one_hash)
+        self.passed += 1
+
+    def begin(self) -> None:
+        self.cluster.is_managed = False
+        for node in self.cluster.enlist("abc"):
+            node.flags = ["--snapshot-count", "200", "--snapshot-catchup-entries", "20"]
+        self.cluster.start_all()
+        for node in self.cluster.listed:
+            self.wait_for_read(node)
+        for node in self.cluster.listed * WRITERS_PER_MEMBER:
+            self.writer.follow(node)
+        self.writer.progress(WRITES_BETWEEN)
+
+    def rejoin(self, program: Path) -> None:
+        """Keeps a member away until it needs a snapshot from the others, which run the other release."""
+        print(f"one member changes to {program}, and needs a snapshot", flush=True)
+        node, *others = self.cluster.listed
+
+        def count(event: str) -> dict[Node, int]:
+            return {other: other.log().count(f"a snapshot was {event}") for other in others}
+
+        self.stop(node, program, signal.SIGKILL)
+        saved, delivered = count("saved"), count("delivered")
+        self.cluster.wait("new snapshots", lambda: all(now >= saved[it] + 2 for it, now in count("saved").items()))
+        self.cluster.start(node)
+        self.cluster.wait(f"{node.name} to get a snapshot", lambda: count("delivered") != delivered)
+        self.wait_for_read(node)
+
+    def replace_all(self, program: Path, how: signal.Signals) -> None:
+        print(f"all members change to {program} after {how.name}", flush=True)
+        for node in self.cluster.listed:
+            self.stop(node, program, how)
+            self.cluster.start(node)
+            self.wait_for_read(node)
+            self.writer.progress(WRITES_BETWEEN)
+            self.cluster.check()
+            self.passed += 1
+
+    def stop(self, node: Node, successor: Path, how: signal.Signals) -> None:
+        """Ends a member, and prepares its next start with that program."""
+        node.stop(how)
+        self.cluster.binary = successor
+        if successor == self.old and self.needs_downgrade:
+            command = [str(self.new), "snapshot", "downgrade", "--data-dir", str(node.data)]
+            ended = subprocess.run(command, capture_output=True, text=True, check=False)
+            if ended.returncode != 0:
+                raise Failure(f"{node.name} was not prepared for the old release: {ended.stderr}")
+            self.passed += 1
+
+    def compare(self) -> None:
+        for node in self.cluster.listed:
+            self.writer.verify(node)
+            self.passed += 1
+
+    def wait_for_read(self, node: Node) -> int:
+        """Returns the revision of a linearizable read."""
+        return int(self.cluster.call(node, "kv/range", {"key": encode("none")})["header"]["revision"])
+
+    def has_one_hash(self) -> bool:
+        request = {"revision": self.wait_for_read(self.cluster.listed[0])}
+        return len({node.call("maintenance/hashkv", request)["hash"] for node in self.cluster.listed}) == 1
 
 
-def text(value):
-    return base64.b64encode(value.encode()).decode()
-
-
-def call(name, path, body, timeout=10):
-    connection = http.client.HTTPConnection(HOSTS[name], 2379, timeout=timeout)
-    try:
-        connection.request("POST", f"/v3/{path}", json.dumps(body))
-        response = connection.getresponse()
-        return response.status, json.loads(response.read())
-    finally:
-        connection.close()
-
-
-def start(name, program):
-    host = HOSTS[name]
-    log = open(folder / f"{name}.log", "ab")
-    running[name] = subprocess.Popen(
-        [program, "start", "--name", name, "--data-dir", folder / name, "--snapshot-count", "200"]
-        + ["--snapshot-catchup-entries", "20"]
-        + ["--listen-peer-urls", f"http://{host}:2380", "--listen-client-urls", f"http://{host}:2379"]
-        + ["--initial-cluster", CLUSTER],
-        stdout=log,
-        stderr=log,
-    )
-
-
-def wait_for(what, condition):
-    until = time.monotonic() + TIMEOUT
-    while time.monotonic() < until:
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("old", type=Path, help="the program of an earlier release")
+    parser.add_argument("new", type=Path, help="the program to test")
+    parser.add_argument("--downgrade", action="store_true", help="convert the data on the way back, as 0.1.0 needs")
+    options = parser.parse_args()
+    old, new = options.old.resolve(), options.new.resolve()
+    with (
+        temporary_folder("upgrade") as folder,
+        closing(Cluster(old, folder)) as cluster,
+        closing(Writer(cluster, pause=0.002)) as writer,
+    ):
+        upgrade = Upgrade(cluster, writer, old, new, options.downgrade)
         try:
-            if condition():
-                return
-        except (OSError, ValueError, KeyError, http.client.HTTPException):
-            pass
-        time.sleep(0.1)
-    check(what, False, f"not within {TIMEOUT} s")
-    finish()
+            upgrade.play()
+        except Failure as failure:
+            print(f"FAILED {failure}\n{cluster.last_lines()}\n{upgrade.passed} passed, 1 failed")
+            return 1
+    print(f"{upgrade.passed} passed, 0 failed")
+    return 0
 
 
-def is_serving(name):
-    return call(name, "kv/range", {"key": text("none")})[0] == 200
-
-
-def write(writer):
-    """Puts keys, each once: what is not acknowledged may be there or not."""
-    number = 0
-    while not stopping.is_set():
-        number += 1
-        key, name = f"{writer}/{number:06}", NAMES[(writer + number) % len(NAMES)]
-        try:
-            if call(name, "kv/put", {"key": text(key), "value": text(str(number))}, timeout=5)[0] == 200:
-                acknowledged[key] = str(number)
-        except (OSError, ValueError, http.client.HTTPException):
-            time.sleep(0.01)
-
-
-def read_all(name):
-    status, answer = call(name, "kv/range", {"key": text("\0"), "range_end": text("\0")}, timeout=60)
-    decode = lambda field: base64.b64decode(field).decode()
-    return {decode(kv["key"]): decode(kv.get("value", "")) for kv in answer["kvs"]} if status == 200 else answer
-
-
-def more_writes():
-    before = len(acknowledged)
-    wait_for("writes go on", lambda: len(acknowledged) >= before + WRITES_BETWEEN)
-
-
-def stop(name, successor, how):
-    running[name].send_signal(how)
-    running[name].wait()
-    if successor == OLD and "--downgrade" in sys.argv:
-        ended = subprocess.run([NEW, "snapshot", "downgrade", "--data-dir", folder / name], capture_output=True)
-        check(f"{name} is prepared for the old release", ended.returncode == 0, ended.stderr)
-
-
-def replace_all(program, way, how):
-    for name in NAMES:
-        stop(name, program, how)
-        start(name, program)
-        wait_for(f"{name} serves, {way}", lambda: is_serving(name))
-        more_writes()
-        check(f"{name} goes on, {way}", running[name].poll() is None, "it has ended")
-
-
-def rejoin(name, program, way):
-    """Keeps a member away until it needs a snapshot from the others, which run the other release."""
-    stop(name, program, signal.SIGKILL)
-    log = lambda text: [(folder / f"{other}.log").read_text().count(text) for other in NAMES if other != name]
-    saved, delivered = log("a snapshot was saved"), sum(log("a snapshot was delivered"))
-    wait_for("the others take snapshots", lambda: all(now >= then + 2 for now, then in zip(log("a snapshot was saved"), saved)))
-    start(name, program)
-    wait_for(f"{name} gets a snapshot, {way}", lambda: sum(log("a snapshot was delivered")) > delivered)
-    wait_for(f"{name} serves, {way}", lambda: is_serving(name))
-    compare(way)
-
-
-def compare(when):
-    expected = dict(acknowledged)
-    for name in NAMES:
-        found = read_all(name)
-        lost = [key for key, value in expected.items() if found.get(key) != value]
-        check(f"{name} has all {len(expected)} acknowledged writes {when}", not lost, lost[:5])
-
-
-def same_hashes(when):
-    def are_equal():
-        revision = call("a", "kv/range", {"key": text("none")})[1]["header"]["revision"]
-        answers = [call(name, "maintenance/hashkv", {"revision": revision}) for name in NAMES]
-        return len({answer["hash"] for _, answer in answers}) == 1
-
-    wait_for(f"the members' hashes are equal {when}", are_equal)
-    check(f"the members' hashes are equal {when}", True)
-
-
-def finish():
-    stopping.set()
-    for process in running.values():
-        process.kill()
-        process.wait()
-    if results["failed"]:
-        for name in NAMES:
-            print(f"-- the end of {name}.log:", *(folder / f"{name}.log").read_text().splitlines()[-5:], sep="\n")
-    print(f"{results['passed']} passed, {results['failed']} failed")
-    sys.exit(bool(results["failed"]))
-
-
-for name in NAMES:
-    start(name, OLD)
-for name in NAMES:
-    wait_for(f"{name} serves", lambda: is_serving(name))
-writers = [threading.Thread(target=write, args=(writer,), daemon=True) for writer in range(4)]
-for writer in writers:
-    writer.start()
-more_writes()
-rejoin("a", NEW, "from the old release to the new one")
-replace_all(NEW, "by the new release", signal.SIGTERM)
-compare("by the new release")
-rejoin("a", OLD, "from the new release to the old one")
-replace_all(OLD, "back by the old one", signal.SIGTERM)
-compare("back by the old release")
-replace_all(NEW, "by the new release after a kill", signal.SIGKILL)
-stopping.set()
-for writer in writers:
-    writer.join()
-compare("at the end")
-same_hashes("at the end")
-finish()
+if __name__ == "__main__":
+    sys.exit(main())
