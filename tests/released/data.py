@@ -14,15 +14,15 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
+
+from launcher import Failure, Json, encode
 from nodes import (
     ALL_KEYS,
     CLIENT_PORTS,
     HOST,
     Client,
-    Cluster,
-    Failure,
-    Json,
-    encode,
+    StoredCluster,
     peer_url,
     start_command,
     temporary_cluster,
@@ -44,7 +44,7 @@ def check_refusal(client: Client, reason: str, method: str, request: Json) -> No
     check(f"{client.name} refuses {method}", reason, reason if status != 200 and reason in str(answer) else answer)
 
 
-def check_node(cluster: Cluster, name: str, expected: Json) -> None:
+def check_node(cluster: StoredCluster, name: str, expected: Json) -> None:
     root = Client(cluster, name, "root")
     for part, found in root.contents(expected).items():
         if part in expected:  # 0.1.0 has no digest of its history.
@@ -65,37 +65,37 @@ def check_node(cluster: Cluster, name: str, expected: Json) -> None:
         counters = r"^quorate_segments_(?:damaged|repaired)_records [1-9].*"
         check(f"{name}: no record is damaged", [], re.findall(counters, response.read().decode(), re.MULTILINE))
     repairs = r".*(?:damaged|snapshot was replaced|flipped bit|was rebuilt).*"
-    check(f"{name}: the log names no repair", [], re.findall(repairs, cluster.log(name)))
+    check(f"{name}: the log names no repair", [], re.findall(repairs, cluster.node(name).whole_log()))
 
 
-def check_cluster(cluster: Cluster, expected: Json) -> None:
+def check_cluster(cluster: StoredCluster, expected: Json) -> None:
     """Starts the nodes and checks them. Then writes a key, which the next start must find too, and stops them."""
     for name, command in expected["start"].items():
-        cluster.start(name, command)
-    for name in cluster.nodes:
+        cluster.serve(name, command)
+    for name in expected["start"]:
         check_node(cluster, name, expected)
-    roots = [Client(cluster, name, "root") for name in cluster.nodes]
+    roots = [Client(cluster, name, "root") for name in expected["start"]]
     hashes = [root.call("maintenance/hashkv", {"revision": expected["revision"]})["hash"] for root in roots]
     check("all nodes have the same hash", [hashes[0]] * len(hashes), hashes)
 
     roots[-1].put(b"\xff new", "written by this binary")
     expected["kvs"] = roots[-1].keys(0)
-    for name in list(cluster.nodes):
-        cluster.stop(name)
+    for name in expected["start"]:
+        cluster.node(name).stop()
 
 
-def check_backup(cluster: Cluster, expected: Json) -> None:
+def check_backup(cluster: StoredCluster, expected: Json) -> None:
     url = peer_url("restored")
     cluster.run(
         "quorate snapshot restore backup.db --name restored --data-dir restored"
         f" --initial-cluster restored={url} --initial-advertise-peer-urls {url}"
     )
-    cluster.start("restored", start_command("restored", ["restored"]))
+    cluster.serve("restored", start_command("restored", ["restored"]))
     found = Client(cluster, "restored", "root").keys(0)
     check("the keys of the backup", expected["old"][str(expected["backup_revision"])], found)
 
 
-def check_managed(cluster: Cluster) -> None:
+def check_managed(cluster: StoredCluster) -> None:
     """Checks a managed member whose index has layers, and two revisions of its encrypted continuous backup."""
     expected = json.loads((cluster.folder / "managed/expected.json").read_text())
     url, source = peer_url("a"), "managed/backups --key-file managed/backup.key"
@@ -106,15 +106,15 @@ def check_managed(cluster: Cluster) -> None:
         keys = Client(cluster, "a").keys(revision)
         return [len(keys), hashlib.sha256(json.dumps(keys, sort_keys=True).encode()).hexdigest()]
 
-    cluster.start("a", f"{start} --data-dir managed/m --members-file managed/members")
+    cluster.serve("a", f"{start} --data-dir managed/m --members-file managed/members")
     check("the keys of the managed member", expected, {revision: digest(revision) for revision in expected})
-    cluster.stop("a")
+    cluster.node("a").stop()
     cluster.run(f"quorate backup verify {source}")
     for revision, keys in expected.items():
         cluster.run(f"quorate backup restore {source} --revision {revision} --name m --data-dir r{revision} {member}")
-        cluster.start("a", f"{start} --data-dir r{revision} {member}")
+        cluster.serve("a", f"{start} --data-dir r{revision} {member}")
         check(f"revision {revision} of the continuous backup", keys, digest(0))
-        cluster.stop("a")
+        cluster.node("a").stop()
 
 
 def check_release(binary: Path, archive: Path) -> None:

@@ -4,19 +4,18 @@
 import argparse
 import json
 import random
-import signal
 import subprocess
 import sys
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
+
+from launcher import Failure, Json, encode
 from nodes import (
     CLIENT_PORTS,
     HOST,
     Client,
-    Cluster,
-    Failure,
-    Json,
-    encode,
+    StoredCluster,
     peer_url,
     start_command,
     temporary_cluster,
@@ -85,19 +84,17 @@ def write_special_cases(client: Client) -> None:
         client.put(f"lease/{n}", f"held {n}", LEASES[n % 2])
 
 
-def replace_member(cluster: Cluster, client: Client) -> str:
+def replace_member(cluster: StoredCluster, client: Client) -> str:
     """Replaces c with d, which receives a snapshot. Returns the command that starts d."""
-    cluster.stop("c", signal.SIGKILL)
+    cluster.node("c").kill()
     endpoint = f"{HOST}:{CLIENT_PORTS['a']}"
     flags = f"--endpoints {endpoint} --dead c --force --name d --peer-url {peer_url('d')}"
     replacement = cluster.spawn("replace", f"quorate member replace {flags}")
-    for _ in cluster.attempts("d to be added"):
-        if peer_url("d") in str(client.call("cluster/member/list", {})):
-            break
+    cluster.wait("d to be added", lambda: peer_url("d") in str(client.call("cluster/member/list", {})))
     command = start_command("d", ["a", "b", "c", "d"]) + " --initial-cluster-state existing"
-    cluster.start("d", command)
-    if replacement.wait(60) != 0:
-        raise Failure(cluster.log("replace"))
+    cluster.serve("d", command)
+    if replacement.wait_for_exit() != 0:
+        raise Failure(replacement.log())
     return command
 
 
@@ -114,11 +111,11 @@ def enable_authentication(client: Client) -> None:
     client.call("auth/enable", {})
 
 
-def write_data(cluster: Cluster) -> Json:
+def write_data(cluster: StoredCluster) -> Json:
     """Leaves the directories a, b and d and the file backup.db, and returns what they must contain."""
     commands = {name: start_command(name, ["a", "b", "c"]) for name in "abc"}
     for name, command in commands.items():
-        cluster.start(name, command)
+        cluster.serve(name, command)
     client = Client(cluster, "a")
     compacted = write_history(client)
     write_special_cases(client)
@@ -144,9 +141,9 @@ def write_data(cluster: Cluster) -> Json:
     }
     old = [compacted, compacted + 100, compacted + 200, compacted + 260, backup_revision]
     expected |= root.contents({**expected, "old": old, "leases": LEASES, "users": USERS, "roles": ROLES})
-    cluster.stop("a")
-    cluster.stop("b", signal.SIGKILL)
-    cluster.stop("d", signal.SIGKILL)
+    cluster.node("a").stop()
+    cluster.node("b").kill()
+    cluster.node("d").kill()
     return expected
 
 

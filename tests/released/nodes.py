@@ -1,37 +1,19 @@
-"""Runs nodes in a folder and reads their contents through the JSON gateway, for data.py and make.py."""
+"""Runs the commands that an archive has stored, and reads the contents of the nodes, for data.py and make.py."""
 
-import base64
 import hashlib
 import http.client
 import json
-import os
-import signal
 import socket
-import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any
 
-Json = dict[str, Any]
+from launcher import Cluster, Failure, Json, Node, Unanswered, encode, temporary_folder
 
 HOST = "127.0.0.1"
 # The peer addresses are part of the stored data, so they cannot be chosen. Each peer port follows its client port.
 CLIENT_PORTS = {"a": 25900, "b": 25902, "c": 25904, "d": 25906, "restored": 25908}
-TIMEOUT_SECONDS = 60
-
-
-class Failure(Exception):
-    """A node has ended, does not answer, or has refused a call that must succeed."""
-
-
-def encode(data: str | bytes) -> str:
-    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
-
-
 ALL_KEYS = {"key": encode("\0"), "range_end": encode("\0")}
 
 
@@ -48,68 +30,40 @@ def start_command(name: str, members: list[str]) -> str:
     )
 
 
-class Cluster:
-    """Processes of one binary, with their data directories and logs in one folder."""
+class StoredCluster(Cluster):
+    """Its commands begin with the word `quorate`, and run as they are in the cluster's folder."""
 
-    def __init__(self, binary: Path, folder: Path) -> None:
-        self.binary = binary
-        self.folder = folder
-        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
-        self.processes: list[subprocess.Popen[bytes]] = []
+    def node(self, name: str) -> Node:
+        return next((node for node in self.nodes if node.name == name), None) or self.add(name)
 
-    def spawn(self, name: str, command: str) -> subprocess.Popen[bytes]:
-        """Starts a command that begins with the word `quorate`. Its output goes to NAME.log."""
-        settings = ("ETCD", "QUORATE", "RUST_LOG")
-        environment = {key: value for key, value in os.environ.items() if not key.startswith(settings)}
-        with (self.folder / f"{name}.log").open("ab") as log:
-            words = [str(self.binary), *command.split()[1:]]
-            self.processes.append(subprocess.Popen(words, cwd=self.folder, env=environment, stdout=log, stderr=log))
-        return self.processes[-1]
+    def spawn(self, name: str, command: str) -> Node:
+        node = self.node(name)
+        node.spawn([str(self.binary), *command.split()[1:]], self.variables(), cwd=self.folder)
+        return node
 
     def run(self, command: str) -> None:
-        if self.spawn("command", command).wait(TIMEOUT_SECONDS) != 0:
-            raise Failure(f"{command} has failed: {self.log('command')}")
+        node = self.spawn("command", command)
+        if node.wait_for_exit() != 0:
+            raise Failure(f"{command} has failed: {node.log()}")
 
-    def start(self, name: str, command: str) -> None:
-        self.nodes[name] = self.spawn(name, command)
-
-    def stop(self, name: str, how: signal.Signals = signal.SIGTERM) -> None:
-        node = self.nodes.pop(name)
-        node.send_signal(how)
-        node.wait(TIMEOUT_SECONDS)
-
-    def log(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text(errors="replace")
-
-    def attempts(self, goal: str) -> Iterator[None]:
-        """Yields ten times a second. Fails when a node has ended, or after a minute."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while time.monotonic() < deadline:
-            for name, node in self.nodes.items():
-                if node.poll() is not None:
-                    raise Failure(f"{name} has ended with exit code {node.returncode}: {self.log(name)[-1500:]}")
-            yield
-            time.sleep(0.1)
-        raise Failure(f"waited in vain for {goal}")
+    def serve(self, name: str, command: str) -> None:
+        """Starts a member, which must not end by itself."""
+        self.listed.append(self.spawn(name, command))
 
 
 @contextmanager
-def temporary_cluster(binary: Path) -> Iterator[Cluster]:
+def temporary_cluster(binary: Path) -> Iterator[StoredCluster]:
     """A cluster in a new folder. Its processes and files are removed at the end, also after SIGTERM."""
     for port in range(min(CLIENT_PORTS.values()), max(CLIENT_PORTS.values()) + 2):
         try:
             socket.create_server((HOST, port)).close()
         except OSError as error:
             sys.exit(f"port {port} must be free: {error}")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    with tempfile.TemporaryDirectory(prefix="quorate-released-") as folder:
-        cluster = Cluster(binary.resolve(), Path(folder))
+    with temporary_folder("released") as folder, closing(StoredCluster(binary.resolve(), folder)) as cluster:
         try:
             yield cluster
-        finally:
-            for process in cluster.processes:
-                process.kill()
-                process.wait()
+        except Failure as failure:
+            raise Failure(f"{failure}\n{cluster.last_lines()}") from failure
 
 
 class Client:
@@ -132,15 +86,16 @@ class Client:
 
     def ask(self, method: str, body: Json) -> tuple[int, Json]:
         """The HTTP status and the answer. The call is repeated while the node is unavailable."""
-        attempts = self.cluster.attempts(f"an answer of {self.name} to {method}")
-        while True:
-            next(attempts)
+
+        def attempt() -> tuple[int, Json] | None:
+            self.cluster.check()
             try:
                 with self.request(f"/v3/{method}", body) as response:
-                    if response.status not in (408, 503, 504):
-                        return response.status, json.load(response)
-            except (OSError, http.client.HTTPException):
-                continue
+                    return None if response.status in (408, 503, 504) else (response.status, json.load(response))
+            except (OSError, http.client.HTTPException) as error:
+                raise Unanswered(error) from error
+
+        return self.cluster.wait(f"an answer of {self.name} to {method}", attempt)
 
     def call(self, method: str, body: Json) -> Json:
         status, answer = self.ask(method, body)
