@@ -9,7 +9,8 @@ import time
 from contextlib import suppress
 from datetime import datetime
 
-from load import Load, encoded, missing
+from launcher import encode
+from load import Load, missing
 from release import CHART, Json, Pod, Release, attempt, expect, follow, wait_for
 
 SETTINGS = (
@@ -53,8 +54,8 @@ class Disaster:
         release.voters(3)
         writes = [write for write in load.writes if write not in load.may_be_lost]
         lost = set(missing(release.ready(3)[0], writes))
-        kept = max([self.span["last"]["revision"], *(int(write.revision) for write in writes if write not in lost)])
-        holes = [write for write in lost if int(write.revision) <= kept]
+        kept = max([self.span["last"]["revision"], *(write.revision for write in writes if write not in lost)])
+        holes = [write for write in lost if write.revision <= kept]
         age = max([0, *(self.at - write.at for write in lost)])
         expect(f"only the last {len(lost)} writes are lost, those of {age:.1f} s", not holes, holes[:5])
         load.may_be_lost.update(lost)
@@ -128,7 +129,7 @@ def earlier_state() -> None:
     load.stop()
     span = catches_up(release, load)
     moment = datetime.now().astimezone().isoformat()
-    mistake = release.ready(3)[0].call("kv/deleterange", key=encoded("load/"), range_end=encoded("load0"))
+    mistake = release.ready(3)[0].call("kv/deleterange", key=encode("load/"), range_end=encode("load0"))
     has_revision(release, int(mistake["header"]["revision"]))
     release.destroy(0, 1, 2)
     waits(release, "because there is a backup")
@@ -190,7 +191,7 @@ def lost_little(seconds: float) -> None:
 
 def catches_up(release: Release, load: Load) -> Json:
     """Waits until the backup has all writes so far, and returns its newest span."""
-    return has_revision(release, max(int(write.revision) for write in list(load.writes)))
+    return has_revision(release, max(write.revision for write in list(load.writes)))
 
 
 def has_revision(release: Release, revision: int) -> Json:

@@ -13,9 +13,13 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
+
 import chart_backups as backups
 import chart_ways as ways
-from load import Load, encoded
+from launcher import encode
+from load import Load
 from release import (
     CHART,
     Pod,
@@ -155,7 +159,7 @@ def reinstall(release: Release, load: Load) -> None:
 def witness() -> None:
     release = Release("quorate-witness")
     release.install("witness=true")
-    status, text = release.ready(3)[2].ask(2379, "/v3/kv/range", {"key": encoded("any")})
+    status, text = release.ready(3)[2].ask(2379, "/v3/kv/range", {"key": encode("any")})
     expect("the third member is a witness", status != 200 and "is a witness" in text, text)
     load = Load(release, witnesses=(2,))
     load.check(3)
@@ -201,7 +205,7 @@ def other_values() -> None:
     labeled = release.kubectl("get", "pods,services", "--selector", "team=data", "-o", "name").split()
     expect("the objects have the name and the label", labeled == ["pod/store-0", "service/store", "service/store-members"], labeled)
     expect("the Service has a port on the node", release.kubectl("get", "service", "store", "-o", "jsonpath={..nodePort}"))
-    puts = [{"request_put": {"key": encoded(key)}} for key in "ab"]
+    puts = [{"request_put": {"key": encode(key)}} for key in "ab"]
     _, text = release.ready(1)[0].ask(2379, "/v3/kv/txn", {"success": puts})
     expect("the member has the variable", "too many operations" in text, text)
     release.refuses("another name is refused", "set fullnameOverride to store.", "fullnameOverride=other")

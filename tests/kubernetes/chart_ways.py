@@ -10,7 +10,8 @@ from datetime import datetime
 from pathlib import Path
 
 import chart_backups as backups
-from load import Load, encoded
+from launcher import encode
+from load import Load
 from release import Release, attempt, expect, follow, run, wait_for
 
 PKI = "/etc/kubernetes/pki"
@@ -28,7 +29,7 @@ def guarded(release: Release) -> None:
     load = Load(release)
     load.check(3)
     load.stop()
-    status, text = release.ready(3)[0].ask(2379, "/v3/kv/range", {"key": encoded("any")})
+    status, text = release.ready(3)[0].ask(2379, "/v3/kv/range", {"key": encode("any")})
     expect("a client without a login is refused", status != 200 and "user name is empty" in text, text)
     release.remove()
     wait_for("the pods are gone", lambda: not release.pods())
@@ -65,7 +66,7 @@ def staging(release: Release) -> None:
     copy.install(*settings)
     copy.voters(3)
     pod = copy.ready(3)[0]
-    wait_for("the copy takes a write", lambda: pod.call("kv/put", key=encoded("staging"), value=encoded("yes")))
+    wait_for("the copy takes a write", lambda: pod.call("kv/put", key=encode("staging"), value=encode("yes")))
     wait_for("the copy reports its backup", lambda: 'cause="backup_behind"} 1' in pod.ask(2381, "/metrics")[1])
     load.start()
     load.check(3)
@@ -73,7 +74,7 @@ def staging(release: Release) -> None:
     expect("production keeps its backup", all(after[key] == before[key] for key in ("lineage", "clusterId")), after)
     for _ in range(2):
         backups.comes_back(release, load)
-        expect("production has its own data", "kvs" not in release.ready(3)[0].call("kv/range", key=encoded("staging")))
+        expect("production has its own data", "kvs" not in release.ready(3)[0].call("kv/range", key=encode("staging")))
     load.stop()
     copy.uninstall()
     release.uninstall()

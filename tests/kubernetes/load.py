@@ -1,29 +1,14 @@
 """A steady load of writes through all ready members, and the check that none of them is lost."""
 
-import base64
 import itertools
 import threading
-import time
 from collections import Counter
-from dataclasses import dataclass
 
+from launcher import encode
 from release import CallFailed, Pod, Release, expect, wait_for
+from writer import Write, lost_writes
 
 PAUSE_SECONDS = 0.05
-
-
-@dataclass(frozen=True)
-class Write:
-    """An acknowledged put. Its value is its key."""
-
-    key: str
-    revision: str
-    through: str
-    at: float
-
-
-def encoded(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
 
 
 class Load:
@@ -64,15 +49,15 @@ class Load:
 
     def write_until_error(self, pod: Pod) -> None:
         while not self.stopping.wait(PAUSE_SECONDS):
-            key = encoded(f"load/{next(self.numbers)}")
+            key = f"load/{next(self.numbers)}"
             try:
-                revision = pod.call("kv/put", key=key, value=key)["header"]["revision"]
+                answer = pod.call("kv/put", key=encode(key), value=encode(key))
             except CallFailed as error:
                 living = [other.container for other in self.release.pods().values() if not other.is_leaving]
                 if pod.container in living and pod.container not in self.excused:
                     self.failures.append(str(error))
                 return
-            self.writes.append(Write(key, revision, pod.name, time.monotonic()))
+            self.writes.append(Write.of(key, key.encode(), pod.name, answer))
 
     def flows(self, size: int) -> None:
         """Waits until each member has acknowledged ten more writes."""
@@ -94,6 +79,5 @@ class Load:
 
 
 def missing(pod: Pod, writes: list[Write]) -> list[Write]:
-    answer = wait_for(f"{pod.name} answers", lambda: pod.call("kv/range", key=encoded("load/"), range_end=encoded("load0")))
-    stored = {kv["key"]: (kv["value"], kv["mod_revision"]) for kv in answer.get("kvs", [])}
-    return [write for write in writes if stored.get(write.key) != (write.key, write.revision)]
+    answer = wait_for(f"{pod.name} answers", lambda: pod.call("kv/range", key=encode("load/"), range_end=encode("load0")))
+    return list(lost_writes(writes, answer.get("kvs", [])))
