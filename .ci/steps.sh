@@ -46,7 +46,7 @@ step_scripts() {
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
-        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{exams,kubernetes,released,systems}/*.sh \
+        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{cluster,exams,kubernetes,released,systems}/*.sh \
             tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,train,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"

@@ -10,8 +10,8 @@ set -uo pipefail
 [ $# -ge 1 ] || { echo "usage: $0 QUORATE [ETCDCTL]" >&2; exit 2; }
 quorate=$(realpath "$1")
 etcdctl=$(command -v "${2:-etcdctl}" || true)
-# shellcheck source=tests/e2e/lib.sh
-. "$(dirname "$0")/lib.sh"
+# shellcheck source=tests/cluster/lib.sh
+. "$(dirname "$0")/../cluster/lib.sh"
 version=$([ -z "$etcdctl" ] || ETCDCTL_API=3 "$etcdctl" version | sed -n 's/^etcdctl version: //p')
 here=$(realpath "$(dirname "$0")")
 cd "$scratch" || exit 2
@@ -538,11 +538,10 @@ leaving() {
 
 # Three processes; the one at the first endpoint is killed, which is where all that is launched is connected.
 failover() {
-    local dir=$scratch/three first rest
-    "$here/cluster.sh" start "$dir" "$quorate" >out
-    first=$(sed -n 1p "$dir/clients")
-    rest=$(sed -n '2,3p' "$dir/clients" | paste -sd,)
-    ETCDCTL_ENDPOINTS=$first,$rest
+    local rest
+    open_cluster "$quorate"
+    ETCDCTL_ENDPOINTS=$(nodes start-all) || exit 1
+    rest=${ETCDCTL_ENDPOINTS#*,}
     launch watch "$quorate" ctl watch --prefix w/ --rev 1
     launch lock "$quorate" ctl lock l
     await 1 grep -c ^l/ "$scratch/lock"
@@ -557,7 +556,7 @@ failover() {
     await 2 eval "ctl get --prefix l/ --keys-only | grep -c ."
     ctl put w/1 a >out
     await 3 eval "wc -l <watch"
-    kill -9 "$(cat "$dir/n1.pid")"
+    nodes kill 1
     await OK eval "ETCDCTL_ENDPOINTS=$rest ctl put w/2 b"
     ETCDCTL_ENDPOINTS=$rest
     await yes eval 'grep -q ^w/2 watch && echo yes'
@@ -583,7 +582,7 @@ failover() {
     finish last INT
     finish observer TERM
     check "nothing is left" "" "$(ctl get --prefix l/; ctl get --prefix other/; ctl get --prefix e/)"
-    "$here/cluster.sh" stop "$dir" >out
+    nodes stop-all
     check "the nodes stop" 0 $?
     ETCDCTL_ENDPOINTS=$all
 }

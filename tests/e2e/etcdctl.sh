@@ -23,8 +23,8 @@ etcdctl=$(realpath "$etcdctl")
 for name in $(compgen -e ETCDCTL_); do unset "$name"; done
 export ETCDCTL_API=3
 version=$("$etcdctl" version | sed -n 's/^etcdctl version: //p')
-# shellcheck source=tests/e2e/lib.sh
-. "$here/lib.sh"
+# shellcheck source=tests/cluster/lib.sh
+. "$here/../cluster/lib.sh"
 for part in nodes keys sessions cluster formats auth members; do
     # shellcheck disable=SC1090
     . "$here/etcdctl/$part.sh"
@@ -101,5 +101,5 @@ for section in "${chosen[@]}"; do
     echo "$section: $passed passed, $failed failed so far, $((SECONDS - before)) s"
 done
 if [ $# -eq 0 ]; then every_command; else echo "SKIPPED: whether every command was run"; fi
-stop_cluster
+check "no node has panicked" "" "$(nodes stop-all 2>&1)"
 summary

@@ -10,16 +10,11 @@ set -euo pipefail
 [ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
 quorate=$(realpath "$1")
 cd "$(dirname "$0")"
-scratch=$(mktemp -d)
-
-cleanup() {
-    ./cluster.sh stop "$scratch/quorate" || true
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+source ../cluster/lib.sh
 
 # Debian's Go packages are sources in one tree, without modules.
 GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o "$scratch/go_client" ../clients/go/*.go
-endpoints=$(./cluster.sh start "$scratch/quorate" "$quorate")
-"$scratch/go_client" "$endpoints" "$scratch/quorate" "$PWD/cluster.sh"
-./cluster.sh stop "$scratch/quorate"
+open_cluster "$quorate"
+endpoints=$(nodes start-all)
+"$scratch/go_client" "$endpoints" "$cluster" "$launcher"
+nodes stop-all

@@ -9,17 +9,12 @@ set -euo pipefail
 [ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
 quorate=$(realpath "$1")
 cd "$(dirname "$0")"
-scratch=$(mktemp -d)
-
-cleanup() {
-    ./cluster.sh stop "$scratch/quorate" || true
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+source ../cluster/lib.sh
 
 mkdir "$scratch/js"
 cp ../clients/js/* "$scratch/js"
 (cd "$scratch/js" && npm install --silent --no-audit --no-fund --no-package-lock)
-endpoints=$(./cluster.sh start "$scratch/quorate" "$quorate")
-node "$scratch/js/client.js" "$endpoints" "$scratch/quorate" "$PWD/cluster.sh"
-./cluster.sh stop "$scratch/quorate"
+open_cluster "$quorate"
+endpoints=$(nodes start-all)
+node "$scratch/js/client.js" "$endpoints" "$cluster" "$launcher"
+nodes stop-all

@@ -12,13 +12,7 @@ quorate=$(realpath "$1")
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 export ETCDCTL_API=3
 unset ETCDCTL_WRITE_OUT ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_ENDPOINTS
-source "$here/lib.sh"
-
-nodes() { "$here/cluster.sh" "$1" "$scratch/nodes" "${@:2}"; }
-leave() { nodes stop >/dev/null 2>&1; cleanup; }
-trap leave EXIT
-
-endpoint() { sed -n "$1p" "$scratch/nodes/clients"; }
+source "$here/../cluster/lib.sh"
 
 # ctl N ARGUMENT...: asks a node by etcdctl; the last line of what it says. etcdctl logs what it does not try again.
 ctl() {
@@ -38,7 +32,8 @@ declare -A ids
 nowhere=http://127.0.0.1:9
 
 start() {
-    nodes start "$quorate" "$@" >/dev/null || exit 1
+    open_cluster "$quorate"
+    nodes start-all "$@" >/dev/null || exit 1
     for n in 1 2 3; do ids[$n]=$(id "$n"); done
     leader=$(nodes leader)
     follower=$((leader % 3 + 1))
@@ -88,8 +83,7 @@ unchecked() {
 start
 learners
 one_is_dead
-nodes stop >/dev/null || failed=$((failed + 1))
-rm -r "$scratch/nodes"
+nodes stop-all || failed=$((failed + 1))
 start --strict-reconfig-check=false
 unchecked
 summary

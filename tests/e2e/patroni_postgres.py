@@ -27,7 +27,7 @@ from pathlib import Path
 
 import psycopg
 
-HERE = Path(__file__).parent
+LAUNCHER = Path(__file__).resolve().parent.parent / "cluster/command.py"
 # The least that Patroni takes.
 TTL_SECONDS = 20
 LEADER_KILLS = 5
@@ -203,7 +203,7 @@ class Setup:
         self.acknowledged = set()
 
     def quorate(self, command):
-        done = subprocess.run([HERE / "cluster.sh", command, self.cluster_directory], check=True, stdout=subprocess.PIPE)
+        done = subprocess.run([LAUNCHER, command, self.cluster_directory], check=True, stdout=subprocess.PIPE)
         return done.stdout.decode().strip()
 
     def primary(self):

@@ -12,13 +12,7 @@ set -euo pipefail
 [ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
 quorate=$(realpath "$1")
 cd "$(dirname "$0")"
-scratch=$(mktemp -d)
-
-cleanup() {
-    ./cluster.sh stop "$scratch/quorate" || true
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+source ../cluster/lib.sh
 
 # The newest PostgreSQL of Debian's packages.
 programs() { find /usr/lib/postgresql/*/bin -name pg_ctl -printf '%h\n' 2>/dev/null | sort -V | tail -1; }
@@ -40,8 +34,9 @@ fi
 
 "$python" -m venv "$scratch/venv"
 "$scratch/venv/bin/pip" install --quiet --disable-pip-version-check -r requirements-patroni.txt
-endpoints=$(./cluster.sh start "$scratch/quorate" "$quorate")
+open_cluster "$quorate"
+endpoints=$(nodes start-all)
 chmod 711 "$scratch"
 mkdir "$scratch/databases"
 [ "$(id -u)" -ne 0 ] || chown postgres:postgres "$scratch/databases"
-"$scratch/venv/bin/python" patroni_postgres.py "$endpoints" "$scratch/quorate" "$scratch/databases" "$(programs)"
+"$scratch/venv/bin/python" patroni_postgres.py "$endpoints" "$cluster" "$scratch/databases" "$(programs)"

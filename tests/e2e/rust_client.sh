@@ -11,14 +11,7 @@ set -euo pipefail
 quorate=$(realpath "$1")
 target=${CARGO_TARGET_DIR:-$(realpath "$(dirname "$0")/../..")/target}/clients
 cd "$(dirname "$0")"
-scratch=$(mktemp -d)
-
-cleanup() {
-    ./cluster.sh stop "$scratch/quorate" || true
-    ./cluster.sh stop "$scratch/tls" || true
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+source ../cluster/lib.sh
 
 # certificates: an authority, and a server's certificate by it.
 certificates() {
@@ -26,13 +19,16 @@ certificates() {
     openssl req -x509 "${key[@]}" -days 2 -subj /CN=authority -keyout ca-key.pem -out ca.pem
     openssl req "${key[@]}" -subj /CN=server -keyout server-key.pem -out server.csr
     openssl x509 -req -in server.csr -CA ca.pem -CAkey ca-key.pem -days 2 -out server.pem \
-        -extfile <(printf 'subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth\n')
+        -extfile <(printf 'subjectAltName=IP:%s\nextendedKeyUsage=serverAuth\n' "$net.1")
 }
 
 cargo build --quiet --locked --manifest-path ../clients/rust/Cargo.toml --target-dir "$target"
+open_cluster "$quorate"
+tls_cluster=$cluster
 (cd "$scratch" && certificates 2>openssl.log) || { cat "$scratch/openssl.log"; exit 1; }
-endpoints=$(./cluster.sh start "$scratch/quorate" "$quorate")
-tls_endpoints=$(./cluster.sh start-tls "$scratch/tls" "$quorate" --cert-file "$scratch/server.pem" --key-file "$scratch/server-key.pem")
-"$target/debug/quorate-clients" "$endpoints" "$scratch/quorate" "$PWD/cluster.sh" "https://${tls_endpoints%%,*}" "$scratch/ca.pem"
-./cluster.sh stop "$scratch/quorate"
-./cluster.sh stop "$scratch/tls"
+tls_endpoints=$(nodes start-all --cert-file "$scratch/server.pem" --key-file "$scratch/server-key.pem")
+open_cluster "$quorate"
+endpoints=$(nodes start-all)
+"$target/debug/quorate-clients" "$endpoints" "$cluster" "$launcher" "https://${tls_endpoints%%,*}" "$scratch/ca.pem"
+nodes stop-all
+cluster=$tls_cluster nodes stop-all

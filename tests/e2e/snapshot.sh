@@ -11,49 +11,14 @@ set -uo pipefail
 quorate=$(realpath "$1")
 export ETCDCTL_API=3
 unset ETCDCTL_WRITE_OUT ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_ENDPOINTS
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-host=127.0.82.$((1 + $$ % 250))
-processes=()
-
-cleanup() {
-    local process
-    for process in "${processes[@]}"; do kill -9 "$process" 2>/dev/null; done
-    wait 2>/dev/null
-    mountpoint -q "$scratch/small" && umount "$scratch/small"
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+source "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
+trap 'close_clusters; mountpoint -q "$scratch/small" && umount "$scratch/small"; cleanup' EXIT
 
 # ctl ENDPOINT ARGUMENT...: runs etcdctl, bounded, with its errors in the text.
 ctl() {
     local endpoint=$1
     shift
     timeout 60 etcdctl --endpoints "$endpoint" "$@" 2>&1
-}
-
-# await_service ENDPOINT: until keys are served there.
-await_service() {
-    for _ in $(seq 300); do
-        [[ "$(ctl "$1" --command-timeout=2s get health 2>&1)" =~ Error|error ]] || return 0
-        [[ "$(ctl "$1" --user root:secret --command-timeout=2s get health 2>&1)" =~ Error|error ]] || return 0
-        sleep 0.2
-    done
-    echo "nothing is served at $1" >&2
-    return 1
-}
-
-# run NAME COMMAND...: in the background; its output goes to a file of that name.
-run() {
-    local name=$1
-    shift
-    "$@" >"$scratch/$name.log" 2>&1 &
-    processes+=($!)
-    last_process=$!
-}
-
-stop() {
-    kill "$1" 2>/dev/null
-    wait "$1" 2>/dev/null
 }
 
 # dump ENDPOINT [ARGUMENT...]: the revision, and every key with all that is known of it.
@@ -136,27 +101,10 @@ remember() {
     ctl "$1" "${root[@]}" role get reader >"$scratch/role"
 }
 
-start_etcd() {
-    local name=$1 port=$2
-    shift 2
-    run "$name" etcd --name default --data-dir "$scratch/$name" --listen-client-urls "http://$host:$port" \
-        --advertise-client-urls "http://$host:$port" --listen-peer-urls "http://$host:$((port + 1))" \
-        --initial-advertise-peer-urls "http://$host:$((port + 1))" \
-        --initial-cluster "default=http://$host:$((port + 1))" "$@"
-}
-
-start_quorate() {
-    local name=$1 port=$2
-    shift 2
-    run "$name" "$quorate" start --name "$name" --data-dir "$scratch/$name" \
-        --listen-client-urls "http://$host:$port" --listen-peer-urls "http://$host:$((port + 1))" "$@"
-}
-
 from_quorate_to_etcd() {
-    start_quorate q 2379
-    local q=$last_process old=$host:2379
-    new=$host:2479
-    await_service "$old" || return
+    local old
+    open_cluster "$quorate" q
+    old=$(nodes start-all) || exit 1
     fill "$old"
     guard "$old"
     remember "$old"
@@ -176,19 +124,18 @@ from_quorate_to_etcd() {
     check "and so it is for programs" \
         "$(etcdctl snapshot status "$scratch/q.db" -w json 2>&1 | python3 -c "$fields")" \
         "$("$quorate" snapshot status "$scratch/q.db" -w json 2>&1 | python3 -c "$fields")"
-    stop "$q"
+    nodes stop 1
+    open_cluster "$(command -v etcd)" default
     etcdctl snapshot restore "$scratch/q.db" --data-dir "$scratch/etcd" --name default \
-        --initial-cluster "default=http://$host:2480" \
-        --initial-advertise-peer-urls "http://$host:2480" >"$scratch/restore.log" 2>&1
+        --initial-cluster "default=$(peer_url 1)" \
+        --initial-advertise-peer-urls "$(peer_url 1)" >"$scratch/restore.log" 2>&1
     check "etcdctl snapshot restore" 0 $?
-    start_etcd etcd 2479
-    etcd=$last_process
-    await_service "$new" || { tail -5 "$scratch/etcd.log" >&2; return; }
+    new=$(nodes start-all --data-dir "$scratch/etcd") || exit 1
     check_same "etcd, from Quorate's backup"
 }
 
 from_etcd_to_quorate() {
-    local old=$host:2479 name port cluster
+    local old=$new n
     # A lease again: the one before was revoked by the check.
     ctl "$old" --user root:secret lease grant 3000 | awk '{print $2}' >"$scratch/lease"
     ctl "$old" --user root:secret put leased yes --lease="$(cat "$scratch/lease")" >/dev/null
@@ -198,28 +145,24 @@ from_etcd_to_quorate() {
     ctl "$old" --user root:secret snapshot save "$scratch/e.db" >/dev/null
     check "the status of etcd's file" "$(etcdctl snapshot status "$scratch/e.db" 2>&1)" \
         "$("$quorate" snapshot status "$scratch/e.db" 2>&1)"
-    stop "$etcd"
+    nodes stop 1
     cp "$scratch/etcd/member/snap/db" "$scratch/raw.db"
-    cluster="a=http://$host:2580,b=http://$host:2582,c=http://$host:2584"
-    port=2580
-    for name in a b c; do
-        check_like "quorate snapshot restore of etcd's file" "$name of the new cluster" \
-            "$("$quorate" snapshot restore "$scratch/e.db" --name $name --data-dir "$scratch/$name" \
-                --initial-cluster "$cluster" --initial-advertise-peer-urls "http://$host:$port" 2>&1)"
-        port=$((port + 2))
+    open_cluster "$quorate"
+    for n in 1 2 3; do
+        check_like "quorate snapshot restore of etcd's file" "n$n of the new cluster" \
+            "$("$quorate" snapshot restore "$scratch/e.db" --name "n$n" --data-dir "$scratch/n$n" \
+                --initial-cluster "n1=$(peer_url 1),n2=$(peer_url 2),n3=$(peer_url 3)" \
+                --initial-advertise-peer-urls "$(peer_url "$n")" 2>&1)"
+        nodes start "$n" --data-dir "$scratch/n$n" >/dev/null
     done
-    port=2579
-    for name in a b c; do
-        start_quorate $name $port --initial-cluster "$cluster"
-        port=$((port + 2))
-    done
-    for new in $host:2583 $host:2581 $host:2579; do
-        await_service "$new" || { tail -5 "$scratch/a.log" >&2; return; }
+    nodes healthy || exit 1
+    for n in 3 2 1; do
+        new=$(endpoint "$n")
         check "a member of the restored cluster" "$(cat "$scratch/dump")" "$(dump "$new" --user root:secret)"
     done
     check "all members have the same hash" 1 "$(
-        for name in 2579 2581 2583; do
-            ctl "$host:$name" --user root:secret endpoint hashkv -w fields | grep '"Hash"'
+        for n in 1 2 3; do
+            ctl "$(endpoint "$n")" --user root:secret endpoint hashkv -w fields | grep '"Hash"'
         done | sort -u | wc -l
     )"
     check_same "Quorate, from etcd's backup"
@@ -261,17 +204,17 @@ full_disk() {
         error=$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/small" 2>&1)
         check_like "a mount point is written on its own disk" "No space left" "$error"
         check "and stays empty" "" "$(ls -A "$scratch/small")"
-        error=$("$quorate" snapshot save "$scratch/small/s.db" --endpoints "$host:2579" --user root:secret 2>&1)
+        error=$("$quorate" snapshot save "$scratch/small/s.db" --endpoints "$new" --user root:secret 2>&1)
         check_like "a save without space" "cannot write .*s.db.part.*No space left" "$error"
         check "leaves nothing either" "" "$(ls "$scratch/small")"
         mount -o remount,size=256m "$scratch/small"
         check_like "a restore into a mount point" "new cluster" \
             "$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/small" 2>&1)"
-        start_quorate small 2679
-        await_service "$host:2679"
-        check "which a node starts in" $'last\none' "$(ctl "$host:2679" --user root:secret get last)"
+        open_cluster "$quorate" small
+        nodes start-all --data-dir "$scratch/small" >/dev/null
+        check "which a node starts in" $'last\none' "$(ctl "$(endpoint 1)" --user root:secret get last)"
     else
-        error=$(trap '' XFSZ; ulimit -f 512; "$quorate" snapshot save "$scratch/small/s.db" --endpoints "$host:2579" --user root:secret 2>&1)
+        error=$(trap '' XFSZ; ulimit -f 512; "$quorate" snapshot save "$scratch/small/s.db" --endpoints "$new" --user root:secret 2>&1)
         check_like "a save without space" "cannot write .*s.db.part" "$error"
         check "leaves nothing" "" "$(ls "$scratch/small")"
     fi
@@ -292,7 +235,7 @@ killed() {
         else
             whole=$((whole + 1))
         fi
-        "$quorate" snapshot save "$scratch/killed.db" --endpoints "$host:2579" --user root:secret >/dev/null 2>&1 &
+        "$quorate" snapshot save "$scratch/killed.db" --endpoints "$new" --user root:secret >/dev/null 2>&1 &
         process=$!
         sleep "0.0$((n * 12 % 100))"
         kill -9 "$process" 2>/dev/null
@@ -304,7 +247,7 @@ killed() {
     check_like "and the next attempt is not in its way" "new cluster" \
         "$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/killed" 2>&1)"
     check_like "nor that of saving" "SHA-256 verified" \
-        "$("$quorate" snapshot save "$scratch/killed.db" --endpoints "$host:2579" --user root:secret 2>&1)"
+        "$("$quorate" snapshot save "$scratch/killed.db" --endpoints "$new" --user root:secret 2>&1)"
     check "and nothing else is left" "" "$(ls -d "$scratch"/killed*.part "$scratch"/killed*.restoring 2>/dev/null)"
 }
 

@@ -11,10 +11,9 @@ set -uo pipefail
 quorate=$(realpath "$1")
 export ETCDCTL_API=3
 unset ETCDCTL_ENDPOINTS ETCDCTL_WRITE_OUT ETCDCTL_USER ETCDCTL_PASSWORD
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-# Loopback addresses of its own, one for each node, so that a peer's certificate is for one node only.
-net=127.0.78
+source "$(dirname "${BASH_SOURCE[0]}")/../cluster/lib.sh"
 cd "$scratch" || exit 2
+open_cluster "$quorate"
 
 # authority NAME: NAME.pem and NAME-key.pem.
 authority() {
@@ -41,31 +40,19 @@ revoke() {
     mv revoked.new revoked.pem
 }
 
-members="n1=https://$net.1:2380,n2=https://$net.2:2380,n3=https://$net.3:2380"
-
-# start N [FLAG...]: node N, with its certificates.
+# start N: node N, with its certificates.
 start() {
-    local n=$1
-    shift
-    "$quorate" start --name "n$n" --data-dir "n$n.data" --initial-cluster "$members" \
-        --listen-client-urls "https://$net.$n:2379" --cert-file "server$n.pem" --key-file "server$n-key.pem" \
+    nodes start "$1" --cert-file "server$1.pem" --key-file "server$1-key.pem" \
         --trusted-ca-file clients.pem --client-cert-auth --client-crl-file revoked.pem --bcrypt-cost 4 \
-        --listen-peer-urls "https://$net.$n:2380" --peer-cert-file "peer$n.pem" --peer-key-file "peer$n-key.pem" \
-        --peer-trusted-ca-file peers.pem --peer-client-cert-auth "$@" >>"n$n.log" 2>&1 &
-    running[$n]=$!
-}
-
-stop() {
-    kill "-$2" "${running[$1]}"
-    wait "${running[$1]}" 2>/dev/null
-    unset "running[$1]"
+        --peer-cert-file "peer$1.pem" --peer-key-file "peer$1-key.pem" \
+        --peer-trusted-ca-file peers.pem --peer-client-cert-auth >/dev/null
 }
 
 # ctl CERTIFICATE ARGUMENT...: etcdctl as the holder of that certificate, with its errors in the text.
 ctl() {
     local as=$1
     shift
-    timeout 20 etcdctl --endpoints "https://$net.1:2379,https://$net.2:2379,https://$net.3:2379" \
+    timeout 20 etcdctl --endpoints "https://$net.1:26379,https://$net.2:26379,https://$net.3:26379" \
         --cacert servers.pem --cert "$as.pem" --key "$as-key.pem" --command-timeout 5s "$@" 2>&1
 }
 
@@ -78,12 +65,12 @@ healthy() {
 at() {
     local n=$1
     shift
-    timeout 20 etcdctl --endpoints "$net.$n:2379" --command-timeout 2s --dial-timeout 2s "$@" 2>&1
+    timeout 20 etcdctl --endpoints "$net.$n:26379" --command-timeout 2s --dial-timeout 2s "$@" 2>&1
 }
 
 # logged N PATTERN: whether node N's log has a line like it.
 logged() {
-    grep -qE "$2" "n$1.log" && echo yes
+    grep -qE "$2" "$cluster/$1-n$1/log" && echo yes
 }
 
 certificates() {
@@ -111,10 +98,10 @@ basics() {
     check "get" $'a\n1' "$(ctl alice get a)"
     check "endpoint health" "3" "$(healthy)"
     check "member list has https only" "3" \
-        "$(ctl alice member list | grep -cE "^[0-9a-f]+, started, n[123], https://$net.[123]:2380, https://$net.[123]:2379, false$")"
+        "$(ctl alice member list | grep -cE "^[0-9a-f]+, started, n[123], https://$net.[123]:26380, https://$net.[123]:26379, false$")"
     check "lock" "held" "$(ctl alice lock a-lock echo held)"
     check_like "lease" "granted with TTL\(60s\)" "$(ctl alice lease grant 60)"
-    etcdctl --endpoints "$net.1:2379" --cacert servers.pem --cert alice.pem --key alice-key.pem watch w >watch.out 2>&1 &
+    etcdctl --endpoints "$net.1:26379" --cacert servers.pem --cert alice.pem --key alice-key.pem watch w >watch.out 2>&1 &
     local watcher=$!
     for _ in $(seq 100); do
         ctl alice put w 1 >/dev/null
@@ -125,18 +112,18 @@ basics() {
     wait "$watcher" 2>/dev/null
     check_like "watch" $'^PUT\nw\n1' "$(cat watch.out)"
     check "HTTP/1.1 by TLS" '{"health":"true","reason":""}' \
-        "$(openssl s_client -quiet -connect "$net.1:2379" -CAfile servers.pem -cert alice.pem -key alice-key.pem \
+        "$(openssl s_client -quiet -connect "$net.1:26379" -CAfile servers.pem -cert alice.pem -key alice-key.pem \
             < <(printf 'GET /health HTTP/1.0\r\n\r\n'; sleep 2) 2>/dev/null | tail -1 | tr -d '\r')"
 }
 
 own_tools() {
-    local tls=(--endpoints "$net.1:2379,$net.2:2379" --cacert servers.pem --cert alice.pem --key alice-key.pem)
-    check_like "quorate member list" "https://$net.3:2380" "$("$quorate" member list "${tls[@]}" 2>&1)"
+    local tls=(--endpoints "$net.1:26379,$net.2:26379" --cacert servers.pem --cert alice.pem --key alice-key.pem)
+    check_like "quorate member list" "https://$net.3:26380" "$("$quorate" member list "${tls[@]}" 2>&1)"
     check_like "quorate bench" '"failed":0' "$("$quorate" bench put --total 500 --clients 10 --output json "${tls[@]}" 2>&1 | tr -d ' ')"
-    check_like "any server is believed if told so" "https://$net.3:2380" \
-        "$("$quorate" member list --endpoints "$net.1:2379" --insecure-skip-tls-verify --cert alice.pem --key alice-key.pem 2>&1)"
+    check_like "any server is believed if told so" "https://$net.3:26380" \
+        "$("$quorate" member list --endpoints "$net.1:26379" --insecure-skip-tls-verify --cert alice.pem --key alice-key.pem 2>&1)"
     check_like "quorate member list by another authority" "not by an authority" \
-        "$("$quorate" member list --endpoints "$net.1:2379" --cacert peers.pem 2>&1)"
+        "$("$quorate" member list --endpoints "$net.1:26379" --cacert peers.pem 2>&1)"
 }
 
 strangers() {
@@ -156,11 +143,11 @@ strangers() {
 stalled() {
     local n fds=()
     for n in $(seq 100); do
-        exec {fd}<>"/dev/tcp/$net.1/2379"
+        exec {fd}<>"/dev/tcp/$net.1/26379"
         fds+=("$fd")
     done
     check "clients come in beside handshakes that stall" "OK" \
-        "$(timeout 20 etcdctl --endpoints "$net.1:2379" --cacert servers.pem --cert alice.pem --key alice-key.pem put a 2 2>&1)"
+        "$(timeout 20 etcdctl --endpoints "$net.1:26379" --cacert servers.pem --cert alice.pem --key alice-key.pem put a 2 2>&1)"
     await yes logged 1 'a client was refused.*not finished in time'
     check "a handshake that stalls is cut" yes "$(logged 1 'a client was refused.*not finished in time')"
     for fd in "${fds[@]}"; do exec {fd}>&-; done
@@ -168,7 +155,7 @@ stalled() {
 
 peers() {
     # A peer whose certificate is another's: it is by the right authority, for another host.
-    stop 3 TERM
+    nodes stop 3
     cp peer3.pem peer3.good && cp peer3-key.pem peer3-key.good
     cp peer2.pem peer3.pem && cp peer2-key.pem peer3-key.pem
     start 3
@@ -182,7 +169,7 @@ peers() {
     await 3 healthy
     check "with its own, it is let in without a restart" 3 "$(healthy)"
     # Plain text on a port for peers.
-    exec {fd}<>"/dev/tcp/$net.1/2380"
+    exec {fd}<>"/dev/tcp/$net.1/26380"
     printf 'what is this, please?' >&"$fd"
     await yes logged 1 "closed.*does not speak TLS"
     check "plain text between peers is refused" yes "$(logged 1 'closed.*does not speak TLS')"
@@ -243,14 +230,14 @@ users() {
     check "root may" OK "$(ctl root put a x)"
     check_like "a login goes first" "permission denied" "$(ctl root --user alice:secret put a x)"
     check_like "the gateway makes nobody alice" "user name is empty" \
-        "$(openssl s_client -quiet -connect "$net.1:2379" -CAfile servers.pem -cert alice.pem -key alice-key.pem \
+        "$(openssl s_client -quiet -connect "$net.1:26379" -CAfile servers.pem -cert alice.pem -key alice-key.pem \
             < <(printf 'POST /v3/kv/range HTTP/1.0\r\nContent-Length: 18\r\n\r\n{"key":"b2YvYQ=="}'; sleep 2) 2>/dev/null | tail -1)"
     check_like "auth disable" "Authentication Disabled" "$(ctl root auth disable)"
     ctl root put a 2 >/dev/null
 }
 
 crash() {
-    stop 1 KILL
+    nodes kill 1
     check "two of three go on" "OK" "$(await OK ctl alice put a 3; ctl alice put a 3)"
     start 1
     await 3 healthy
@@ -262,12 +249,12 @@ misused() {
         "$("$quorate" start --name x --data-dir x.data --peer-cert-file server1.pem --peer-key-file server1-key.pem \
             --peer-trusted-ca-file servers.pem 2>&1)"
     check_like "nothing for https" "needs a certificate" \
-        "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:2379" 2>&1)"
+        "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:26379" 2>&1)"
     check_like "a missing file" "no-such.pem: No such file" \
-        "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:2379" \
+        "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:26379" \
             --cert-file no-such.pem --key-file server1-key.pem 2>&1)"
     check_like "another's key" "does not belong to the certificate in server1.pem" \
-        "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:2379" \
+        "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:26379" \
             --cert-file server1.pem --key-file server2-key.pem 2>&1)"
     check "none of them has made a directory" "" "$(ls -d x.data 2>/dev/null)"
 }
@@ -275,20 +262,18 @@ misused() {
 # A cluster of one that began in plain text goes on with self-signed certificates.
 automatic() {
     local flags=(--name auto --data-dir auto.data --initial-cluster-token t)
-    "$quorate" start "${flags[@]}" \
-        --listen-client-urls "http://$net.5:2379" --listen-peer-urls "http://$net.5:2380" >auto.log 2>&1 &
-    running[auto]=$!
+    launch auto "$quorate" start "${flags[@]}" \
+        --listen-client-urls "http://$net.5:26379" --listen-peer-urls "http://$net.5:26380"
     await OK at 5 --insecure-transport put before 1
-    stop auto TERM
-    "$quorate" start "${flags[@]}" --initial-cluster-state existing --auto-tls --peer-auto-tls \
-        --listen-client-urls "https://$net.5:2379" --listen-peer-urls "https://$net.5:2380" >>auto.log 2>&1 &
-    running[auto]=$!
+    finish auto TERM
+    launch auto "$quorate" start "${flags[@]}" --initial-cluster-state existing --auto-tls --peer-auto-tls \
+        --listen-client-urls "https://$net.5:26379" --listen-peer-urls "https://$net.5:26380"
     await OK at 5 --insecure-skip-tls-verify --insecure-transport=false put a 1
     check "--auto-tls" $'a\n1' "$(at 5 --cacert auto.data/tls/client-cert.pem get a)"
     check "what was written in plain text is there" $'before\n1' \
         "$(at 5 --cacert auto.data/tls/client-cert.pem get before)"
     check "its key is secret" "600" "$(stat -c %a auto.data/tls/client-key.pem)"
-    stop auto TERM
+    finish auto TERM
 }
 
 certificates
@@ -296,7 +281,7 @@ for n in 1 2 3; do start "$n"; done
 await OK ctl alice put a 0
 # Two nodes are enough for that put. The list has all three client URLs once the third has joined.
 for n in 1 2 3; do
-    await 3 eval "at $n --cacert servers.pem --cert alice.pem --key alice-key.pem member list | grep -c :2379,"
+    await 3 eval "at $n --cacert servers.pem --cert alice.pem --key alice-key.pem member list | grep -c :26379,"
 done
 basics
 own_tools
@@ -310,7 +295,7 @@ crash
 misused
 automatic
 for n in 1 2 3; do
-    check "node $n has not panicked" "" "$(grep -i panic "n$n.log")"
+    check "node $n has not panicked" "" "$(grep -i panic "$cluster/$n-n$n/log")"
 done
-[ "$failed" -eq 0 ] || tail -n 20 n?.log openssl.log
+[ "$failed" -eq 0 ] || tail -n 20 openssl.log
 summary

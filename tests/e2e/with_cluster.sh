@@ -12,13 +12,7 @@ usage() { sed -n 's/^#   //p' "$0" >&2; exit 2; }
 quorate=$(realpath "$1")
 client=$2
 cd "$(dirname "$0")"
-scratch=$(mktemp -d)
-
-cleanup() {
-    ./cluster.sh stop "$scratch/quorate" || true
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
+source ../cluster/lib.sh
 
 # python TEST REQUIREMENTS: the test's command, with the packages that it needs and no others.
 python() {
@@ -34,6 +28,7 @@ patroni) python test_patroni.py requirements-patroni.txt ;;
 gateway) run=(./gateway.sh) ;;
 *) usage ;;
 esac
-endpoints=$(./cluster.sh start "$scratch/quorate" "$quorate")
+open_cluster "$quorate"
+endpoints=$(nodes start-all)
 "${run[@]}" "$endpoints"
-./cluster.sh stop "$scratch/quorate"
+nodes stop-all

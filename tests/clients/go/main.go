@@ -1,6 +1,6 @@
 // What the Go client of etcd and its recipes do, on three nodes of Quorate whose leader is killed meanwhile.
 //
-//	go_client ENDPOINTS CLUSTER-DIRECTORY CLUSTER.SH
+//	go_client ENDPOINTS CLUSTER-DIRECTORY COMMAND.PY
 //
 // tests/e2e/go_client.sh starts the cluster and calls it. Every check has keys of its own. Ends with the line
 // "N passed, N failed"; the exit code is 0 if nothing failed.
@@ -40,7 +40,7 @@ func main() {
 		return
 	}
 	if len(os.Args) != 4 {
-		fmt.Fprintf(os.Stderr, "usage: %s ENDPOINTS CLUSTER-DIRECTORY CLUSTER.SH\n", os.Args[0])
+		fmt.Fprintf(os.Stderr, "usage: %s ENDPOINTS CLUSTER-DIRECTORY COMMAND.PY\n", os.Args[0])
 		os.Exit(2)
 	}
 	c := &cluster{strings.Split(os.Args[1], ","), os.Args[2], os.Args[3]}
@@ -85,7 +85,7 @@ func connect(endpoints []string) (*clientv3.Client, error) {
 	})
 }
 
-// Calls cluster.sh; what it prints.
+// Calls tests/cluster/command.py; what it prints.
 func (c *cluster) call(command string) (string, error) {
 	cmd := exec.Command(c.script, command, c.directory)
 	cmd.Stderr = os.Stderr

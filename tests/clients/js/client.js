@@ -1,6 +1,6 @@
 // What the npm package etcd3 does, on three nodes of Quorate whose leader is killed meanwhile.
 //
-//     node client.js ENDPOINTS CLUSTER-DIRECTORY CLUSTER.SH
+//     node client.js ENDPOINTS CLUSTER-DIRECTORY COMMAND.PY
 //
 // tests/e2e/js_client.sh starts the cluster and calls it. Every check has keys of its own. Ends with the line
 // "N passed, N failed"; the exit code is 0 if nothing failed.
@@ -19,7 +19,7 @@ const LEADER_KILLS = 3;
 const SERIALIZABLE_SNAPSHOT = 0;
 
 if (process.argv.length !== 5) {
-  console.error(`usage: ${process.argv[1]} ENDPOINTS CLUSTER-DIRECTORY CLUSTER.SH`);
+  console.error(`usage: ${process.argv[1]} ENDPOINTS CLUSTER-DIRECTORY COMMAND.PY`);
   process.exit(2);
 }
 const [endpoints, directory, script] = process.argv.slice(2);

@@ -132,7 +132,7 @@ snapshots() {
 
 # A server alone, as the destination.
 mirrors() {
-    start_node 4 "n4=$(peer_url 4)"
+    start_node 4
     await_service "$(endpoint 4)"
     ctl put m/1 a >out
     launch_ctl mirror make-mirror --prefix m/ --dest-prefix n/ "$(endpoint 4)"
@@ -152,8 +152,8 @@ mirrors() {
     await b at 4 get 2 --print-value-only
     check "make-mirror --no-dest-prefix" b "$(at 4 get 2 --print-value-only)"
     finish mirror TERM
-    finish n4 TERM
-    rm -rf "$scratch/n4.data"
+    nodes stop 4
+    nodes destroy 4
 }
 
 # What etcdctl does by itself.

@@ -72,12 +72,12 @@ formats_of_the_cluster() {
     check "member list -w fields" 3 "$(ctl member list -w fields | grep -c '"IsLearner" : false')"
     protobuf "member list" ".*6e31.*6e33|.*6e3[123]" member list
     check "member list --hex" 3 "$(ctl member list --hex -w json | grep -o '"ID":"\?[0-9a-f]*' | wc -l)"
-    check_like "endpoint status -w json" "^\[\{\"Endpoint\":\"$host:12379\",\"Status\":\{\"header\":.*\"version\":\"[0-9.]+\",\"dbSize\":[0-9]+,\"leader\":[0-9]+,\"raftIndex\":[0-9]+,\"raftTerm\":[0-9]+,\"raftAppliedIndex\":[0-9]+,\"dbSizeInUse\":[0-9]+\}\}" \
+    check_like "endpoint status -w json" "^\[\{\"Endpoint\":\"$(endpoint 1)\",\"Status\":\{\"header\":.*\"version\":\"[0-9.]+\",\"dbSize\":[0-9]+,\"leader\":[0-9]+,\"raftIndex\":[0-9]+,\"raftTerm\":[0-9]+,\"raftAppliedIndex\":[0-9]+,\"dbSizeInUse\":[0-9]+\}\}" \
         "$(ctl endpoint status -w json)"
     check "endpoint status -w fields" 3 "$(ctl endpoint status -w fields | grep -c '^"RaftIndex" :')"
     check_like "endpoint health -w json" "^\[(,?\{\"endpoint\":\"$host:[0-9]+\",\"health\":true,\"took\":\"[^\"]+\"\}){3}\]\$" "$(ctl endpoint health -w json)"
     check_like "endpoint health -w table" 'ENDPOINT +\| HEALTH +\| +TOOK +\| ERROR' "$(ctl endpoint health -w table)"
-    check_like "endpoint hashkv -w json" "^\[\{\"Endpoint\":\"$host:12379\",\"HashKV\":\{\"header\":.*\"hash\":[0-9]+,\"compact_revision\":-?[0-9]+" "$(ctl endpoint hashkv -w json)"
+    check_like "endpoint hashkv -w json" "^\[\{\"Endpoint\":\"$(endpoint 1)\",\"HashKV\":\{\"header\":.*\"hash\":[0-9]+,\"compact_revision\":-?[0-9]+" "$(ctl endpoint hashkv -w json)"
     check_like "endpoint hashkv -w table" 'ENDPOINT +\| +HASH' "$(ctl endpoint hashkv -w table)"
     check "endpoint hashkv -w fields" 3 "$(ctl endpoint hashkv -w fields | grep -c '"Hash" :')"
     # etcd 3.4 gives no header here.

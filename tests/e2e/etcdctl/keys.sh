@@ -142,14 +142,13 @@ compactions() {
 
 # A watch goes on when its server starts again, and misses nothing.
 restarts() {
-    local members round
-    members="n1=$(peer_url 1),n2=$(peer_url 2),n3=$(peer_url 3)"
+    local round
     asked=$(endpoint 3) launch_ctl restarted watch restart
     until [ -s "$scratch/restarted" ]; do at 1 put restart 0 >out; done
     for round in 1 2 3; do
-        finish n3 TERM
+        nodes stop 3
         at 1 put restart "while it was away, $round" >out
-        start_node 3 "$members"
+        start_node 3
         await_service "$(endpoint 3)"
         at 1 put restart "$round" >out
         await "$round" tail -n 1 "$scratch/restarted"

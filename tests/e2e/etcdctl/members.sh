@@ -28,7 +28,7 @@ members() {
     check_like "member promote of it" "in sync with leader" "$(ctl member promote "$id")"
     check_like "member add of the same" "Peer URLs already exists|member ID already exist" "$(ctl member add again --peer-urls="$(peer_url 4)")"
     other=http://localhost:52380
-    start_node 4 "$(sed -n 's/^ETCD_INITIAL_CLUSTER="\(.*\)"$/\1/p' <<<"$added")" --initial-cluster-state existing
+    start_node 4 --initial-cluster-state existing --initial-cluster "$(sed -n 's/^ETCD_INITIAL_CLUSTER="\(.*\)"$/\1/p' <<<"$added")"
     await "$id, started, n4, $(peer_url 4), $(client_url 4), true" member_line "$id"
     check "member list of a learner" "$id, started, n4, $(peer_url 4), $(client_url 4), true" "$(member_line "$id")"
     check_like "endpoint status of a learner" ", false, true, " "$(until_like ', false, true, ' at 4 endpoint status)"
@@ -48,9 +48,9 @@ members() {
     check_like "member remove" "^Member +$id removed from cluster +[0-9a-f]+$" "$(until_like removed ctl member remove "$id")"
     check "it is gone" "" "$(member_line "$id")"
     check_like "member remove, again" "member not found|Member +$id removed" "$(ctl member remove "$id")"
-    finish n4
+    nodes wait 4 || exit 1
     check "it has ended by itself" 3 "$(ctl member list | grep -c started)"
-    rm -rf "$scratch/n4.data"
+    nodes destroy 4
     adding_a_voter
 }
 

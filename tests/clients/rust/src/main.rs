@@ -1,7 +1,7 @@
 //! What the Rust client of etcd's API does, on three nodes of Quorate whose leader is killed meanwhile.
 //!
 //! ```text
-//! quorate-clients ENDPOINTS CLUSTER-DIRECTORY CLUSTER.SH TLS-ENDPOINT CA-FILE
+//! quorate-clients ENDPOINTS CLUSTER-DIRECTORY COMMAND.PY TLS-ENDPOINT CA-FILE
 //! ```
 //!
 //! tests/e2e/rust_client.sh starts the clusters and calls it. Every check has keys of its own. Ends with the line
@@ -36,7 +36,7 @@ impl Cluster {
         Ok(Client::connect(&self.endpoints, Some(options())).await?)
     }
 
-    /// Calls cluster.sh.
+    /// Calls tests/cluster/command.py.
     async fn call(&self, command: &str) -> Outcome {
         let mut process = tokio::process::Command::new(&self.script);
         let output = process.args([command, &self.directory]).output().await?;
@@ -84,7 +84,7 @@ macro_rules! checks {
 async fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [endpoints, directory, script, tls_endpoint, ca_file] = arguments.as_slice() else {
-        eprintln!("usage: quorate-clients ENDPOINTS CLUSTER-DIRECTORY CLUSTER.SH TLS-ENDPOINT CA-FILE");
+        eprintln!("usage: quorate-clients ENDPOINTS CLUSTER-DIRECTORY COMMAND.PY TLS-ENDPOINT CA-FILE");
         return ExitCode::from(2);
     };
     let cluster = Arc::new(Cluster {
