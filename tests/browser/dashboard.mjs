@@ -1,4 +1,4 @@
-// The dashboard in Chromium, against three real members: run.sh dashboard QUORATE [LOOPBACK_ADDRESS]
+// The dashboard in Chromium, against three real members: run.sh dashboard QUORATE
 
 import assert from "node:assert/strict";
 import { DESKTOP, PHONE, check, finish, launch, newPage, screenshot } from "./browser.mjs";
@@ -8,8 +8,8 @@ import { POD, checkUnits } from "./dashboard/units.mjs";
 const MARKUP = "<img src=x onerror=window.ran=1><marquee>";
 const CONFIG = '{"host":"db-1.internal","pool":10,"id":9007199254740993,"tls":true}';
 
-const [binary = "target/debug/quorate", host = "127.0.82.1"] = process.argv.slice(2);
-const cluster = new Cluster(binary, host, ["n1", "n2", "<u>n3"]);
+const [binary = "target/debug/quorate"] = process.argv.slice(2);
+const cluster = new Cluster(binary, ["n1", "n2", "<u>n3"]).startAll();
 const browser = await launch();
 const page = await newPage(browser);
 page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && page.errors.push(message.text()));
@@ -281,7 +281,7 @@ await check("without a majority the page says so, shows keys, and recovers", asy
   await press("Keys");
   await see("config/", ".entries");
   await press("Health");
-  cluster.members.filter(({ process }) => !process).forEach((member) => cluster.start(member));
+  cluster.startAll();
   await see("3 of 3 voters in step");
 });
 

@@ -1,4 +1,4 @@
-// Five incidents on three real members. The first page must name each cause: run.sh incidents QUORATE [LOOPBACK_ADDRESS]
+// Five incidents on three real members. The first page must name each cause: run.sh incidents QUORATE
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -10,9 +10,8 @@ import { Cluster, base64, eventually } from "./dashboard/cluster.mjs";
 
 const MARKUP = "<img src=x onerror=window.ran=1><marquee>";
 
-const [binary = "target/debug/quorate", host = "127.0.82.2"] = process.argv.slice(2);
-process.env.ETCD_QUOTA_BACKEND_BYTES = "6000000";
-const cluster = new Cluster(binary, host, ["n1", "n2", "n3"]);
+const [binary = "target/debug/quorate"] = process.argv.slice(2);
+const cluster = new Cluster(binary, ["n1", "n2", "n3"], "--quota-backend-bytes=6000000").startAll();
 const [n1, n2, n3] = cluster.members;
 const browser = await launch();
 const page = await newPage(browser);
@@ -149,7 +148,7 @@ await check("the prefix that fills the quota is named once, with its history, an
 });
 
 await check("a frozen member is named, and the others still report", async () => {
-  n3.process.kill("SIGSTOP");
+  process.kill(n3.pid, "SIGSTOP");
   try {
     await see(/^n3 .*frozen/, ".verdict");
     await look("frozen");
@@ -158,14 +157,14 @@ await check("a frozen member is named, and the others still report", async () =>
       assert.deepEqual([members.length, missing.map(({ name }) => name)], [2, ["n3"]]);
     });
   } finally {
-    n3.process.kill("SIGCONT");
+    process.kill(n3.pid, "SIGCONT");
   }
   await see("3 of 3 voters in step");
 });
 
 // strace delays the syncs of a running process. Some systems allow that only to root.
 const delay = ["-f", "-o/dev/null", "-etrace=fsync,fdatasync", "-einject=fsync,fdatasync:delay_enter=120s"];
-const strace = spawn("strace", [...delay, `-p${n2.process.pid}`], { stdio: ["ignore", "ignore", "pipe"] });
+const strace = spawn("strace", [...delay, `-p${n2.pid}`], { stdio: ["ignore", "ignore", "pipe"] });
 const isAttached = await new Promise((resolve) => {
   strace.stderr.on("data", (text) => /attached/.test(text) && resolve(true));
   strace.on("error", () => resolve(false)).on("exit", () => resolve(false));
@@ -187,7 +186,7 @@ await check("events and plots stay when all members are killed, and come back wi
   await see("No member answers");
   assert.equal(await page.locator(".plots canvas").count(), 9);
   await page.locator(".events li").first().waitFor();
-  cluster.members.forEach((member) => cluster.start(member));
+  cluster.startAll();
   await see("3 of 3 voters in step");
   await page.reload();
   for (const text of ["n2 ended without a clean stop", "has the alarm NOSPACE", "One client causes"]) await seeEvent(text);

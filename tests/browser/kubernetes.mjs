@@ -1,5 +1,5 @@
 // The dashboard as a Kubernetes operator uses it: through `quorate dashboard`, with client certificates, and with one
-// of two members in reach. run.sh kubernetes QUORATE [LOOPBACK_ADDRESS]. It needs openssl.
+// of two members in reach. run.sh kubernetes QUORATE. It needs openssl.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -9,16 +9,16 @@ import { connect } from "node:http2";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { DESKTOP, PHONE, check, finish, launch, newPage, screenshot } from "./browser.mjs";
-import { eventually } from "./dashboard/cluster.mjs";
+import { Cluster, eventually } from "./dashboard/cluster.mjs";
 
 const MARKUP = "<img src=x onerror=window.ran=1>";
 const PASSWORD = "hunter2";
 
 const binary = resolve(process.argv[2] ?? "target/debug/quorate");
-const host = process.argv[3] ?? "127.0.83.1";
+const cluster = new Cluster(binary, ["n1", "n2"]);
+const [{ host }, second] = cluster.members;
 const directory = mkdtempSync(join(tmpdir(), "quorate-kubernetes it's-"));
 const children = [];
-for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 process.on("exit", () => {
   children.forEach((child) => child.kill("SIGKILL"));
   rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
@@ -39,31 +39,22 @@ function certify(name, ...words) {
 
 certify("ca");
 for (const name of ["member", "root"]) {
-  const extensions = [`subjectAltName=IP:${host}`, "basicConstraints=CA:FALSE"].flatMap((text) => ["-addext", text]);
+  const extensions = [`subjectAltName=IP:${host},IP:${second.host}`, "basicConstraints=CA:FALSE"].flatMap((text) => ["-addext", text]);
   certify(name, "-CA", "ca.crt", "-CAkey", "ca.key", ...extensions);
 }
-for (const place of [1, 2]) {
+for (const member of cluster.members) {
   const flags = {
-    name: `n${place}`,
-    "data-dir": `n${place}`,
-    "listen-client-urls": `https://${host}:1${place}379`,
     // Nothing listens here, as behind a tunnel.
-    "advertise-client-urls": `https://${host}:1${place}378`,
-    "listen-peer-urls": `http://${host}:1${place}380`,
-    "initial-advertise-peer-urls": `http://${host}:1${place}380`,
-    "initial-cluster": `n1=http://${host}:11380,n2=http://${host}:12380`,
-    "cert-file": "member.crt",
-    "key-file": "member.key",
-    "trusted-ca-file": "ca.crt",
-    "client-cert-auth": true,
-    "election-timeout": 5000,
-    "bcrypt-cost": 4,
-    "log-level": "error",
+    "--advertise-client-urls": `https://${member.host}:26378`,
+    "--cert-file": join(directory, "member.crt"),
+    "--key-file": join(directory, "member.key"),
+    "--trusted-ca-file": join(directory, "ca.crt"),
+    "--election-timeout": 5000,
   };
-  start(["start", ...Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`)]);
+  cluster.start(member, "--client-cert-auth", ...Object.entries(flags).flat());
 }
 
-const reach = [`--endpoints=${host}:11379`, "--cacert=ca.crt", "--command-timeout=60s"];
+const reach = [`--endpoints=${host}:26379`, "--cacert=ca.crt", "--command-timeout=60s"];
 const ctl = (words, input) => run(binary, ["ctl", ...reach, "--cert=root.crt", "--key=root.key", ...words], { input });
 const exists = (path) => ctl(["get", "--keys-only", `/registry/${path}`]) !== "";
 
@@ -137,7 +128,7 @@ await check("the certificate logs in, and one member brings the figures of both"
 
 await check("the certificate of a reverse proxy logs nobody in under /dashboard/", async () => {
   const [ca, cert, key] = ["ca.crt", "root.crt", "root.key"].map((name) => readFileSync(join(directory, name)));
-  const session = connect(`https://${host}:11379`, { ca, cert, key });
+  const session = connect(`https://${host}:26379`, { ca, cert, key });
   async function statusOf(path) {
     const call = session.request({ ":method": "POST", ":path": path, "content-type": "application/json", "quorate-ctl": "1" });
     return (await once(call.end("{}").resume(), "response"))[0][":status"];

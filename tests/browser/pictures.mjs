@@ -1,4 +1,4 @@
-// Takes the two pictures of the README: tests/browser/run.sh pictures QUORATE [LOOPBACK_ADDRESS]
+// Takes the two pictures of the README: tests/browser/run.sh pictures QUORATE
 
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -42,8 +42,8 @@ async function laboratory(page) {
   await server.stop();
 }
 
-async function dashboard(page, binary, host) {
-  const cluster = new Cluster(binary, host, ["n1", "n2", "n3"]);
+async function dashboard(page, binary) {
+  const cluster = new Cluster(binary, ["n1", "n2", "n3"]).startAll();
   const leader = await eventually(() => cluster.leader());
   for (let n = 0; n < 300; n += 1) await eventually(() => cluster.put(`config/${n % 120}`, "x".repeat(500)));
   await sleep(2000);
@@ -53,11 +53,11 @@ async function dashboard(page, binary, host) {
   await save(page, "dashboard");
 }
 
-const [binary, host = "127.0.83.1"] = process.argv.slice(2);
+const [binary] = process.argv.slice(2);
 const browser = await launch();
 try {
   await laboratory(await newPage(browser, WINDOW));
-  await dashboard(await newPage(browser, WINDOW), binary, host);
+  await dashboard(await newPage(browser, WINDOW), binary);
 } finally {
   await browser.close();
 }

@@ -1,10 +1,13 @@
-// Three real members on loopback, and a client of their JSON gateway.
+// Real members from tests/cluster/command.py, and a client of their JSON gateway.
 
-import { spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { execFileSync, spawnSync } from "node:child_process";
+import { randomUUID } from "node:crypto";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+
+const LAUNCHER = fileURLToPath(new URL("../../cluster/command.py", import.meta.url));
 
 export const base64 = (data) => Buffer.from(data).toString("base64");
 
@@ -20,48 +23,46 @@ export async function eventually(attempt) {
 }
 
 export class Cluster {
-  /** All members but the last allow edits. They end with this process. */
-  constructor(binary, host, names) {
-    this.binary = binary;
-    this.directory = mkdtempSync(join(tmpdir(), "quorate-dashboard-"));
-    this.members = names.map((name, place) => ({
-      name,
-      place,
-      url: `http://${host}:${12379 + 10 * place}`,
-      peer: `http://${host}:${12380 + 10 * place}`,
-    }));
-    for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
-    process.on("exit", () => {
-      this.members.forEach((member) => this.kill(member));
-      rmSync(this.directory, { recursive: true, force: true, maxRetries: 5 });
+  /** Starts no member yet. The members and the directory end with this process. */
+  constructor(binary, names, ...flags) {
+    this.flags = ["--bcrypt-cost=4", "--log-level=error", ...flags];
+    this.directory = join(tmpdir(), `quorate-dashboard-${randomUUID()}`);
+    const network = this.command("open", process.pid, binary, ...names);
+    this.members = names.map((name, place) => {
+      const host = `${network}.${place + 1}`;
+      return { name, number: place + 1, host, url: `http://${host}:26379` };
     });
-    this.members.forEach((member) => this.start(member));
+    for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+    process.on("exit", (code) => {
+      // After Ctrl-C the launcher has already closed the cluster, so these may fail.
+      for (const verb of code ? ["log", "close"] : ["close"]) {
+        spawnSync(LAUNCHER, [verb, this.directory], { stdio: ["ignore", "inherit", "ignore"] });
+      }
+    });
   }
 
-  start(member) {
-    const flags = {
-      name: member.name,
-      "data-dir": join(this.directory, String(member.place)),
-      "listen-client-urls": member.url,
-      "advertise-client-urls": member.url,
-      "listen-peer-urls": member.peer,
-      "initial-advertise-peer-urls": member.peer,
-      "initial-cluster": this.members.map(({ name, peer }) => `${name}=${peer}`).join(),
-      "dashboard-edits": member !== this.members.at(-1),
-      "bcrypt-cost": 4,
-      "log-level": "error",
-    };
-    const words = Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`);
-    member.process = spawn(this.binary, ["start", ...words], { stdio: ["ignore", "ignore", "inherit"] });
-    member.process.unref();
+  command(verb, ...words) {
+    return String(execFileSync(LAUNCHER, [verb, this.directory, ...words.map(String)])).trim();
+  }
+
+  /** Starts the members that do not run. All but the last allow edits. */
+  startAll() {
+    for (const member of this.members.filter(({ pid }) => !pid)) {
+      this.start(member, `--dashboard-edits=${member !== this.members.at(-1)}`);
+    }
+    return this;
+  }
+
+  start(member, ...flags) {
+    member.pid = Number(this.command("start", member.number, ...this.flags, ...flags));
   }
 
   kill(member) {
-    member.process?.kill("SIGKILL");
-    member.process = null;
+    this.command("kill", member.number);
+    delete member.pid;
   }
 
-  async call(method, body = {}, member = this.members.find(({ process }) => process)) {
+  async call(method, body = {}, member = this.members.find(({ pid }) => pid)) {
     const headers = this.token ? { authorization: this.token } : {};
     const response = await fetch(`${member.url}/v3/${method}`, {
       method: "POST",
@@ -83,7 +84,7 @@ export class Cluster {
   }
 
   async leader() {
-    for (const member of this.members.filter(({ process }) => process)) {
+    for (const member of this.members.filter(({ pid }) => pid)) {
       const { leader, header } = await this.call("maintenance/status", {}, member);
       if (leader === header.member_id) return member;
     }
