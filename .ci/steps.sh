@@ -41,13 +41,13 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,backup,exams,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py})
+    local python=(tests/{cluster,kubernetes,released,docs,healing,backup,exams,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/train.py)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
         check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{cluster,exams,kubernetes,released,systems}/*.sh \
-            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,train,kubernetes/generate}
+            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"

@@ -87,7 +87,7 @@ class Node:
     name: str
     host: str
     folder: Path
-    # They override the launcher's own. The words `--cert-file` and `--peer-cert-file` turn its URLs into https.
+    # These flags override the launcher's own. `--cert-file` and `--peer-cert-file` turn its URLs into https.
     flags: list[str] = field(default_factory=list)
     is_witness: bool = False
     # The words before the command that starts it.

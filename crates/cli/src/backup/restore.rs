@@ -21,8 +21,8 @@ Examples:
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
 Stop the old cluster first. Then restore each member on its own machine, before you start any. \
-In a managed cluster, restore only one, without --initial-cluster: the others join it. \
 Use the same --revision and the same other flags, except for --name, --initial-advertise-peer-urls and --data-dir. \
+In a managed cluster, restore only one member, without --initial-cluster: the others join it. \
 The new cluster may use the same --backup-url. If clients have seen later revisions, as Kubernetes has, add \
 --bump-revision 1000000000 --mark-compacted.";
 
