@@ -30,7 +30,7 @@ pub(super) struct ApplyLoop<M: Machine> {
     pub(super) supervising: Option<Supervising>,
     /// `None` without a continuous backup.
     pub(super) archiving: Option<Arc<Archiving>>,
-    /// The callers whose snapshot waits for its turn.
+    /// The callers of `BeginSnapshot`. They wait while the snapshot does, because other members have paused applying.
     pub(super) askers: Vec<oneshot::Sender<Option<EntryId>>>,
     /// Bytes applied since the main loop was last woken.
     pub(super) unreported: u64,

@@ -25,12 +25,12 @@ pub(super) struct MainLoop<M: Machine> {
     pub(super) queues: Arc<Queues<M>>,
     status: watch::Sender<Arc<Status>>,
     ticker: Ticker,
-    /// Grows while the loop runs, which shows that it is not stuck.
+    /// Counts the turns of the loop that had a tick. Health reads it to see whether the loop is stuck.
     pub(super) ticks: Arc<AtomicU64>,
     /// The ticks by which the first election timeout is shortened. `None` once that is done.
     head_start: Option<u32>,
     upkeep: UpkeepTimer,
-    /// `None` once it is done.
+    /// The comparison of the members in the settings with those in the log. `None` once done, or if the node joins.
     settings_check: Option<SettingsCheck>,
     /// The start of the node, if leaders hold leases. The core then needs the time.
     leases_since: Option<Instant>,

@@ -100,18 +100,20 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) archiving: Option<Arc<Archiving>>,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
+    /// The id by which clients know a managed cluster, whose own id is random.
     pub(crate) cluster_alias: Option<ClusterId>,
     pub(crate) incarnation: Incarnation,
-    /// The kind of the machine.
+    /// The kind of the machine, for the header of a backup.
     pub(crate) kind: Option<String>,
-    /// `None` in the server.
+    /// `None` in the server, which has its own metrics.
     pub(crate) metrics: Option<Arc<Metrics>>,
     pub(crate) peer_address: Option<SocketAddr>,
-    /// `None` for a node without sockets.
+    /// The requests between this node's program and those of its peers. `None` for a node without sockets.
     pub(crate) requests: Option<Arc<Requests>>,
     pub(crate) request_timeout: Duration,
     pub(crate) election_timeout: Duration,
-    /// The free bytes below which its disk is short of room.
+    /// The free bytes that the node needs for its work. A managed member uses this to decide whether the data that it
+    /// has set aside leaves enough room.
     pub(crate) least_free: u64,
     /// `None` for a node in memory, or on a disk that the program has given.
     pub(crate) directory: Option<Arc<OsDisk>>,

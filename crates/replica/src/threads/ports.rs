@@ -36,7 +36,7 @@ pub(crate) enum ApplyWork<M: Machine> {
     Task(ApplyTask<Proposer<M>, Reader<M>>),
     /// Answers a query from the present state.
     Local(Reader<M>),
-    /// Begins a snapshot, and returns its last entry.
+    /// Begins a snapshot, and returns its last entry before it is saved. Returns `None` if none was begun.
     BeginSnapshot(oneshot::Sender<Option<EntryId>>),
     /// Makes a snapshot due, because the last one keeps garbage or damage on the disk.
     RequestSnapshot,

@@ -18,11 +18,14 @@ use crate::transport::Deliver;
 pub(super) struct Queues<M: Machine> {
     pub(super) inbox: Arc<Inbox<M>>,
     pub(super) log: Queue<LogWork>,
+    /// The core's requests for old entries of the log. Clients' reads do not come here.
     pub(super) reads: Queue<ReadLog>,
     pub(super) apply: Arc<Queue<ApplyWork<M>>>,
     /// Its thread also writes the progress file.
     pub(super) snapshots: Queue<SnapshotWork>,
+    /// Wakes the thread that maintains the segments.
     pub(super) segments: Arc<Queue<()>>,
+    /// Carries no work: it is only closed, to end the repair thread.
     pub(super) repairs: Queue<()>,
     pub(super) stop_signal: Arc<StopSignal<M>>,
 }

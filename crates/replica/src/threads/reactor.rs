@@ -21,6 +21,7 @@ use crate::transport::{RunningTransport, Transport};
 /// A single-threaded runtime with the loop's timers, and with the transport if the node has sockets.
 pub(super) struct Reactor {
     tick: Pin<Box<Sleep>>,
+    /// Ends the wait for a full batch of requests.
     gathered: Pin<Box<Sleep>>,
     delayed: Pin<Box<Sleep>>,
     transport: Option<RunningTransport>,

@@ -23,7 +23,7 @@ pub(crate) struct Asker<M: Machine>(oneshot::Sender<Answered<M>>);
 pub(crate) enum Read<M: Machine> {
     /// A query, which is answered once that index is applied.
     Query(Reader<M>),
-    /// A caller that wants the index itself.
+    /// A caller that wants the index itself: a backup, whose snapshot must include that entry.
     Index(oneshot::Sender<Result<quorate_raft::Index, Failure>>),
 }
 

@@ -11,7 +11,8 @@ use crate::machine::Machine;
 /// The reason why the node ends. The first one is kept.
 pub(crate) struct StopSignal<M: Machine> {
     reason: OnceLock<Stopped>,
-    /// True if a caller waits for the end, and nothing has failed.
+    /// True if a caller waits for the end, and nothing has failed. A machine with a supervisor then saves a last
+    /// snapshot, so that the next start need not apply the log again.
     is_in_good_order: AtomicBool,
     inbox: Arc<Inbox<M>>,
     directory: String,

@@ -1,4 +1,5 @@
-//! The ticks of a machine's supervisor, on the apply thread.
+//! The ticks of a machine's supervisor, on the apply thread. The supervisor gives a typed machine its versions, time
+//! and timers, and compares the members. The entries that a tick returns are proposed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -29,9 +29,10 @@ use crate::transport::Transport;
 /// All threads of a node but its loop, and the resources that must outlive them.
 pub(super) struct Workers<M: Machine> {
     queues: Arc<Queues<M>>,
+    /// Disconnects the node from its local network when dropped. `None` for a node with sockets.
     courier: Option<LocalStopper>,
     threads: Vec<JoinHandle<()>>,
-    /// The apply loop, once its thread has ended.
+    /// The apply loop, kept after its thread has ended in order to save a last snapshot.
     applied: Arc<Mutex<Option<ApplyLoop<M>>>>,
     /// For the apply loop, until it is started.
     pub(super) supervising: Option<Supervising>,

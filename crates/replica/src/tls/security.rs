@@ -137,7 +137,7 @@ impl Security {
         }
     }
 
-    /// The certificates in use, each with its name and its dates in seconds since 1970.
+    /// The certificates in use, each with its name and its dates in seconds since 1970. Health warns of their expiry.
     pub(crate) fn validities(&self) -> Vec<(&'static str, std::ops::RangeInclusive<i64>)> {
         let Some(validity) = self.acceptor.validity() else {
             return Vec::new();

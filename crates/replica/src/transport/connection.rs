@@ -394,7 +394,8 @@ impl Connection {
         self.version >= frame::PINGS_SINCE
     }
 
-    /// True if both ends support lists of segments. Valid after the handshake.
+    /// True if both ends support lists of segments, and so requests for copies of records or for a snapshot. Valid
+    /// after the handshake.
     pub(super) fn has_lists(&self) -> bool {
         self.version >= frame::LISTS_SINCE
     }

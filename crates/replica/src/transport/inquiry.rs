@@ -46,7 +46,8 @@ pub enum Recognition {
     Unknown,
     /// A running group has added the node, and waits for its first start.
     Expected(Box<Introduced>),
-    /// The member at this address was in contact with the node before, so the node has lost its data.
+    /// The member at this address was in contact with the node before, so the node has lost its data. The server then
+    /// refuses to start.
     Remembered(String),
 }
 
@@ -181,7 +182,8 @@ fn first_to_remember(answers: Answers) -> Option<String> {
     remembering.map(|(member, _)| member)
 }
 
-/// The id of the cluster according to the first of the other nodes in `config` that answers.
+/// The id of the cluster according to the first of the other nodes in `config` that answers. A library's node that
+/// joins with an empty directory adopts it.
 pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
     let security = PeerCredentials::of(config).open().ok()?;
     let others = config.peers.iter().filter(|(node, _)| **node != config.node);

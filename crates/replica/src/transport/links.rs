@@ -1,6 +1,6 @@
 //! What this node knows of its connections to each peer, and the reports that members send each other.
 //!
-//! - A report is opaque here. The latest one goes to every peer four times a second, on the stream of signals.
+//! - A health report is opaque here. The latest one goes to every peer four times a second, on the stream of signals.
 //! - Any thread may ask. No lock is held during I/O.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub(crate) struct Links {
 pub(crate) struct Link {
     /// The peer's latest report, with the time of its arrival.
     pub(crate) report: Option<(Bytes, Instant)>,
-    /// The latest time at which bytes of the peer's messages were known to arrive.
+    /// The latest time at which bytes of the peer's messages were known to arrive. Health takes it as a sign of life.
     pub(crate) heard: Option<Instant>,
     /// False if the peer's release sends no reports. `None` before the first handshake.
     pub(crate) has_reports: Option<bool>,
@@ -109,7 +109,8 @@ impl Links {
         self.starts.borrow().get(&peer).map(StartRecord::name)
     }
 
-    /// The connections to other addresses than the roster's: the address in use, and the roster's.
+    /// The connections to other addresses than the roster's: the address in use, and the roster's. Health warns of
+    /// them.
     pub(crate) fn outdated(&self) -> Vec<(String, String)> {
         let (roster, links) = (Arc::clone(&self.roster.borrow()), self.links.lock());
         let contacts = roster.contacts().iter();

@@ -30,6 +30,7 @@ use crate::storage::{AtAddress, KnownPeers, OldCopy, ProgressFile, StorageError}
 /// The state of the checks that detect an outdated data directory, here or on a peer.
 pub(super) struct StartChecks {
     pub(super) admission: Mutex<Admission>,
+    /// This node's progress file. It has the present start, and records that the directory is outdated.
     pub(super) own: ProgressFile,
     /// Ends the wait of [`run`].
     pub(super) save_now: Notify,

@@ -9,9 +9,10 @@
 //!   is kept.
 //! - A connection begins with a handshake. A node of another cluster, for another node, or without a common
 //!   protocol version is refused with the reason.
-//! - A peer that misbehaves only loses its connection. This node ends because of its peers in three cases only:
+//! - A peer that misbehaves only loses its connection. This node ends because of its peers in these cases:
 //!   more than half of the other voters say that it was removed, one of them knows that its data directory is
-//!   outdated (see `memory`), or a term has a second leader, which means that a member has forgotten its vote.
+//!   outdated (see `memory`), a survivor has begun a new cluster while this node has no leader, or a term has a second
+//!   leader, which means that a member has forgotten its vote.
 //! - The members in the present configuration are dialed, and may connect. Others are refused, but may send an
 //!   inquiry in order to join. A node that is behind lets in the members that it has not heard of (`later_members`).
 //! - With TLS, both ends show certificates that prove who they are (see `tls`).
@@ -82,15 +83,17 @@ pub(crate) trait Deliver: Send + Sync + 'static {
     fn receive(&self, envelopes: &mut Vec<Envelope>) -> usize;
     /// A transfer of a snapshot has ended.
     fn snapshot_sent(&self, sent: SnapshotSent);
-    /// The file of a snapshot that was to be sent is damaged.
+    /// The file of a snapshot that was to be sent is damaged. The node writes a new one.
     fn snapshot_damaged(&self, id: EntryId);
     /// A peer needs a newer snapshot than this node has.
     fn snapshot_wanted(&self);
-    /// A peer's host refuses connections.
+    /// A peer's host refuses connections, so its process has ended. If it was the leader, a follower campaigns without
+    /// waiting for the whole election timeout.
     fn peer_gone(&self, peer: NodeId);
-    /// Messages to or from a peer wait behind large ones.
+    /// Messages to or from a peer wait behind large ones. If it is the leader, a follower takes its answers for late,
+    /// not for lost.
     fn peer_busy(&self, peer: NodeId);
-    /// This node has no place in the group any more.
+    /// Stops this node: it was removed, or a survivor has begun a new cluster.
     fn leave(&self, why: Stopped);
     /// The node cannot go on.
     fn fail(&self, why: &dyn std::fmt::Display);
@@ -154,11 +157,12 @@ struct TransportContext {
     /// The start from which all timers count, as in the [`Outbox`].
     origin: Instant,
     identity: Identity,
+    /// The program that runs the node, so that advice in messages names its own settings and commands.
     host: Host,
     is_managed: bool,
     /// True while the node fetches a snapshot before its start, and so admits no peer.
     is_repairing: AtomicBool,
-    /// A random number that identifies this run of the node.
+    /// A random number that identifies this run of the node, so that no peer combines snapshot chunks from two runs.
     life: u64,
     roster: watch::Receiver<Arc<Roster>>,
     later_members: Arc<later_members::Signs>,
@@ -179,7 +183,7 @@ struct TransportContext {
     observer: Option<Arc<dyn Observer>>,
     /// Receives snapshots.
     receiver: OffLoop<Receiver>,
-    /// The number of streams on which snapshots were offered.
+    /// The number for the next stream on which a snapshot arrives, by which `receiver` tells the streams apart.
     streams: AtomicU64,
     /// The first known directory of each peer, for writing to the disk.
     recorder: OffLoop<KnownPeers>,
@@ -187,7 +191,8 @@ struct TransportContext {
     start_checks: Arc<StartChecks>,
     /// Wakes the dialer of a peer that has just connected to this node.
     arrivals: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
-    /// The peers that came with another directory than at first.
+    /// The peers that came with another directory than at first. If the rest are no majority, the operator is told that
+    /// this node may be the last with the data.
     lost_directories: Mutex<BTreeSet<NodeId>>,
 }
 

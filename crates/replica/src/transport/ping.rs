@@ -1,4 +1,4 @@
-//! Measures the round trip to a peer by pings on the stream of messages.
+//! Measures the round trip to a peer by pings on the stream of messages. The result only goes to the observer.
 //!
 //! - Only one ping at a time is under way: a peer that does not answer gets no more of them.
 //! - A ping waits behind the messages that were sent before it, as an entry would.

@@ -96,7 +96,8 @@ async fn ask_one(address: &str, security: Option<&Security>) -> Result<ProcessSt
 pub(crate) struct Waiting {
     /// `None` while it has usable data, and gives no answer.
     pub(crate) process_status: Mutex<Option<ProcessStatus>>,
-    /// The cluster of a node that has dialed this process as a member.
+    /// The cluster of a node that has dialed this process as a member. While such calls come, the process begins no new
+    /// cluster.
     pub(crate) caller: Mutex<Option<ClusterId>>,
 }
 

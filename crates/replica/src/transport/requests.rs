@@ -63,7 +63,8 @@ pub(crate) struct Requests {
 pub(crate) struct Listed {
     /// Encodes the member's process status.
     pub(crate) process_status: Box<dyn Fn() -> Bytes + Send + Sync>,
-    /// Returns the addresses in its list of members.
+    /// Returns the addresses in its list of members. This node also asks there who the members are, because all those
+    /// in its log may have lost their data.
     pub(crate) addresses: Box<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
@@ -98,7 +99,7 @@ impl Requests {
         )
     }
 
-    /// Makes the member a managed one.
+    /// Lets the transport of a managed member answer questions for its process status, and read its list of members.
     pub(crate) fn set_listed(&self, listed: Listed) {
         self.listed.get_or_init(|| listed);
     }

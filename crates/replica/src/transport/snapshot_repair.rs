@@ -213,5 +213,6 @@ impl Deliver for Failure {
     }
 }
 
-/// The time in which transfers are begun, in multiples of the transport's timeout: ten election timeouts.
+/// The time for which a starting node asks for a snapshot, in multiples of the transport's timeout: ten election
+/// timeouts. A transfer that has begun may take longer.
 const TIMEOUT: u32 = 5;
