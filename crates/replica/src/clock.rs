@@ -1,4 +1,7 @@
 //! The clocks of this machine, read for [`LeaseClock`], and the cluster's time.
+//!
+//! If the clocks disagree on the time that has passed, as after a suspend, a leader gives up its lease. The cluster's
+//! time is separate from leases: commands are stamped with it.
 
 use std::time::{Duration, Instant, SystemTime};
 

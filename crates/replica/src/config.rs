@@ -132,7 +132,8 @@ pub struct Config {
     /// True if the membership follows a list (see `managed`), so that a member that lost its data rejoins by itself.
     #[doc(hidden)]
     pub is_managed: bool,
-    /// True if that list has other members.
+    /// True if that list has other members. A node that is alone in its log then does not elect itself at once: the log
+    /// may be a copy from before they joined.
     #[doc(hidden)]
     pub has_listed_peers: bool,
     /// The id by which clients know a managed cluster, whose own id is random.

@@ -16,7 +16,7 @@ pub enum Host {
 }
 
 impl Host {
-    /// The way to change a member's address.
+    /// The call or command that changes a member's address, for advice in messages.
     pub(crate) fn update_member(self) -> &'static str {
         match self {
             Self::Library => "`Replica::change_members`",
@@ -24,7 +24,7 @@ impl Host {
         }
     }
 
-    /// The way to replace a member.
+    /// The call or command that replaces a member, for advice in messages.
     pub(crate) fn replace_member(self) -> &'static str {
         match self {
             Self::Library => "`Replica::replace`",

@@ -3,6 +3,7 @@
 //! - Taking swaps two vectors under the lock: its cost does not grow with the number of items, and memory is
 //!   reused.
 //! - Items that were pushed before the queue was closed can still be taken.
+//! - A `Queue<()>` serves as a stop signal: a thread sleeps in `take` until its deadline, or until the queue closes.
 
 use std::time::Instant;
 
@@ -94,6 +95,7 @@ impl<T> Queue<T> {
     }
 
     /// The number of the batch on which the taker works. `None` while it waits for items.
+    /// The health thread uses it to tell an apply thread that hangs from one that is idle.
     pub(crate) fn batch_in_work(&self) -> Option<u64> {
         let state = self.state.lock();
         state.is_in_work.then_some(state.batches)

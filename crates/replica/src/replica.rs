@@ -508,7 +508,7 @@ impl<M: Machine> Replica<M> {
         self.shared.node
     }
 
-    /// The random id of this node's data directory.
+    /// The random id of this node's data directory. It reveals that a node has lost its directory and has a new one.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.shared.incarnation

@@ -27,6 +27,7 @@ pub(crate) fn open(machine: &mut impl Machine, directory: &Path) -> io::Result<(
 }
 
 /// Opens a copy of a stopped node's store, in a temporary folder beside the path `beside`.
+/// Dropping the result deletes the copy, so keep it while the machine is in use.
 pub(crate) fn open_copy(
     machine: &mut impl Machine,
     data_dir: &Path,

@@ -28,6 +28,7 @@ use crate::threads::NoResponse;
 pub(crate) struct Supervision {
     pub(crate) notices: Arc<Notices>,
     /// What each peer has said about the machine that it runs, in its health report.
+    /// The supervisor decides from this when a new version can take effect.
     pub(crate) programs: Mutex<BTreeMap<NodeId, Program>>,
     /// The version in effect and the last change, for those who wait for one of them.
     pub(crate) progress: watch::Sender<(Option<u32>, u64)>,
@@ -124,6 +125,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// The long work for which this node applies no commands at present.
+    /// The client port turns proposals and queries away meanwhile, so that clients try another member.
     pub(crate) fn pause(&self) -> Option<Pause> {
         self.shared.supervision.as_ref()?.notices.pause()
     }

@@ -22,6 +22,7 @@ use crate::transport::roster::host_of;
 /// An open connection. Dropping it closes it, after the requests that are queued.
 pub(super) struct Connection {
     pub(super) address: String,
+    /// The member's first message, by which the client checks the cluster's id and the size of each request.
     pub(super) welcome: Welcome,
     unsent: mpsc::Sender<Bytes>,
     waiting: Arc<Waiting>,

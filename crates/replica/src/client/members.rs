@@ -109,7 +109,7 @@ impl Members {
             .take_if(|present| Arc::ptr_eq(present, connection))
             .is_some()
         {
-            // The sort is stable.
+            // This moves the address to the end. The sort is stable, so the others keep their order.
             self.addresses
                 .lock()
                 .sort_by_key(|address| *address == connection.address);

@@ -64,7 +64,7 @@ pub(super) enum Answer {
 pub(super) struct Welcome {
     pub(super) cluster: u64,
     pub(super) max_request_bytes: u64,
-    /// The id in the settings of a managed cluster.
+    /// The id in the settings of a managed cluster. Clients recognize it by this id, because `cluster` is random.
     pub(super) alias: Option<u64>,
 }
 

@@ -11,12 +11,13 @@ use parking_lot::{Mutex, RwLock};
 use quorate_node::health::{Finding, Verdict};
 use quorate_raft::NodeId;
 
-/// The latest verdict, and the findings that the application has set.
+/// The latest verdict, and the findings that the application and other parts of the node have set for the next one.
 pub(crate) struct Board {
-    /// With the time at which it was made.
+    /// The verdict and the time at which it was made. One that is too old reads as "unknown".
     verdict: RwLock<(Arc<Verdict>, Instant)>,
     given: Mutex<BTreeMap<&'static str, Vec<Finding>>>,
     /// The proposals of unknown outcome since the last one that succeeded.
+    /// If the count keeps growing, the verdict reports this member as failing.
     pub(super) lost_proposals: AtomicU64,
 }
 

@@ -1,4 +1,5 @@
 //! A disk that notes the beginning and the end of each call, on whichever thread it is made.
+//! The health thread learns from this that the disk is slow or hangs, even while a call has not returned.
 
 use std::io;
 use std::path::Path;

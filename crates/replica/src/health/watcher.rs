@@ -27,13 +27,14 @@ use crate::storage::Snapshots;
 use crate::supervision::Supervision;
 use crate::transport::{Link, LinkState, LinkStep, Links};
 
-/// The way in which reports travel.
+/// The links over which this node exchanges health reports with its peers.
 pub(crate) enum Peers {
     Sockets(Arc<Links>),
     Local(LocalNetwork),
 }
 
 /// Returns the certificates for peers that are in use, each with its name and its dates in seconds since 1970.
+/// The watcher uses the dates to warn of expiry.
 pub(crate) type Certificates = Box<dyn Fn() -> Vec<(&'static str, RangeInclusive<i64>)> + Send>;
 
 /// The parts of a node that are measured. `W` is the work of its apply thread.
@@ -42,14 +43,16 @@ pub(crate) struct Sources<W> {
     pub(crate) peers: Peers,
     pub(crate) certificates: Certificates,
     pub(crate) disk: Arc<DiskActivity>,
+    /// True while the log has its reserve of disk space. Without it, the disk is reported as full.
     pub(crate) has_log_reserve: Arc<AtomicBool>,
     pub(crate) snapshots: Snapshots,
     pub(crate) apply: Arc<Queue<W>>,
-    /// Grows with each tick of the main loop.
+    /// The number of ticks of the main loop. If it stops growing, the loop hangs.
     pub(crate) ticks: Arc<AtomicU64>,
     pub(crate) supervision: Option<Arc<Supervision>>,
     pub(crate) archiving: Option<Arc<Archiving>>,
     /// Asks the main loop to transfer the leadership, and does not wait for it.
+    /// A leader calls it when only the given member can commit.
     pub(crate) hand_over: Box<dyn Fn(NodeId) + Send>,
 }
 
@@ -60,6 +63,7 @@ pub(crate) struct Watcher<W> {
     origin: Instant,
     monitor: Monitor,
     clock: ClusterClock,
+    /// Finds the findings that have begun or ended, so that only changes are logged.
     journal: Journal,
     /// The batch that the apply thread works on, and the index that it has reached.
     apply: Unchanged<Option<(u64, Index)>>,

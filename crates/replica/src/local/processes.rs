@@ -14,7 +14,7 @@ pub(crate) type Answering = dyn Fn() -> Option<ProcessStatus> + Send + Sync;
 #[derive(Default)]
 pub(super) struct Process {
     disk: MemDisk,
-    /// Its latest node, whose links it shares.
+    /// Its latest node. Cutting that node's links also cuts this process off from the questions of others.
     node: Option<NodeId>,
     answering: Option<Weak<Answering>>,
 }
@@ -26,7 +26,7 @@ impl LocalNetwork {
         self.processes.lock().remove(address);
     }
 
-    /// The place of a new process, which takes over the disk of the last one at this address.
+    /// Creates a process, which takes over the disk of the last one at this address.
     pub(crate) fn process(&self, address: String) -> LocalProcess {
         let mut all = self.processes.lock();
         let disk = &mut all.entry(address.clone()).or_default().disk;

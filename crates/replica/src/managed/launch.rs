@@ -45,7 +45,7 @@ pub trait Launcher {
     /// The work that makes the data directory `into`, for a new cluster of this member alone with random ids.
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, Self::Error>;
 
-    /// The `StartError` inside `error`, if there is one.
+    /// The `StartError` inside `error`, if there is one. It is checked for damage that the member can get past.
     fn cause(error: &Self::Error) -> Option<&StartError>;
 
     /// The error of a survivor whose job has failed.
@@ -67,7 +67,7 @@ pub enum Origin {
 
 /// Work for a thread that may block.
 pub type Job = Box<dyn FnOnce() -> Result<(), Box<dyn Error + Send + Sync>> + Send>;
-/// A callback that gets the bytes that a restore has read so far, and the total.
+/// A callback that gets the bytes that a restore has read so far, and the total. `Break` cancels the restore.
 pub type Progress = Box<dyn Fn(u64, u64) -> ControlFlow<()> + Send>;
 
 impl Managed {
@@ -113,6 +113,7 @@ impl Managed {
         let archive = config.archive.clone();
         // `wait` consumes `config`, which frees the peer port for the node.
         let next = self.wait(next, config, &questioner).await?;
+        // If this future is dropped, so is this value, which cancels a restore on its blocking thread.
         let is_wanted = Arc::new(());
         let origin = match next {
             Next::Retry => return Ok(None),

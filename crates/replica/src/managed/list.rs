@@ -17,9 +17,9 @@ use super::blocking;
 pub(super) struct List {
     wanted: Mutex<Arc<Wanted>>,
     file: Option<PathBuf>,
-    /// The last reading of the file.
+    /// The last reading of the file. A list takes effect only when two readings in a row are equal.
     last_read: Mutex<Option<Wanted>>,
-    /// True once it is known that this process has no TLS between peers.
+    /// True once it is known that this process has no TLS between peers. Lists with `https://` are then refused.
     is_plain: AtomicBool,
     readings: LogThrottle<()>,
     complaints: LogThrottle<String>,

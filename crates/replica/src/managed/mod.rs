@@ -66,7 +66,7 @@ struct Shared {
     local: OnceLock<LocalProcess>,
     /// The sentence that says why the process waits, while it does.
     waiting: Mutex<Option<Arc<str>>>,
-    /// The last restore that has failed.
+    /// The last restore that has failed. Until its pause has passed, the state of the backup counts as unknown.
     failed_restore: Mutex<Option<restoring::Failure>>,
 }
 

@@ -35,6 +35,7 @@ struct Keeping<M: Machine> {
     health: Arc<Board>,
     requests: Option<Arc<Requests>>,
     /// True if no damaged record is known. Cached each round, because the loop's thread must not wait for the segments.
+    /// A member that has rejoined asks for it, to decide whether its old data is still needed.
     is_whole: Arc<AtomicBool>,
     said: LogThrottle<String>,
 }
@@ -118,6 +119,7 @@ impl<M: Machine> Keeping<M> {
                 it.reconciler().map(|reconciler| reconciler.moved().clone())
             });
             let found = kept.await??;
+            // Members that have moved are dialed at their new addresses, because recording those needs a leader.
             if found != moved {
                 moved = found;
                 self.requests.iter().for_each(|it| it.set_moved(&moved));

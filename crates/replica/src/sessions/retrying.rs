@@ -77,7 +77,7 @@ pub(crate) enum GaveUp<E> {
     Overloaded,
     /// The command is not applied, because no session was opened in time.
     NotOpened,
-    /// The command was applied.
+    /// The command was applied, but its response was not kept or is too large.
     ResponseLost,
     /// The command may have been applied before its session expired.
     Ended,
@@ -97,10 +97,10 @@ pub(crate) struct Retrying<L: Link> {
 /// One session in the log.
 struct Open {
     id: SessionId,
-    /// Added to the numbers in `outstanding`.
+    /// The value of `Link::count_from`, which is added to the numbers in `outstanding` when they are sent.
     offset: u64,
     outstanding: Mutex<Outstanding>,
-    /// Notified whenever a request ends.
+    /// Notified whenever a request ends, to wake those that wait for room in the window.
     ended: Notify,
     has_expired: AtomicBool,
 }
@@ -289,7 +289,7 @@ pub(crate) struct Attempts<'a, L> {
     deadline: Instant,
     timeout: Duration,
     pause: Duration,
-    /// True if an earlier attempt may be applied.
+    /// True if an earlier attempt may be applied. A later refusal then does not prove that the command was not.
     is_unknown: bool,
 }
 

@@ -29,6 +29,7 @@ pub(super) struct BatchTarget {
 /// The numbers of requests at the beginning of a turn of the loop.
 #[derive(Clone, Copy)]
 pub(super) struct Turn {
+    /// The requests of earlier turns that the core has not resolved yet.
     pub(super) under_way: usize,
     pub(super) taken: usize,
     /// The requests that stay in the inbox.

@@ -78,6 +78,7 @@ fn answers_a_request(message: &Message) -> bool {
 }
 
 const DELAY: Duration = Duration::from_millis(1);
+/// The streak from which a peer's `Commit` messages are delayed.
 /// A client that waits for a follower's watcher before each write meets a delay only once in so many writes.
 const STREAK: u32 = 32;
 

@@ -15,10 +15,11 @@ use crate::transport::{Deliver, Requests, Transport, TransportParts};
 pub(super) struct Connection {
     pub(super) post: PeerOutbox,
     pub(super) carrier: PeerWork,
-    /// The way of the reports of health, and the certificates with which it is secured.
+    /// The links for health reports, and the dates of the certificates, to warn of their expiry.
     pub(super) reports: (Peers, Certificates),
     /// The address on which the node listens, if it does.
     pub(super) address: Option<SocketAddr>,
+    /// The channel for requests between the members' programs, outside of Raft. `None` within a process.
     pub(super) requests: Option<Arc<Requests>>,
 }
 
@@ -37,6 +38,7 @@ impl Connection {
     ) -> Result<Self, StartError> {
         Ok(match network {
             PeerNetwork::Sockets(listener) => {
+                // The random number identifies this run, so that no peer combines snapshot chunks from two runs.
                 let (transport, outbox) = Transport::new(config, random()?, listener, parts, deliver)?;
                 Self {
                     post: PeerOutbox::Sockets(outbox),
