@@ -61,7 +61,8 @@ impl Backlog {
             && is_urgent(message)
     }
 
-    /// True if a message that is sent now may take long to arrive.
+    /// True if a message that is sent now may take long to arrive. While such a backlog moves, the transport tells the
+    /// driver that the peer is busy.
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.sent - self.received > LARGE_BYTES

@@ -34,7 +34,7 @@ pub struct Maintained {
     pub next: Duration,
     /// Set if the disk has no space for new records. They stay in memory, and holding back appends is of no use.
     pub full: Option<StorageError>,
-    /// True if a file was removed, or records were rewritten.
+    /// True if a file was removed, or records were rewritten. Only the simulator and tests use it.
     pub has_reclaimed: bool,
     /// True if the owner is to call [`Applier::request_snapshot`](crate::apply::Applier::request_snapshot).
     pub wants_snapshot: bool,

@@ -139,7 +139,7 @@ impl Roster {
         self.settings.get(&node)
     }
 
-    /// The same members, each with its kind.
+    /// The other members whose addresses are known, each with its kind, so that a repair asks no witness for data.
     pub fn kinds(&self) -> Vec<(NodeId, MemberKind)> {
         Vec::from_iter(
             self.contacts

@@ -154,7 +154,8 @@ impl Saver {
         }
     }
 
-    /// Looks at the free space, and checks a part of the layers. Call it every [`CHECK_SPACE_EVERY`](crate::tuning::CHECK_SPACE_EVERY).
+    /// Looks at the free space, and checks a part of the layers (the files that large snapshots share) for damage. Call
+    /// it every [`CHECK_SPACE_EVERY`](crate::tuning::CHECK_SPACE_EVERY).
     ///
     /// # Errors
     /// If the disk fails. The node must stop.

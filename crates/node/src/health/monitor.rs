@@ -150,7 +150,8 @@ impl Monitor {
         }
     }
 
-    /// The programs of the peers whose reports are recent at the time `now`.
+    /// The programs of the peers whose reports are recent at the time `now`. The supervisor learns from them which
+    /// version of the state machine each peer runs.
     #[must_use]
     pub fn programs(&self, now: Duration) -> BTreeMap<NodeId, Program> {
         // A process that has ended may come back as another program.

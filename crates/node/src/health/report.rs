@@ -25,7 +25,7 @@ pub struct Report {
     pub time_of_day: Duration,
     /// The time since its start.
     pub uptime: Duration,
-    /// The highest index that it knows to be committed.
+    /// The highest index that it knows to be committed. Followers measure their lag against the leader's.
     pub commit_index: Index,
     /// The highest index that it has applied.
     pub applied_index: Index,
@@ -35,7 +35,8 @@ pub struct Report {
     pub sync: Duration,
     /// The age of its oldest uncommitted entry.
     pub commit_wait: Duration,
-    /// True if something has been waiting for long, though not long enough for a finding.
+    /// True if something has been waiting for long, though not long enough for a finding. Also true without a leader,
+    /// and just after a pause of the process. The member's state is then `Unknown` instead of `Well`.
     pub is_in_doubt: bool,
     /// Its own troubles, the gravest first. A leader adds those of the cluster.
     pub findings: Vec<Finding>,
@@ -45,7 +46,7 @@ pub struct Report {
     pub clocks_ahead: BTreeMap<NodeId, Duration>,
     /// The program that it runs, if its machine has a supervisor.
     pub program: Option<Program>,
-    /// The highest index that it knows to be in the continuous backup.
+    /// The highest index that it knows to be in the continuous backup. Followers adopt the leader's.
     pub archived_index: Index,
     /// What else it knows of that backup.
     pub backup: BackupReport,
@@ -54,7 +55,8 @@ pub struct Report {
 /// What the members tell each other of their continuous backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupReport {
-    /// The checksum of its URL. Release 0.2.0 reports none.
+    /// The checksum of its URL. A member ignores what peers report of a backup with another URL. Release 0.2.0 reports
+    /// none.
     pub place: Option<u32>,
     /// The age of the oldest write that is not in it.
     pub lag: Duration,

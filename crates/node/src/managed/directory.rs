@@ -86,7 +86,8 @@ impl Directory {
         }
     }
 
-    /// The earlier directories, oldest first, whose history is a part of that of the cluster with these members.
+    /// The earlier directories, oldest first, whose history is a part of that of the cluster with these members. Only
+    /// these are used for repairs, and deleted later.
     pub(super) fn spare(&self, cluster: ClusterId, members: &Configuration) -> Vec<PathBuf> {
         let is_spare = |path: &PathBuf| {
             let folder = self.folder(path);

@@ -95,7 +95,7 @@ pub enum Wait {
     ForBackup(String),
     /// No member has any data, and the settings do not allow a restore of the backup.
     ForPermission,
-    /// No member has any data, and this one is to restore the backup.
+    /// No member has any data, and the named one is to restore the backup.
     ForRestore(String),
     /// These have another list of members.
     OtherList(Vec<String>),

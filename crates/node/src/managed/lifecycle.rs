@@ -59,6 +59,7 @@ enum State {
     Held(ClusterId),
     /// The process has no usable data. The value says what the directory shows of an earlier cluster.
     Unplaced(PriorData),
+    /// The process has drawn a new id, and waits to join or begin a cluster.
     Applying(Box<Applying>),
     /// A node starts in an empty directory.
     Placed,
@@ -95,7 +96,7 @@ pub struct Inputs {
     pub fresh_id: NodeId,
     /// The latest look at the continuous backup.
     pub backup: Backup,
-    /// True if the settings say that there has been a cluster.
+    /// True if the settings say that there has been a cluster. No empty cluster begins then.
     pub expects_cluster: bool,
 }
 
@@ -130,7 +131,7 @@ pub enum Stop {
 /// The result of a running member's round.
 #[derive(Debug, Default)]
 pub struct Actions {
-    /// The members to ask for, on the condition that they are still those of the status.
+    /// The membership change to propose, on the condition that the present members are still those of the status.
     pub change: Option<Target>,
     /// The reason to stop the node.
     pub stop: Option<&'static str>,

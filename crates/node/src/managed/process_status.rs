@@ -82,13 +82,15 @@ pub struct Membership {
     pub commit_index: Index,
     /// True if it knows a leader.
     pub has_leader: bool,
-    /// True if its own list of members has its name.
+    /// True if its own list of members has its name. The leader waits for this to be false before it removes a running
+    /// voter that is no longer listed.
     pub is_wanted: bool,
     /// The checksum of its list of members. Release 0.2.0 does not report it.
     pub list_checksum: Option<u32>,
     /// The last entry on its disk. Release 0.2.0 does not report it, so it reads as 0.
     pub durable_index: Index,
-    /// True if it knows of no damaged record. Release 0.2.0 does not report it, so it reads as false.
+    /// True if it knows of no damaged record. Release 0.2.0 does not report it, so it reads as false. A peer counts
+    /// only such members as copies when it decides whether to delete its old data.
     pub is_whole: bool,
 }
 
@@ -97,7 +99,8 @@ pub struct Membership {
 pub struct Answers(pub BTreeMap<String, ProcessStatus>);
 
 impl Answers {
-    /// True if a process has answered that runs a node, or has data of an earlier cluster.
+    /// True if a process has answered that runs a node, or has data of an earlier cluster. A restored backup is then
+    /// discarded.
     #[must_use]
     pub fn show_data(&self) -> bool {
         self.0.values().any(|process_status| match &process_status.state {

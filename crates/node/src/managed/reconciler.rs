@@ -41,7 +41,7 @@ pub struct Reconciler {
 /// What a member does after a round of questions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Change the members, on the condition that they are still those of the status.
+    /// Change to these members, on the condition that the present ones are still those of the status.
     Change(Target),
     /// Stop, and go on as a joiner that has old data. The text is the reason.
     GiveUp(&'static str),

@@ -24,8 +24,9 @@ pub(super) struct RecoveryWatch {
 pub(super) enum Stage {
     /// There is no line, or the survivor still takes part in the old cluster.
     NotBegun,
-    /// The survivor may have begun a new cluster.
+    /// The survivor may have begun a new cluster. The member stops its node, and waits.
     Unknown,
+    /// The survivor has begun a new cluster. The member gives up its id, to join that one.
     Done,
 }
 

@@ -95,7 +95,7 @@ impl Wanted {
         self.recovery.as_ref()
     }
 
-    /// True if an address was written with `https://`.
+    /// True if an address was written with `https://`. A process without TLS between peers refuses such a list.
     #[must_use]
     pub fn has_https(&self) -> bool {
         self.has_https

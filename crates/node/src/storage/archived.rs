@@ -18,13 +18,15 @@ pub const FILE: &str = "ARCHIVED";
 /// The contents of the file. Times are milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Archived {
-    /// The checksum of the backup's URL.
+    /// The checksum of the backup's URL. A member that starts with another URL ignores the file.
     pub place: u32,
     /// The highest index that has been in that backup.
     pub safe: u64,
-    /// The time at which the first write was in it, or 0.
+    /// The time at which the first write was in it, or 0. If it is set, a member that starts without a backup in its
+    /// settings reports that in its health.
     pub began: u64,
-    /// The last time at which the member had all committed entries.
+    /// The last time at which the member had all committed entries. Entries that it applies while catching up may have
+    /// been written as early as this.
     pub current: u64,
     /// The later states, each with its index, its revision, its time, and about the earliest time of its writes.
     pub points: Vec<[u64; 4]>,

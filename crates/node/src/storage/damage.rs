@@ -1,7 +1,8 @@
 //! Errors that mean damage to a data directory, and their remedies.
 //!
 //! Errors with a remedy elsewhere do not count as damage: a full disk, missing permissions, or a program that is
-//! too old.
+//! too old. A managed member applies the remedy for damage by itself: it deletes the file or, unless it is alone, sets
+//! its data aside and rejoins. Otherwise the operator is told.
 
 use quorate_wal::{CheckpointError, OpenError, ReadError};
 
@@ -24,7 +25,7 @@ pub enum Remedy {
     DeleteFile {
         /// The name of the file in the directory.
         name: &'static str,
-        /// The consequence.
+        /// The consequence of deleting it, as text for the operator.
         cost: &'static str,
     },
     /// Replace the member by a new one with an empty directory, because promises of the old one may be lost.

@@ -119,7 +119,8 @@ pub enum StorageError {
         /// The missing part.
         loss: Loss,
     },
-    /// A peer has shown that the directory is an older copy.
+    /// The directory must not be used any more: a peer has shown that it is an older copy or has lost entries, or the
+    /// log of a managed member does not name that member.
     #[error("{directory}: {reason}")]
     Outdated {
         /// The directory.

@@ -81,7 +81,8 @@ pub fn owner(disk: &dyn Disk) -> Option<Identity> {
     parse_corrected(read(disk).ok()??).ok()
 }
 
-/// True if the identity or the whole log of a running node was deleted. An error of the disk proves nothing.
+/// True if the identity or the whole log of a running node was deleted. An error of the disk proves nothing. The node
+/// goes on, with a warning in its health.
 pub fn has_lost_files(disk: &dyn Disk) -> bool {
     let lacks = |folder, is_it: fn(&String) -> bool| match disk.list(Path::new(folder)) {
         Ok(names) => !names.iter().any(is_it),

@@ -162,7 +162,8 @@ impl ProgressFile {
         self.change(|progress| progress.outdated = Some(reason.replace('\n', " ")))
     }
 
-    /// True once [`Self::retire`] has recorded a reason.
+    /// True once [`Self::retire`] has recorded a reason. A managed member that is still listed then rejoins under a new
+    /// id.
     #[must_use]
     pub fn is_retired(&self) -> bool {
         self.written.lock().outdated.is_some()
@@ -191,12 +192,14 @@ impl ProgressFile {
     }
 
     /// The index from [`Self::dispute`], until a later entry is committed: only a leader whose log agrees can do that.
+    /// Meanwhile the member's health reports that its history differs.
     #[must_use]
     pub fn disputed(&self) -> Option<Index> {
         self.with_dispute(&self.written.lock()).dispute()
     }
 
-    /// True if the file in a directory that no node uses records such an index, or may do so.
+    /// True if the file in a directory that no node uses records such an index, or may do so. A managed member does not
+    /// delete such a directory from `set-aside`.
     pub(crate) fn is_disputed_in(disk: &dyn Disk) -> bool {
         let is_disputed = |text: Vec<u8>| match parse(&text) {
             Ok(progress) => progress.dispute().is_some(),

@@ -39,7 +39,7 @@ pub(crate) type Export = fn(
 pub struct RecordStore {
     store: Store,
     pub(super) export: Export,
-    /// True if the machine can save its changes alone.
+    /// True if the machine can save only the changes since an earlier snapshot, instead of its whole state.
     pub(super) can_save_changes: bool,
     pub(crate) layers: Mutex<Layers>,
     engine: Mutex<Engine>,
