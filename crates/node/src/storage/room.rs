@@ -9,7 +9,7 @@ use quorate_wal::OpenMode;
 
 use super::{Snapshots, Storage, StorageError};
 
-/// The room on a node's disk in bytes.
+/// The room on a node's disk in bytes. The server raises its space alarm by these figures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskRoom {
@@ -68,7 +68,7 @@ impl Storage {
 }
 
 impl Snapshots {
-    /// Gives up the reserved room, because there is no other for a snapshot. Returns false if none was left.
+    /// Deletes the reserve file, to make room for a snapshot that does not fit. Returns false if there was none.
     ///
     /// # Errors
     /// If the disk fails.
@@ -142,7 +142,7 @@ fn bodies(write: &Write) -> impl Iterator<Item = usize> {
     reset.chain([SMALL_RECORD]).chain(entries)
 }
 
-/// The name of the file with reserved room.
+/// The name of the file that reserves room for a snapshot. The log has a separate reserve.
 pub(super) const RESERVE: &str = "RESERVE";
 /// More than the size of a record with a term and a vote.
 const SMALL_RECORD: usize = 256;

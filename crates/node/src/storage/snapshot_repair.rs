@@ -30,7 +30,7 @@ pub struct SnapshotRepair {
     pub progress: ProgressFile,
     /// The place for the other snapshot.
     pub snapshots: Snapshots,
-    /// The newest members that the directory names, or else those of the settings.
+    /// The newest members that the directory names, or else those of the settings. They are asked for a snapshot.
     pub members: Arc<Configuration>,
     /// The index that the other snapshot must reach.
     pub least: Index,

@@ -401,6 +401,7 @@ impl SnapshotWriter {
     }
 }
 
+/// Keeps a snapshot from being removed while it is being sent.
 struct Pin {
     id: EntryId,
     snapshots: Snapshots,
@@ -418,6 +419,7 @@ impl Drop for Pin {
     }
 }
 
+/// The exclusive right to write a snapshot. It also keeps the planned layers from being removed.
 struct Claim {
     id: EntryId,
     has_layers: bool,

@@ -14,11 +14,12 @@ use crate::machine::{Machine, RestoreError};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mark {
-    /// The incarnation of the data directory.
+    /// The incarnation of the data directory. A store from another directory is refused.
     pub(crate) owner: u128,
     /// The last entry applied to the store. It is zero in a new store, and while a snapshot is being installed.
     pub(crate) applied: EntryId,
-    /// An index that the log has durably. It is below `applied` only if the log's disk was slow.
+    /// An index that the log has durably. It is below `applied` only if the log's disk was slow. The store is refused
+    /// if the log ends before this index, because that log is outdated.
     pub(crate) logged: Index,
     /// The part of the machine that is in memory.
     pub(crate) memory: Bytes,

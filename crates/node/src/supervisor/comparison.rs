@@ -3,7 +3,7 @@
 //! ```text
 //! Check     the leader's: each member hashes its state when it applies this entry
 //! Found     each member's: its digest
-//! Verdict   the leader's: the digest of the majority. A member that has another one stops
+//! Verdict   the leader's: the digest of the majority. A member that has another one stops or heals
 //! ```
 //!
 //! - Without a majority the verdict waits for all members, and is then the first of the most frequent digests. So
@@ -31,7 +31,7 @@ pub(super) struct Memory {
     /// The digest of this state at that check, until its verdict.
     #[prost(message, optional, tag = "2")]
     own: Option<StateDigest>,
-    /// The index of the last check at which this state was right.
+    /// The index of the last check at which this state was right. The message about a difference names it.
     #[prost(uint64, tag = "3")]
     agreed: u64,
 }
@@ -61,7 +61,7 @@ pub(super) struct Comparison {
     pause: Duration,
     /// The time until this member proposes again what may have been lost.
     timeout: Duration,
-    /// Set while members differ, and no majority says who is right.
+    /// Set while members differ, and no majority says who is right. It is the text that health shows.
     pub(super) dispute: Option<String>,
     pub(super) doubts: Doubts,
 }

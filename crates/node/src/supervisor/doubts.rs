@@ -26,6 +26,8 @@ pub(super) struct Doubts {
     pub(super) overdue: Duration,
     /// True if the last verdict has come before this member had hashed its store.
     pub(super) is_too_slow: bool,
+    /// True from a start with the setting `reconcile` until the state is found equal. This member asks for checks
+    /// itself meanwhile.
     pub(super) is_reconciling: bool,
 }
 
@@ -54,7 +56,7 @@ impl Doubts {
         self.gaps.clear();
     }
 
-    /// Returns true if another member has come back with a new program.
+    /// Returns true if another member has come back with a new program. The states are then compared again.
     pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> bool {
         let is_peer = |node: &NodeId| *node != tick.node && members.contains(node);
         self.programs.retain(|node, _| is_peer(node));

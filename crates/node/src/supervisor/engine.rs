@@ -52,7 +52,7 @@ pub(crate) struct Supervisor<A> {
     pub(crate) has_store: bool,
     /// Its version is zero before the first command.
     effects: Effects,
-    /// The commands in effect, once the log has recorded them.
+    /// The program in effect and its shapes, once the log has recorded them.
     recorded: Option<Recorded>,
     comparison: Comparison,
     compares: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Supervisor<A> {
     node: Option<NodeId>,
     commands: Shape,
     state: Shape,
-    /// True if a command of the same shape can have no unknown field.
+    /// True if a command of the same shape can have no unknown field. Decoding then skips the search for one.
     knows_its_commands: bool,
     /// The time for which timers have waited since the log's time last moved.
     waited: Duration,
@@ -70,7 +70,7 @@ pub(crate) struct Supervisor<A> {
     settles_at: u64,
     /// The time until the leader proposes an upgrade or the time again.
     timeout: Duration,
-    /// The state of the snapshot that was begun last, encoded and hashed.
+    /// The state of the snapshot that was begun last, encoded and hashed, for the check that it can be read back.
     unchecked: Option<(Bytes, Summary)>,
 }
 

@@ -21,7 +21,7 @@ pub(super) enum Own {
     /// The hash that one member has found.
     #[prost(message, tag = "4")]
     Found(Found),
-    /// The hash that is right. A member that has found another stops.
+    /// The hash that is right. A member that has found another stops or heals.
     #[prost(message, tag = "5")]
     Verdict(Found),
     /// A rewind, or a step of the time soon after one. It is skipped if the time has gone back since it was proposed.

@@ -83,7 +83,7 @@ pub trait Supervise {
     /// Turns comparisons off, so that a machine that runs outside a node keeps its state whatever the verdicts say.
     fn ignore_verdicts(&mut self);
 
-    /// Asks for a comparison, and reports this member until it is found equal.
+    /// Asks for a comparison, and reports this member in health until it is found equal. Used while it reconciles.
     fn await_agreement(&mut self);
 
     /// Takes the result of [`Effect::HashRows`].
@@ -107,13 +107,14 @@ pub trait Supervise {
 pub enum Effect {
     /// Nothing that concerns anybody else.
     None,
-    /// A new version is in effect.
+    /// A new version is in effect. The applier saves a snapshot, so that no restart needs the earlier rules.
     Upgraded,
     /// The rows of the store are to be hashed as they are now, while later entries are applied.
     HashRows,
-    /// The state was right at the check with this index.
+    /// The state was right at the check with this index. A check made since the start ends a reconciliation.
     Agrees(Index),
-    /// The state is not the one of the verdict.
+    /// The state is not the one of the verdict. The applier stops the member, unless it may *heal* (replace its state
+    /// by a snapshot of another member) or the operator has told it to reconcile.
     Differs(Difference),
 }
 
@@ -124,7 +125,8 @@ pub struct Difference {
     pub text: String,
     /// The members that have the state of the verdict.
     pub members: Vec<NodeId>,
-    /// False during an upgrade of this member, whose new rules are then the likely cause.
+    /// False during an upgrade of this member, whose new rules are then the likely cause. It does not heal by itself
+    /// then.
     pub has_program_in_effect: bool,
 }
 
@@ -183,7 +185,8 @@ pub struct TooNew {
 }
 
 impl TooNew {
-    /// True if no member is known to run another program. The upgrade is then recorded as soon as all were heard.
+    /// True if no member is known to run another program. The upgrade is then recorded as soon as all were heard. So
+    /// the proposer tries again instead of failing at once.
     #[must_use]
     pub fn may_pass_soon(&self) -> bool {
         self.may_pass_soon
@@ -196,7 +199,7 @@ impl TooNew {
 pub struct ReadBack(Box<dyn FnOnce() -> bool + Send>);
 
 impl ReadBack {
-    /// True if the snapshot holds the state. If not, [`Notices::troubles`] says why.
+    /// True if the snapshot holds the state. If not, [`Notices::troubles`] says why. The snapshot is then abandoned.
     #[must_use]
     pub fn passes(self) -> bool {
         self.0()

@@ -29,7 +29,8 @@ pub struct Notices {
     news: Mutex<Vec<String>>,
 }
 
-/// Long work for which a member applies no commands, while another one does.
+/// Long work for which a member applies no commands, while another one does. Its remote clients are told to try again,
+/// and its health shows the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
     /// It hashes a large state.
@@ -71,9 +72,10 @@ pub(super) struct Upgrade {
 pub(super) enum Trouble {
     Snapshot,
     Comparison,
+    /// A timer or a published change was dropped, because it could not be encoded and read back.
     Unwritable,
     Outputs,
-    /// The only one that a correct machine can have.
+    /// Some or all of the state is not compared. This is the only trouble that a correct machine can have.
     NotCompared,
 }
 
@@ -102,7 +104,7 @@ impl Notices {
         self.upgrade().version
     }
 
-    /// The time since 1970 that the applied entries had reached at the last tick.
+    /// The time since 1970 that the applied entries had reached at the last tick. Health warns if it is far ahead.
     #[must_use]
     pub fn log_time(&self) -> Duration {
         Duration::from_micros(self.log_time.load(Ordering::Relaxed))
@@ -201,7 +203,7 @@ impl Notices {
             .take_if(|(_, end)| tick.applied >= *end.get_or_insert(tick.committed));
     }
 
-    /// The warnings for the log since the last call.
+    /// Takes the warnings that have arisen since the last call. The caller logs them for the operator.
     #[must_use]
     pub fn take_news(&self) -> Vec<String> {
         std::mem::take(&mut self.news.lock())

@@ -15,7 +15,7 @@ pub(super) struct Turns {
     /// The member that has the turn, and the time since it has got it.
     holder: Option<(NodeId, Duration)>,
     stage: Stage,
-    /// True if another member with the state was heard at the last tick.
+    /// True if another member with the state was heard at the last tick. If not, this one pauses without a turn.
     has_peers: bool,
     /// The time until this member proposes again what may have been lost.
     repeat_in: Duration,

@@ -1,6 +1,7 @@
 //! The sending end of a transfer. It keeps the snapshot's file for as long as it lives.
 //!
-//! A peer that knows no lists gets an export of a listed snapshot.
+//! A *listed* snapshot names segment files instead of containing their records. A peer whose release knows no lists
+//! gets an *export* of it: chunks that hold the whole state.
 
 use std::io;
 use std::time::Duration;
@@ -57,7 +58,8 @@ pub enum Sent {
 }
 
 impl Sender {
-    /// Opens the snapshot that the core wants sent. `life` is a random number of this node's present start.
+    /// Opens the snapshot that the core wants sent. `life` is a random number of this node's present start. It keeps
+    /// the peer from combining chunks that were sent before and after a restart.
     ///
     /// # Errors
     /// [`TransferError::Damaged`], if it cannot be opened.

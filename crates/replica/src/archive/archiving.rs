@@ -76,7 +76,8 @@ impl Archiving {
         repeat(stop, || bases.step(self, save));
     }
 
-    /// Saves the timeline when it has changed, until `stop` is closed, and once more then.
+    /// Saves the timeline when it has changed, until `stop` is closed, and once more then. The timeline says when the
+    /// entries that are not in the backup yet were applied.
     pub(crate) fn remember(&self, stop: &Queue<()>) {
         let mut saving = SaveLoop::default();
         repeat(stop, || saving.step(self));

@@ -126,7 +126,8 @@ impl ArchiveConfig {
             .map_or(Ok(Keys::default()), |file| read_keys(file, parse))
     }
 
-    /// Returns the function by which a process without data looks at the backup. That function blocks.
+    /// Returns the function by which a process without data learns whether a backup exists, and whether it may restore
+    /// it by itself. That function blocks.
     pub(crate) fn lookup(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
         let (archive, may_restore) = (Archive::new(store, self.keys_for_writing()?), self.auto_restore);

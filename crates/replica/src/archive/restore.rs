@@ -22,7 +22,8 @@ impl Config {
     /// `Typed::<S>::default`. It applies the commands after the backup's last snapshot, so it must know their version.
     ///
     /// Call it for each member with the same goal, after the old cluster has stopped. The new cluster may write to the
-    /// same folder, and begins a new lineage there. The disk needs room for two copies of the state.
+    /// same folder, and begins a new lineage (a history without a gap) there. The disk needs room for two copies of the
+    /// state.
     ///
     /// # Errors
     /// If the directory is in use, the goal cannot be restored, a setting is wrong, or something cannot be written.

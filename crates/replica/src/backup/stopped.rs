@@ -16,7 +16,8 @@ use crate::storage::{OfflineDirectory, StorageError};
 pub struct Stopped<'a, M> {
     /// The directory.
     pub directory: &'a OfflineDirectory,
-    /// `None` if missing data is refused. Otherwise whatever is readable is used.
+    /// `None` if missing data is refused. Otherwise whatever is readable is used, and this function rebuilds the
+    /// machine from its records if it cannot be restored from a snapshot's chunks.
     pub salvage: Option<Rebuild<M>>,
     /// The problems that were found, as sentences.
     pub notes: Vec<String>,

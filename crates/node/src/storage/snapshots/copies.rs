@@ -29,6 +29,7 @@ impl Snapshots {
         self.shared.in_use.lock().wants_copy
     }
 
+    /// Withdraws the request for a copy, until somebody tries to send a snapshot again.
     pub(crate) fn forget_demand(&self) {
         self.shared.in_use.lock().wants_copy = false;
     }

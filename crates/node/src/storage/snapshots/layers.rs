@@ -1,4 +1,5 @@
-//! The layers of a large snapshot: the whole index, and the changes since. Each is a file that later snapshots share.
+//! The layers of a large snapshot: the machine's whole index of its records, and the changes since. Each is a file that
+//! later snapshots share.
 //!
 //! - A layer is never changed, and is durable before the first snapshot that names it.
 //! - It is removed once no snapshot names it, not even one that is still being made.
@@ -31,15 +32,16 @@ pub(crate) struct Layers {
     pub(super) saved: Vec<Layer>,
     /// Those of the snapshot that is being made. The last one is new. Empty if the snapshot is a single file.
     pub(super) planned: Vec<Layer>,
-    /// True if the machine was restored after that plan was made.
+    /// True if the machine was restored after that plan was made. No later snapshot builds on its layers then.
     is_plan_stale: bool,
     /// The highest number that a file has had.
     last_number: u64,
     /// The number of snapshots that are still to be single files.
     single_files: u32,
-    /// The size of the last layer that had only the changes after the snapshot before it.
+    /// The size of the last layer that had only the changes after the snapshot before it. It estimates the cost of the
+    /// next snapshot: the larger it is, the more the log may grow before that one is due.
     pub(crate) usual_bytes: u64,
-    /// The number of chunks that were checked.
+    /// The number of chunks that were checked. It selects the next chunk to check for damage.
     checked: u32,
 }
 

@@ -24,8 +24,9 @@ use crate::tuning::{CHUNK_BYTES, Space, garbage_worth_a_snapshot};
 /// A snapshot from which a machine is about to be restored.
 pub(crate) struct Restoring {
     pub(crate) chunks: Chunks,
-    /// The new engine, if the machine has segments.
+    /// The storage engine that the machine must be given first, if the machine has segments.
     pub(crate) segments: Option<Segments>,
+    /// If false, a machine with segments soon saves a new snapshot, or each start would append all records again.
     pub(crate) is_listed: bool,
 }
 
