@@ -37,7 +37,7 @@ pub struct Progress {
 /// A callback that receives the progress of a long call, and can cancel the call.
 pub type Watch<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
 
-/// The objects of a base, as listed. It may be unfinished, or may have lost parts.
+/// The listed objects of a base (a full copy of the state). It may be unfinished, or may have lost parts.
 #[derive(Clone, Debug)]
 pub(crate) struct Base {
     pub(crate) name: BaseName,
@@ -47,7 +47,7 @@ pub(crate) struct Base {
 /// Log objects by their numbers.
 pub(crate) type LogListing = BTreeMap<u64, Object>;
 
-/// The end of a lineage's log.
+/// The end of the log of a lineage (one history without a gap).
 pub(crate) struct Tip {
     pub(crate) lineage: Lineage,
     /// The number of the last object.

@@ -35,8 +35,10 @@ pub struct Archiver {
     applied: Mutex<(Index, u64)>,
     pub(crate) tracker: Mutex<Tracker>,
     findings: Mutex<Vec<Finding>>,
-    /// The last snapshots that this member has begun, each with its revision and its monotonic time.
+    /// The last snapshots that this member has begun, each with its revision and its monotonic time. Only these can
+    /// become bases (full copies in the backup), because the name of a base includes both.
     pub(crate) begun: Mutex<VecDeque<(EntryId, u64, Duration)>>,
+    /// True while a `Hurry` exists: entries are uploaded without waiting for the usual interval.
     pub(crate) is_urgent: AtomicBool,
     /// The cluster's time at the origin of the monotonic clock, once that is known.
     origin: Mutex<Option<Duration>>,

@@ -53,11 +53,11 @@ pub(crate) struct Snapshot {
     pub(crate) kind: Option<String>,
     /// Its header.
     pub(crate) meta: SnapshotMeta,
-    /// Its state.
+    /// The index, the revision and the time of its state.
     pub(crate) point: Point,
     /// Its files.
     pub(crate) files: Outgoing,
-    /// A random number.
+    /// A random number for the base's name, which keeps two uploads of the same state apart.
     pub(crate) id: u64,
 }
 
@@ -91,7 +91,7 @@ pub(crate) enum Work {
 
 /// A job of several steps.
 enum Job {
-    /// It waits for a snapshot that reaches this head.
+    /// It waits for a snapshot that covers this end of the uploaded log.
     Save(Head),
     /// It writes the parts of a base.
     Write {

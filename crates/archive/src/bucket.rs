@@ -84,6 +84,6 @@ pub struct Object {
 pub struct BucketError {
     /// What went wrong and what to do, without any secret.
     pub problem: String,
-    /// True if another attempt is not likely to succeed until a person acts.
+    /// True if another attempt is not likely to succeed until a person acts. Health then warns at once.
     pub is_lasting: bool,
 }

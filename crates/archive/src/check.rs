@@ -24,12 +24,12 @@ pub(crate) struct Check {
     last: Option<Index>,
     /// The log objects before this one were read back.
     read_back: u64,
-    /// The newest base from which the log leads to the head, and its bytes.
+    /// The newest base from which the log leads to the head, and its bytes. Without one, a new base is due.
     pub(crate) base: Option<(BaseName, u64)>,
     /// The last state that can be restored while there is no such base.
     pub(crate) limit: Option<Point>,
     lineages: Vec<Lineage>,
-    /// Another lineage that is open.
+    /// Another lineage that is open. Health then warns that two clusters share the backup.
     pub(crate) rival: Option<Lineage>,
 }
 
@@ -43,7 +43,7 @@ impl Check {
                 .is_none_or(|last| head.last > last && age >= WHILE_WRITING)
     }
 
-    /// True if the entries up to `head` count as safe.
+    /// True if the entries up to `head` count as safe: restorable from the backup.
     pub(crate) fn covers(&self, head: &Head, now: SystemTime) -> bool {
         let is_recent = |last| head.last <= last || distance(now, self.at) < TRUSTED_FOR;
         self.lineage == head.lineage && self.base.is_some() && self.last.is_some_and(is_recent)

@@ -103,7 +103,7 @@ pub enum ArchiveError {
     /// This machine's own files or state machine fail.
     #[error("{0}")]
     Local(String),
-    /// The caller has stopped the work.
+    /// The caller has stopped the work, or the upload of a base was given up because what it relies on has changed.
     #[error("the work was stopped")]
     Stopped,
 }
@@ -120,7 +120,7 @@ pub struct Damage {
 }
 
 impl ArchiveError {
-    /// True if another attempt is not likely to succeed until a person acts.
+    /// True if another attempt is not likely to succeed until a person acts. Health then warns at once.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         match self {

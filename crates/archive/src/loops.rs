@@ -32,7 +32,8 @@ pub struct BaseLoop {
     checking: Pace,
     /// The number for the name of the next base.
     next_id: u64,
-    /// True if the member has damaged records, of which no base can be made.
+    /// True if the member has damaged records, of which no base can be made. It only serves to retry soon after their
+    /// repair.
     is_damaged: bool,
 }
 

@@ -1,4 +1,7 @@
 //! The contents of objects, and their encoding as protobuf. Fields may be added with new tags.
+//!
+//! A *lineage* is one history without a gap. It consists of numbered log objects, which hold committed entries, and of
+//! *bases*: full copies of the state, from which a restore begins.
 
 use std::time::{Duration, SystemTime};
 
@@ -48,17 +51,18 @@ pub(crate) struct LogObject {
     pub(crate) start: Point,
     /// The points among the entries, in order.
     pub(crate) points: Vec<Point>,
-    /// The bytes of the entries in all earlier objects of the lineage.
+    /// The bytes of the entries in all earlier objects of the lineage. They help to decide when a new base is due.
     pub(crate) bytes_before: u64,
     /// Checksums of the last entries up to this object's end. Some may be from earlier objects, or predate the lineage.
     pub(crate) recent: Recent,
-    /// A time at which its last point was the cluster's latest state.
+    /// A time at which its last point was the cluster's latest state. A restore to that time needs no later object.
     pub(crate) as_of: SystemTime,
-    /// The time within which a living cluster writes the next object. Release 0.2.0 promises none.
+    /// The time within which a living cluster writes the next object. Release 0.2.0 promises none. A successor waits
+    /// this long for another object before it takes the writer for stopped.
     pub(crate) lease: Option<Duration>,
     /// The lineage that follows, if this object ends its own.
     pub(crate) closed_for: Option<Lineage>,
-    /// The highest revision of the lineages before this one.
+    /// The highest revision of the lineages before this one. A restore needs it even after those have expired.
     pub(crate) highest_before: u64,
     /// True if release 0.2.0 has written to this lineage, so that all earlier ones count as closed.
     pub(crate) closes_earlier: bool,
@@ -77,7 +81,7 @@ pub(crate) struct Recent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BaseEnd {
     pub(crate) cluster: ClusterId,
-    /// The kind of the machine. The server has none.
+    /// The kind of the machine. The server has none. A restore refuses a base of another kind.
     pub(crate) kind: Option<String>,
     pub(crate) meta: SnapshotMeta,
     /// The number of the machine's chunks, if segments follow them.

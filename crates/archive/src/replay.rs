@@ -85,13 +85,14 @@ pub struct Replayed<M: Machine> {
     pub cluster: u64,
     /// The number of its lineage.
     pub lineage: u64,
-    /// The number of lineages after that one.
+    /// The number of lineages after that one. Each may have begun with a jump of the index or the revision, so the
+    /// restored cluster jumps further for each.
     pub later_lineages: u64,
     /// True if a later lineage has writes up to the moment, and no base from which they could be restored.
     pub skips_writes: bool,
     /// The cluster whose backup the restored one may continue.
     pub predecessor: Option<Predecessor>,
-    /// The highest revision that the backup has ever held.
+    /// The highest revision that the backup has ever held. A restored server bumps its revision beyond it.
     pub highest_revision: u64,
 }
 

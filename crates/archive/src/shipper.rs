@@ -63,7 +63,8 @@ pub(crate) struct Head {
     as_of: SystemTime,
     highest_before: u64,
     closes_earlier: bool,
-    /// The lease of the object with which it was found.
+    /// The lease of the last object when this shipper found or began the lineage. Expiry waits twice as long, so that a
+    /// copy of the cluster deletes nothing before the original has noticed it.
     pub(crate) inherited_lease: Duration,
 }
 
@@ -80,7 +81,7 @@ pub(crate) struct Source<'a> {
     pub(crate) stored: Index,
     /// The points of its [`Timeline`](crate::timeline::Timeline), and then its present state.
     pub(crate) points: &'a [Point],
-    /// True if the cluster has had a backup at this URL.
+    /// True if the cluster has had a backup at this URL. An empty folder is then taken for a missing mount.
     pub(crate) had_backup: bool,
     /// A monotonic time.
     pub(crate) now: Duration,
@@ -92,6 +93,7 @@ enum Comparison {
     Equal,
     /// The log no longer has those entries.
     Unknown,
+    /// The lineage goes beyond this member's stored committed entries, or differs from them.
     Lacking,
 }
 

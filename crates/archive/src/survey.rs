@@ -23,7 +23,8 @@ pub struct Survey {
     pub losses: Vec<Loss>,
     /// The spans between two lineages, whose writes, if there were any, never reached the backup.
     pub gaps: Vec<Loss>,
-    /// The numbers of the lineages that no other one has replaced. A restore asks if there are several.
+    /// The numbers of the lineages that no other one has replaced. If there are several, a restore of the latest state
+    /// must name one.
     pub open: Vec<u64>,
     /// The number of objects.
     pub objects: u64,

@@ -26,7 +26,7 @@ pub(crate) struct Tracker {
     pub(crate) predecessor: Option<Predecessor>,
     /// The reason why this member, as a follower, does not find the backup at its path.
     pub(crate) unseen: Option<ArchiveError>,
-    /// An early entry of the present term.
+    /// An early entry of the present term. A new leader ships nothing until it has applied this entry.
     inherited: EntryId,
     url: String,
     leading: Option<Leading>,

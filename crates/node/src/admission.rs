@@ -37,7 +37,7 @@ pub struct Admission {
     recovered: Option<ClusterId>,
     /// True if the last status had a leader.
     has_leader: bool,
-    /// True if this node had a leader when a survivor first refused it.
+    /// True if this node had a leader when a survivor refused it. No survivor can then stop this run.
     ignores_survivor: bool,
 }
 
@@ -61,7 +61,7 @@ pub enum Objection {
 /// The work that a handshake waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Ask who answers at this address.
+    /// Ask who answers at the member's recorded address, to tell the member from a process on a copy of its data.
     CallBack(String),
     /// Record the peer's directory with [`KnownPeers::first_seen`].
     Record(Incarnation),
@@ -170,7 +170,7 @@ impl Admission {
         self.meet(peer, welcome.incarnation, welcome.start)
     }
 
-    /// Notes that a peer refuses this node as a removed member. True once most of the other voters do.
+    /// Notes that a peer refuses this node as a removed member. True once most of the other voters do. It then stops.
     pub fn on_removed(&mut self, peer: NodeId, roster: &Roster) -> bool {
         self.removed_by.insert(peer);
         roster.was_removed(|node| self.removed_by.contains(&node))

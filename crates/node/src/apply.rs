@@ -47,7 +47,8 @@ pub struct ApplyTask<P, R> {
     pub proposers: Vec<(EntryId, P)>,
     /// Queries, each with the index that must be applied first.
     pub reads: Vec<(Index, R)>,
-    /// The last entry that is known to be on this member's disk.
+    /// The last entry that is known to be on this member's disk. An embedded store records it with its commits, so that
+    /// a start notices a log that was replaced by an older one.
     pub durable: Index,
 }
 
@@ -112,7 +113,7 @@ pub struct Reading<Q, A> {
 pub struct Progress {
     /// The snapshot from which the machine was restored, if the task had one.
     pub restored: Option<EntryId>,
-    /// The index of the last entry applied.
+    /// The last index that the core has handed over. It is applied, and the machine may be ahead of it.
     pub applied: Index,
 }
 
@@ -173,7 +174,7 @@ pub struct Applier<M: Machine, A> {
     /// machine has skipped ahead: to a peer's snapshot (see `rescue`), or to its embedded store's state at startup.
     given: Index,
     configuration: Arc<Configuration>,
-    /// The index that must be applied before any query is answered.
+    /// The index that must be applied before a local query is answered, so that a restart shows no older state.
     least_read: Index,
     /// Queries whose index is not applied yet.
     waiting: BTreeMap<Index, Vec<Reading<M::Query, A>>>,

@@ -28,7 +28,7 @@ pub struct ClockReading {
 pub enum Trust {
     /// All clocks agree about the time that passed.
     Steady,
-    /// The clocks disagree: one of them may have stood still.
+    /// The clocks disagree: one of them may have stood still. A leader then gives up its lease.
     InDoubt,
 }
 

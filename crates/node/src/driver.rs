@@ -133,9 +133,10 @@ pub enum DriverInput<P, R, O> {
     /// The state machine was restored from the received snapshot of this id.
     Restored(EntryId),
     /// A peer's host refuses connections, so its process is probably gone. May be reported repeatedly, and may be
-    /// wrong.
+    /// wrong. The peer's followers then ask for pre-votes without waiting for their timeouts.
     PeerGone(NodeId),
-    /// Messages to or from a peer are arriving, but wait behind large ones. Repeated while that lasts.
+    /// Messages to or from a peer are arriving, but wait behind large ones. Repeated while that lasts. A follower then
+    /// does not give up the requests that it has forwarded.
     PeerBusy(NodeId),
 }
 

@@ -3,6 +3,7 @@
 //! The others have applied that command, so any snapshot of theirs that reaches it contains its effect. The machine
 //! is restored from one, and is then ahead of the entries that it is given. It skips those that the snapshot covers.
 //! The core is not involved: to it the member is a follower that applies slowly.
+//! A member whose state has diverged heals in the same way (see `differing`).
 
 use quorate_raft::EntryId;
 

@@ -18,6 +18,7 @@ use crate::supervisor::{Pause, RowsDigest};
 #[derive(Default, derive_more::Debug)]
 #[debug("Storing {{ .. }}")]
 pub(super) struct Storing {
+    /// The incarnation of the data directory. Each mark has it, so that a start refuses another member's store.
     owner: u128,
     /// The last entry that is known to be on the log's disk.
     pub(super) logged: Index,
@@ -48,7 +49,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         failure.map(ApplyFailure::Store).map_or(Ok(()), Err)
     }
 
-    /// The last entry that the machine's store was told to sync since this start. `None` without a store.
+    /// The last entry that the machine's store was told to sync since this start. `None` without a store. Only the
+    /// simulator's test kit reads it.
     #[must_use]
     pub fn store_synced(&self) -> Option<EntryId> {
         Some(self.storing.as_ref()?.synced)
@@ -197,7 +199,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.snapshots.is_copy_wanted() && self.storing.as_ref().is_some_and(|it| it.retry_in.is_zero())
     }
 
-    /// Call it when a snapshot is given up, or has no room.
+    /// Postpones the store's copy, and makes a snapshot without one due. Call it when a snapshot is given up, or has no
+    /// room.
     pub(super) fn put_copy_off(&mut self) {
         if let Some(storing) = self
             .storing

@@ -18,7 +18,7 @@ pub enum Fetch {
     Records(Gap),
     /// Copies of records that are damaged at the asking member. The answer has one part for each that was found.
     Copies(Vec<Position>),
-    /// A snapshot for a member whose own is damaged. The answer is an offer or a refusal.
+    /// A snapshot for a member whose data is damaged or has diverged. The answer is an offer or a refusal.
     Snapshot {
         /// The index that it must reach.
         least: Index,

@@ -71,7 +71,7 @@ pub struct SnapshotOffer {
     pub announcement: Envelope,
     /// The number of chunks.
     pub chunks: u32,
-    /// A random number of the dialer's present start. Only chunks from the same start are combined into one file.
+    /// A random number that identifies the dialer's run. Only chunks from the same run are combined into one file.
     pub life: u64,
 }
 
@@ -122,7 +122,7 @@ pub enum Frame {
     Fetch(Fetch),
     /// Answers such a request.
     Fetched(Vec<Bytes>),
-    /// The dialer's report on its own state. The transport does not interpret it.
+    /// The dialer's report on its own health. The transport does not interpret it.
     Report(Bytes),
     /// Tells the other end that its bytes are arriving, even within a frame.
     Receipt {

@@ -25,10 +25,11 @@ pub struct Digest {
     pub(crate) content: u64,
     #[prost(fixed64, tag = "2")]
     order: u64,
-    /// The number of sequences whose order is in `order`.
+    /// The number of sequences whose order is in `order`. If it differs between two digests, `order` is not compared.
     #[prost(uint64, tag = "3")]
     ordered: u64,
-    /// The cost of hashing: one unit for each value, and one for every 32 bytes of a string or byte string.
+    /// The cost of hashing: one unit for each value, and one for every 32 bytes of a string or byte string. The
+    /// supervisor uses it to space out the comparisons of the members' states, and to tell whether a state is large.
     #[prost(uint64, tag = "4")]
     pub(crate) work: u64,
 }
@@ -51,7 +52,8 @@ pub fn digest(value: &impl Serialize) -> Digest {
 #[derive(Debug)]
 pub(crate) struct Summary {
     pub(crate) digest: Digest,
-    /// A hash of what the digest ignores, because programs may differ in it: empty fields, and the types of numbers.
+    /// A hash of what the digest ignores, because programs may differ in it: empty fields, and the types of numbers. It
+    /// is compared when a program reads back what it has written itself.
     pub(super) form: u64,
     /// The unknown fields that a reader of the value may ignore.
     pub(crate) blank: Blank,

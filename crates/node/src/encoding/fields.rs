@@ -39,12 +39,13 @@ pub(crate) fn differing<'a>(own: &'a [Field], others: &[Field]) -> Option<&'a st
     })
 }
 
-/// The outermost of `own` that is not empty, and that `others` lack.
+/// The outermost of `own` that is not empty, and that `others` lack. It cannot be compared, and is no difference.
 pub(crate) fn unmatched<'a>(own: &'a [Field], others: &[Field]) -> Option<&'a str> {
     outermost(own, |it| it.hash != 0 && it.counterpart(others).is_none())
 }
 
-/// The outermost of `written` that is not empty, and that `read` has under no name.
+/// The outermost of `written` that is not empty, and that `read` has under no name. A program that would drop such a
+/// field refuses the snapshot.
 pub(crate) fn lost<'a>(written: &'a [Field], read: &[Field]) -> Option<&'a str> {
     let has = |fields: &[Field], id| fields.binary_search_by_key(&id, |it| it.id).is_ok();
     // With too many fields, each walk may have kept other ones.

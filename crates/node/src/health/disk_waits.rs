@@ -62,7 +62,7 @@ impl DiskWaits {
         }
     }
 
-    /// The time at which the disk is to be probed. Each sync of the log puts it off.
+    /// The time of the next probe: a write and a sync that test an idle disk. Each sync of the log puts it off.
     #[must_use]
     pub fn next_probe(&self) -> Duration {
         self.last_sync.map_or(Duration::ZERO, |begun| begun + PROBE_EVERY)

@@ -69,10 +69,11 @@ pub struct Refusal {
     /// The reason, as a sentence for the dialer's log.
     #[prost(string, tag = "1")]
     pub reason: String,
-    /// True if the dialer was a member with its present directory, and was removed.
+    /// True if the dialer was a member with its present directory, and was removed. It stops once most of the other
+    /// voters say so.
     #[prost(bool, tag = "2")]
     pub removed: bool,
-    /// True if the dialer's directory is an older copy, or has lost the end of its log.
+    /// True if the dialer's directory is an older copy, or has lost the end of its log. The dialer then stops.
     #[prost(bool, tag = "3")]
     pub outdated: bool,
     /// True if a person has declared the dialer's cluster lost, and the refusing node is its survivor.
@@ -117,7 +118,8 @@ pub struct Introduction {
     /// True if that member has been in contact with the answering node. If its directory is empty now, it has lost
     /// its data.
     pub was_here: bool,
-    /// The answering node, and the name of its present start. `None` from releases that do not report them.
+    /// The answering node, and the name of its present start. `None` from releases that do not report them. A node that
+    /// calls a dialer back compares them with the `Hello`, to detect a process on a copy of a member's data.
     pub start: Option<(NodeId, u64)>,
 }
 
