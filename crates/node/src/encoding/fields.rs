@@ -45,7 +45,7 @@ pub(crate) fn unmatched<'a>(own: &'a [Field], others: &[Field]) -> Option<&'a st
 }
 
 /// The outermost of `written` that is not empty, and that `read` has under no name. A program that would drop such a
-/// field refuses the snapshot.
+/// field refuses the snapshot, unless its machine has a later version.
 pub(crate) fn lost<'a>(written: &'a [Field], read: &[Field]) -> Option<&'a str> {
     let has = |fields: &[Field], id| fields.binary_search_by_key(&id, |it| it.id).is_ok();
     // With too many fields, each walk may have kept other ones.
