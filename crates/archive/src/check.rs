@@ -1,4 +1,5 @@
 //! Finds out whether a restore would still give the latest state of a lineage, and whether a second history has begun.
+//! A *lineage* is one cluster's history without a gap: after a gap, the same cluster begins another.
 //!
 //! A check lists every object that such a restore needs, and reads the log objects that are new since the last check.
 

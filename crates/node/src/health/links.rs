@@ -155,6 +155,7 @@ impl Reports<'_> {
         self.hearing(listener, speaker) == Some(Hearing::Missed)
     }
 
+    /// `None` if `listener` has no recent report, or neither misses `speaker` nor has heard it for long enough.
     fn hearing(&self, listener: NodeId, speaker: NodeId) -> Option<Hearing> {
         self.all.get(&listener)?.hearing.get(&speaker).copied()
     }

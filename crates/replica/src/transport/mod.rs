@@ -140,7 +140,8 @@ impl Outbox {
         self.start_checks.save_now.notify_one();
     }
 
-    /// True once this node has tried to reach every member.
+    /// True once this node has tried to reach every member. Only then is its first election timeout shortened, because
+    /// a peer may know that its directory is outdated.
     pub(crate) fn has_tried_all(&self) -> bool {
         self.start_checks.has_tried_all(&self.roster.borrow())
     }
