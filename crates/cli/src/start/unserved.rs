@@ -120,7 +120,8 @@ pub(super) const GROUPS: &[Group] = &[
             "experimental-distributed-tracing-sampling-rate",
             "experimental-distributed-tracing-service-name",
         ]),
-    noted("a downgrade needs no check").values(&["downgrade-check-time", "experimental-downgrade-check-time"]),
+    noted("a downgrade needs no check")
+        .values(&["downgrade-check-time", "experimental-downgrade-check-time"]),
     noted("Quorate serves no profiles").switches(&["enable-pprof"]),
     noted("Quorate does not have etcd's v2 API")
         .switches(&["enable-v2"])

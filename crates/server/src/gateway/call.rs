@@ -21,6 +21,7 @@ use super::error;
 use crate::budget::{Account, Charge, Share, account};
 use crate::gateway::GATEWAY_MARK;
 use crate::reply::{Encoding, prefix};
+use crate::routing::call::Reserved;
 use crate::routing::request_router::{InProcess, ResponseFuture};
 
 /// A call of a method through the gateway.
@@ -34,11 +35,14 @@ impl Call {
     /// Calls the method and returns its response as JSON.
     pub(super) async fn answer(self, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        let caller = Caller::of(&parts.headers, parts.extensions);
+        let mut caller = Caller::of(&parts.headers, parts.extensions);
         let account = Arc::clone(account(&caller.extensions));
         let (messages, refused) = match self.route.streams {
             Streams::Neither | Streams::Responses => match self.read_one(body, &account).await {
-                Ok(message) => (futures::stream::iter([message]).boxed(), None),
+                Ok((message, charge)) => {
+                    caller.extensions.insert(Reserved(Arc::new(charge)));
+                    (futures::stream::iter([message]).boxed(), None)
+                }
                 Err(error) => return self.unread(error),
             },
             Streams::Both => {
@@ -78,15 +82,12 @@ impl Call {
         }
     }
 
-    /// Reads the whole body as one message.
-    async fn read_one(&self, body: Incoming, account: &Arc<Account>) -> Result<Bytes, BodyError> {
+    /// Reads the whole body as one message, and returns it with the charge for its memory.
+    async fn read_one(&self, body: Incoming, account: &Arc<Account>) -> Result<(Bytes, Charge), BodyError> {
         let (json, charge) = read_whole(body, self.limits, account).await?;
         let route = Arc::clone(&self.route);
         let is_quick = json.len() <= QUICK_BYTES;
-        let read = move || {
-            let _until_it_is_read = charge;
-            route.request.read(&json)
-        };
+        let read = move || route.request.read(&json).map(|message| (message, charge));
         let node = self.surface.node();
         let message = match is_quick {
             true => read(),

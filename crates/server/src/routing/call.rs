@@ -65,17 +65,19 @@ impl Call {
     }
 
     /// Wraps the request so that its messages are counted as they are read. Those above `max_bytes` will be refused.
-    pub(crate) fn receive(&self, request: Request<Body>, max_bytes: usize) -> Request<Body> {
+    pub(crate) fn receive(&self, mut request: Request<Body>, max_bytes: usize) -> Request<Body> {
         let Some(state) = self.0.clone() else {
             // Cannot happen: only the end of a call takes its state.
             return request;
         };
         let messages = Messages::default();
+        let reserved = request.extensions_mut().remove();
         request.map(|body| {
             Body::new(RequestBody {
                 body,
                 messages,
                 max_bytes,
+                reserved,
                 waiting: None,
                 state,
             })
@@ -121,6 +123,11 @@ impl UserSlot {
         }
     }
 }
+
+/// An extension of a request whose message is in memory already, with the charge for it in [`Share::Requests`]. The call
+/// takes that over. If it queued for another one, the message would be counted by nobody meanwhile.
+#[derive(Clone)]
+pub(crate) struct Reserved(pub(crate) Arc<Charge>);
 
 impl Drop for Call {
     fn drop(&mut self) {
@@ -197,7 +204,11 @@ impl State {
     }
 
     /// Reserves the memory of a message of this length.
-    fn reserve(&self, length: usize) -> BoxFuture<'static, Result<Charge, Status>> {
+    fn reserve(
+        &self,
+        length: usize,
+        reserved: Option<Reserved>,
+    ) -> BoxFuture<'static, Result<Charge, Status>> {
         let account = Arc::clone(self.admission.account());
         match self.method.cost() {
             (Share::Streams, _) => Box::pin(std::future::ready(
@@ -205,6 +216,10 @@ impl State {
             )),
             // The message, and the command that is made of it.
             (_, _) => {
+                if let Some(mut charge) = reserved.and_then(|reserved| Arc::into_inner(reserved.0)) {
+                    charge.resize(2 * length);
+                    return Box::pin(std::future::ready(Ok(charge)));
+                }
                 let early_bytes = length.min(account.budget().stream_window());
                 Box::pin(account.reserve_request(2 * length, early_bytes))
             }
@@ -238,6 +253,7 @@ struct RequestBody {
     body: Body,
     messages: Messages,
     max_bytes: usize,
+    reserved: Option<Reserved>,
     /// The first bytes of a large message, and the wait for its memory.
     waiting: Option<(Bytes, BoxFuture<'static, Result<Charge, Status>>)>,
     state: Arc<State>,
@@ -281,8 +297,9 @@ impl HttpBody for RequestBody {
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            let reserved = self.reserved.take();
             match data.and_then(|data| Some((self.arrive(data)?, data.clone()))) {
-                Some((length, data)) => self.waiting = Some((data, self.state.reserve(length))),
+                Some((length, data)) => self.waiting = Some((data, self.state.reserve(length, reserved))),
                 None => return Poll::Ready(frame),
             }
         }

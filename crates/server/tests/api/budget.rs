@@ -20,7 +20,7 @@ use crate::harness::{
     Client, Cluster, TIMEOUT, create_watcher, delete, eventually, ok, op, put, put_op, range, range_op,
     retry, txn_of, txn_op, watch_from,
 };
-use crate::http::{ask, get, post};
+use crate::http::{ask, get, post, request};
 
 const KEYS: usize = 80;
 const VALUE_BYTES: usize = 250_000;
@@ -264,6 +264,28 @@ async fn more_large_requests_than_fit_wait_for_each_other() {
     let txns = (0..10).map(|_| async { client.clone().kv.txn(txn.clone()).await.unwrap() });
     futures::future::join_all(txns).await;
     assert_eq!(client.clone().get("a").await.unwrap().version, 30);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_the_gateway_has_read_does_not_queue_again() {
+    let cluster = small_member().await;
+    // The memory for requests has room for only one of these.
+    let body = format!(r#"{{"key":"aw==","value":"{}"}}"#, "A".repeat(1_900_000));
+    let whole = request("POST", "/v3/kv/put", "", &body);
+    let head = whole.strip_suffix(&body).unwrap();
+    let mut streams = Vec::new();
+    // The first request gets the memory, and the second waits for it.
+    for gauge in ["bytes", "waiters"] {
+        let mut stream = tokio::net::TcpStream::connect(cluster.addr(0)).await.unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        streams.push(stream);
+        let series = format!("quorate_client_memory_{gauge}{{use=\"requests\"}}");
+        eventually(&series, async || metric(&cluster, &series).await > 0).await;
+    }
+    for stream in streams {
+        assert_eq!(ask(stream, &body).await.unwrap().status, 200);
+    }
+    until_freed(&cluster, &["requests"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
