@@ -6,11 +6,12 @@
 target=${CARGO_TARGET_DIR:-$PWD/target}
 scratch=$(mktemp -d)
 tally=$scratch/tally
-idle_steps=
+background=()
 touch "$tally"
 
 cleanup() {
-    [ -z "$idle_steps" ] || { kill -- "-$idle_steps" 2>/dev/null && wait "$idle_steps"; } || true
+    local job
+    for job in "${background[@]}"; do { kill -- "-$job" 2>/dev/null && wait "$job"; } || true; done
     rm -rf "$scratch"
 }
 trap cleanup EXIT
@@ -41,22 +42,28 @@ run() {
     done
 }
 
-# in_idle_time STEP...: runs steps that build, beside later steps that mostly wait.
-in_idle_time() {
+# in_background STEP...: runs steps that mostly wait, beside the later ones.
+in_background() {
     # They get a process group of their own, which `cleanup` can end.
     set -m
     (
-        chrt --idle --pid 0 "$BASHPID" || true
+        [ -z "${is_idle:-}" ] || chrt --idle --pid 0 "$BASHPID" || true
         run "$@"
-    ) </dev/null >"$scratch/idle.out" 2>&1 &
-    idle_steps=$!
+    ) </dev/null >"$scratch/background-${#background[@]}.out" 2>&1 &
+    background+=($!)
     set +m
 }
 
-wait_for_idle_steps() {
-    wait "$idle_steps" || count 0 1 0 "the steps that ran in idle time"
-    idle_steps=
-    cat "$scratch/idle.out"
+# in_idle_time STEP...: the same for steps that build. They get only the CPU time that the others leave.
+in_idle_time() { is_idle=1 in_background "$@"; }
+
+wait_for_background() {
+    local job
+    for job in "${!background[@]}"; do
+        wait "${background[job]}" || count 0 1 0 "the steps that ran in the background"
+        cat "$scratch/background-$job.out"
+    done
+    background=()
 }
 
 # count PASSED FAILED SKIPPED NAME
