@@ -168,7 +168,10 @@ async fn an_empty_member_gets_a_copy_and_one_whose_rows_were_changed_gets_anothe
     assert_eq!(cluster.node(3).read(()).await, Ok(50));
     cluster.stop_node(3).await;
     let db = rusqlite::Connection::open(cluster.data_dir(3).join("quorate-store/state.db"));
-    db.unwrap().execute("DELETE FROM history", []).unwrap();
+    // A row stays, because a table that is empty on one member is not named.
+    db.unwrap()
+        .execute("DELETE FROM history WHERE id > 1", [])
+        .unwrap();
     cluster.start_node(3);
     write(cluster.node(1), 50..51).await;
     let reason = eventually("it stops", || async { cluster.node(3).failure() }).await;
