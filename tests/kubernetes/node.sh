@@ -38,7 +38,8 @@ resolvConf: ""
 makeIPTablesUtilChains: false
 oomScoreAdj: 0
 imageGCHighThresholdPercent: 100
-evictionHard: {nodefs.available: 1%}
+# A share of a large disk would be far more than the tests need.
+evictionHard: {nodefs.available: 200Mi}
 YAML
     daemon kubelet kubelet --config="$LOGS/kubelet.yaml" --node-ip="$node_address" "$@"
 }
