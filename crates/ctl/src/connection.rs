@@ -26,6 +26,7 @@ use quorate_etcd_api::etcdserverpb::{
 };
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::time::error::Elapsed;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
@@ -247,17 +248,35 @@ impl Client {
         effect: Idempotency,
         request: impl AsyncFn(Service) -> Result<Response<T>, Status>,
     ) -> Result<T, Failure> {
-        let answer = timeout(limit, self.ask_with_retries(effect, request)).await;
-        let is_late = answer.is_err();
-        let answer = answer.unwrap_or_else(|_| Err(Failure::deadline()));
-        let is_broken = |failure: &Failure| failure.message().contains(failure::OF_CONNECTION);
-        if is_late || answer.as_ref().is_err_and(is_broken) {
+        // This is compiled again for each caller, so all decisions are in functions that are not generic.
+        let asked = async {
+            let mut logins = 0;
+            loop {
+                match request(self.service().await?).await {
+                    Ok(answer) => return Ok(answer.into_inner()),
+                    Err(status) => self.prepare_retry(status, effect, &mut logins).await?,
+                }
+            }
+        };
+        let failure = match timeout(limit, asked).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(failure)) => Ok(failure),
+            Err(elapsed) => Err(elapsed),
+        };
+        Err(self.print_cause(failure).await)
+    }
+
+    /// Prints the cause of a broken connection or of a timeout, and returns the failure.
+    async fn print_cause(&self, failure: Result<Failure, Elapsed>) -> Failure {
+        let is_late = failure.is_err();
+        let failure = failure.unwrap_or_else(|_| Failure::deadline());
+        if is_late || failure.message().contains(failure::OF_CONNECTION) {
             let last_error = self.state().last_error.take().filter(|_| is_late);
             if let Some(reason) = self.explanation().await.or(last_error) {
                 output::print_error(&reason);
             }
         }
-        answer
+        failure
     }
 
     /// The reason why an endpoint cannot be used though something answers there.
@@ -269,32 +288,29 @@ impl Client {
         join_all(all).await.into_iter().flatten().next()
     }
 
-    async fn ask_with_retries<T>(
+    /// Prepares another attempt at a request that has failed with `status`. It fails if there must be none.
+    /// `logins` counts the new logins that this request has caused.
+    async fn prepare_retry(
         &self,
+        status: Status,
         effect: Idempotency,
-        request: impl AsyncFn(Service) -> Result<Response<T>, Status>,
-    ) -> Result<T, Failure> {
-        let mut is_token_new = false;
-        loop {
-            let status = match request(self.service().await?).await {
-                Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) => status,
-            };
-            if is_stale(&status) && self.settings.credentials.is_some() && !is_token_new {
-                // Log in again, but only once: a token that is refused right after its login stays refused.
-                is_token_new = true;
-                self.forget_token();
-            } else if failure::is_unavailable(&status) {
-                self.leave(&status);
-                match effect {
-                    Idempotency::Idempotent => sleep(RETRY_PAUSE).await,
-                    // It may have been carried out: only the user can decide to repeat it.
-                    Idempotency::NotIdempotent => return Err(status.into()),
-                }
-            } else {
-                return Err(status.into());
+        logins: &mut u32,
+    ) -> Result<(), Failure> {
+        if is_stale(&status) && self.settings.credentials.is_some() && *logins == 0 {
+            // Log in again, but only once: a token that is refused right after its login stays refused.
+            *logins += 1;
+            self.forget_token();
+        } else if failure::is_unavailable(&status) {
+            self.leave(&status);
+            match effect {
+                Idempotency::Idempotent => sleep(RETRY_PAUSE).await,
+                // It may have been carried out: only the user can decide to repeat it.
+                Idempotency::NotIdempotent => return Err(status.into()),
             }
+        } else {
+            return Err(status.into());
         }
+        Ok(())
     }
 
     /// The endpoint that is connected. If there is none, tries them until one can be used, without a time

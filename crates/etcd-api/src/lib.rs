@@ -10,6 +10,7 @@
 //! The JSON mapping of the gateway and all decisions are left to the server.
 
 mod error;
+mod unary;
 
 pub use error::EtcdError;
 

@@ -54,11 +54,22 @@ fn generate(root: &Path, target: &Path) -> Result<()> {
         .emit_rerun_if_changed(false)
         .out_dir(target)
         .compile_fds(descriptors.clone())?;
+    share_unary_calls(target)?;
     for file in &mut descriptors.file {
         // Comments and positions in the source are useless to readers of a descriptor set.
         file.source_code_info = None;
     }
     fs::write(target.join(DESCRIPTOR), descriptors.encode_to_vec())?;
+    Ok(())
+}
+
+/// Makes the clients in `folder` call `crates/etcd-api/src/unary.rs`, which says why.
+fn share_unary_calls(folder: &Path) -> Result<()> {
+    for name in names(folder)?.iter().filter(|name| *name != DESCRIPTOR) {
+        let code = fs::read_to_string(folder.join(name))?;
+        let code = code.replace("self.inner.unary(", "crate::unary::call(&mut self.inner, ");
+        fs::write(folder.join(name), code)?;
+    }
     Ok(())
 }
 

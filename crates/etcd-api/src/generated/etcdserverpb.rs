@@ -1322,7 +1322,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Range");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Range"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn range_stream(
             &mut self,
@@ -1364,7 +1364,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Put");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Put"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn delete_range(
             &mut self,
@@ -1388,7 +1388,7 @@ pub mod kv_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.KV", "DeleteRange"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn txn(
             &mut self,
@@ -1406,7 +1406,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Txn");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Txn"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn compact(
             &mut self,
@@ -1427,7 +1427,7 @@ pub mod kv_client {
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Compact");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Compact"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2256,7 +2256,7 @@ pub mod lease_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseGrant"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn lease_revoke(
             &mut self,
@@ -2280,7 +2280,7 @@ pub mod lease_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseRevoke"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn lease_keep_alive(
             &mut self,
@@ -2330,7 +2330,7 @@ pub mod lease_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseTimeToLive"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn lease_leases(
             &mut self,
@@ -2354,7 +2354,7 @@ pub mod lease_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseLeases"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2855,7 +2855,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberAdd"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn member_remove(
             &mut self,
@@ -2879,7 +2879,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberRemove"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn member_update(
             &mut self,
@@ -2903,7 +2903,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberUpdate"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn member_list(
             &mut self,
@@ -2927,7 +2927,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberList"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn member_promote(
             &mut self,
@@ -2951,7 +2951,7 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberPromote"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -3444,7 +3444,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Alarm"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn status(
             &mut self,
@@ -3465,7 +3465,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Status"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn defragment(
             &mut self,
@@ -3489,7 +3489,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Defragment"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn hash(
             &mut self,
@@ -3510,7 +3510,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Hash"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn hash_kv(
             &mut self,
@@ -3531,7 +3531,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "HashKV"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn snapshot(
             &mut self,
@@ -3579,7 +3579,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "MoveLeader"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn downgrade(
             &mut self,
@@ -3603,7 +3603,7 @@ pub mod maintenance_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Downgrade"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -4245,7 +4245,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthEnable"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn auth_disable(
             &mut self,
@@ -4269,7 +4269,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthDisable"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn auth_status(
             &mut self,
@@ -4293,7 +4293,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthStatus"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn authenticate(
             &mut self,
@@ -4317,7 +4317,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "Authenticate"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_add(
             &mut self,
@@ -4340,7 +4340,7 @@ pub mod auth_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserAdd"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_get(
             &mut self,
@@ -4363,7 +4363,7 @@ pub mod auth_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserGet"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_list(
             &mut self,
@@ -4387,7 +4387,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserList"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_delete(
             &mut self,
@@ -4411,7 +4411,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserDelete"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_change_password(
             &mut self,
@@ -4435,7 +4435,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserChangePassword"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_grant_role(
             &mut self,
@@ -4459,7 +4459,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserGrantRole"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn user_revoke_role(
             &mut self,
@@ -4483,7 +4483,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserRevokeRole"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn role_add(
             &mut self,
@@ -4506,7 +4506,7 @@ pub mod auth_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleAdd"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn role_get(
             &mut self,
@@ -4529,7 +4529,7 @@ pub mod auth_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGet"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn role_list(
             &mut self,
@@ -4553,7 +4553,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleList"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn role_delete(
             &mut self,
@@ -4577,7 +4577,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleDelete"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn role_grant_permission(
             &mut self,
@@ -4601,7 +4601,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGrantPermission"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn role_revoke_permission(
             &mut self,
@@ -4625,7 +4625,7 @@ pub mod auth_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleRevokePermission"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }

@@ -163,7 +163,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn proclaim(
             &mut self,
@@ -187,7 +187,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Proclaim"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn leader(
             &mut self,
@@ -208,7 +208,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn observe(
             &mut self,
@@ -253,7 +253,7 @@ pub mod election_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("v3electionpb.Election", "Resign"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
