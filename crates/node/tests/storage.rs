@@ -550,6 +550,15 @@ fn a_directory_that_a_peer_knew_to_be_older_is_not_used_again() {
 }
 
 #[test]
+fn a_retirement_that_a_full_disk_cannot_record_is_an_error() {
+    let (disk, storage) = with_entries(3);
+    disk.set_capacity(0);
+    let file = storage.progress_file();
+    assert!(file.retire("an older copy").unwrap_err().is_full());
+    assert!(!file.is_retired());
+}
+
+#[test]
 fn a_start_on_a_full_disk_is_the_one_before_with_the_log_as_it_is() {
     let (disk, storage) = with_entries(3);
     let first = storage.progress_file().start().unwrap();

@@ -156,10 +156,10 @@ impl ProgressFile {
     /// reason.
     ///
     /// # Errors
-    /// If the disk fails.
+    /// If the disk fails or is full.
     pub fn retire(&self, reason: &str) -> Result<(), StorageError> {
         // Each field is one line of the file.
-        self.change(|progress| progress.outdated = Some(reason.replace('\n', " ")))
+        self.change_or_fail(|progress| progress.outdated = Some(reason.replace('\n', " ")))
     }
 
     /// True once [`Self::retire`] has recorded a reason. A managed member that is still listed then rejoins under a new
@@ -228,6 +228,13 @@ impl ProgressFile {
 
     /// Changes the file. If the disk is full, it stays as it was.
     fn change(&self, change: impl FnOnce(&mut Progress)) -> Result<(), StorageError> {
+        match self.change_or_fail(change) {
+            Err(error) if error.is_full() => Ok(()),
+            changed => changed,
+        }
+    }
+
+    fn change_or_fail(&self, change: impl FnOnce(&mut Progress)) -> Result<(), StorageError> {
         let mut written = self.written.lock();
         let mut progress = self.with_dispute(&written);
         change(&mut progress);
@@ -235,14 +242,9 @@ impl ProgressFile {
         if progress == *written {
             return Ok(());
         }
-        match whole_file::replace(self.disk.as_ref(), FILE, &format(&progress)) {
-            Ok(()) => {
-                *written = progress;
-                Ok(())
-            }
-            Err(error) if error.is_full() => Ok(()),
-            Err(error) => Err(error),
-        }
+        whole_file::replace(self.disk.as_ref(), FILE, &format(&progress))?;
+        *written = progress;
+        Ok(())
     }
 }
 
