@@ -472,11 +472,9 @@ impl Core {
     /// The state machine has taken over a leader's snapshot. Returns that leader, or `None` if a newer
     /// snapshot is being restored.
     pub(crate) fn on_restored(&mut self, id: EntryId) -> Option<NodeId> {
-        if self.restoring.as_ref().is_none_or(|restoring| restoring.id != id) {
-            return None;
-        }
+        let restored = self.restoring.take_if(|restoring| restoring.id == id)?;
         self.log.on_applied(id.index);
-        self.restoring.take().map(|restoring| restoring.leader)
+        Some(restored.leader)
     }
 
     pub(crate) fn on_persisted(&mut self, seq: WriteSeq) {
@@ -500,10 +498,7 @@ impl Core {
             return;
         }
         self.log.on_applied(index);
-        while let Some((last, bytes)) = self.apply.batches.front().copied()
-            && last <= index
-        {
-            self.apply.batches.pop_front();
+        while let Some((_, bytes)) = self.apply.batches.pop_front_if(|(last, _)| *last <= index) {
             self.apply.bytes -= bytes;
         }
     }
@@ -594,10 +589,8 @@ fn hold(held: &mut VecDeque<(WriteSeq, Envelope)>, needed: WriteSeq, envelope: E
 }
 
 fn release(held: &mut VecDeque<(WriteSeq, Envelope)>, persisted: WriteSeq, send: &mut Vec<Envelope>) {
-    while held.front().is_some_and(|(needed, _)| *needed <= persisted) {
-        if let Some((_, envelope)) = held.pop_front() {
-            send.push(envelope);
-        }
+    while let Some((_, envelope)) = held.pop_front_if(|(needed, _)| *needed <= persisted) {
+        send.push(envelope);
     }
 }
 

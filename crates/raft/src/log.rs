@@ -340,10 +340,7 @@ impl Log {
 
     /// The disk has finished all writes up to `seq`.
     pub(crate) fn on_persisted(&mut self, seq: WriteSeq) {
-        while let Some((written, last)) = self.writing.front().copied()
-            && written <= seq
-        {
-            self.writing.pop_front();
+        while let Some((_, last)) = self.writing.pop_front_if(|(written, _)| *written <= seq) {
             self.durable = self.durable.max(last);
         }
     }

@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// The host of `peer` refuses connections, so its process has ended. Its followers need not wait for a
+    /// The host of `peer` refuses connections, so its process has probably ended. Its followers need not wait for a
     /// timeout.
     pub(crate) fn on_peer_gone(&mut self, peer: NodeId) -> Next {
         match &mut self.role {

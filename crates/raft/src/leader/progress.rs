@@ -448,10 +448,7 @@ impl Inflight {
     }
 
     fn free_to(&mut self, index: Index) {
-        while let Some((last, bytes)) = self.sent.front().copied()
-            && last <= index
-        {
-            self.sent.pop_front();
+        while let Some((_, bytes)) = self.sent.pop_front_if(|(last, _)| *last <= index) {
             self.bytes -= bytes;
             self.idle = false;
         }

@@ -167,10 +167,7 @@ impl Requests {
     fn resolve_by_entry(&mut self, entries: &[Entry]) {
         for entry in entries {
             let mut is_anothers = false;
-            while let Some((id, ticket)) = self.appended.front().copied()
-                && id.index <= entry.id.index
-            {
-                self.appended.pop_front();
+            while let Some((id, ticket)) = self.appended.pop_front_if(|(id, _)| id.index <= entry.id.index) {
                 let outcome = outcome_of(id, entry);
                 is_anothers |= outcome == Outcome::Committed(entry.id);
                 self.resolve(ticket, outcome);
@@ -208,10 +205,7 @@ impl Requests {
 
     /// A snapshot replaced the entries up to `last`, so nobody can tell which commands were among them.
     pub(crate) fn on_snapshot(&mut self, last: EntryId) {
-        while let Some((id, ticket)) = self.appended.front().copied()
-            && id.index <= last.index
-        {
-            self.appended.pop_front();
+        while let Some((_, ticket)) = self.appended.pop_front_if(|(id, _)| id.index <= last.index) {
             self.resolve(ticket, Outcome::Unknown);
         }
         self.forwards.on_skipped(last);
