@@ -170,7 +170,7 @@ impl Admission {
         self.meet(peer, welcome.incarnation, welcome.start)
     }
 
-    /// Notes that a peer refuses this node as a removed member. True once most of the other voters do. It then stops.
+    /// Notes that a peer refuses this node as a removed member. True once most of the other voters do. This node then stops.
     pub fn on_removed(&mut self, peer: NodeId, roster: &Roster) -> bool {
         self.removed_by.insert(peer);
         roster.was_removed(|node| self.removed_by.contains(&node))

@@ -325,7 +325,7 @@ pub(crate) struct Compaction {
     /// The revision before which the history is deleted
     #[arg(value_name = "REVISION")]
     words: Vec<OsString>,
-    /// Wait until the history is deleted from the disk
+    /// Wait until the history is removed; the files shrink later
     #[arg(long)]
     physical: bool,
 }

@@ -39,7 +39,7 @@ pub(crate) fn differing<'a>(own: &'a [Field], others: &[Field]) -> Option<&'a st
     })
 }
 
-/// The outermost of `own` that is not empty, and that `others` lack. It cannot be compared, and is no difference.
+/// The outermost of `own` that is not empty, and that `others` lack. It cannot be compared, so it does not count as a difference.
 pub(crate) fn unmatched<'a>(own: &'a [Field], others: &[Field]) -> Option<&'a str> {
     outermost(own, |it| it.hash != 0 && it.counterpart(others).is_none())
 }

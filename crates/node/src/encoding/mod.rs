@@ -10,8 +10,7 @@
 //! A field is *empty* if it is `None`, `false`, zero, without elements, or a struct of empty fields. A program may
 //! ignore an unknown field that is empty: that is what `#[serde(default)]` gives to a program that knows it.
 //! `Some(0)` has the bytes of zero and is not the default, so a command that contains such a value says so in its
-//! stamp.
-//! The *stamp* is the metadata that the proposer adds to a command, such as its time and its version.
+//! *stamp*: the metadata that the proposer adds to a command, such as its time and its version.
 
 mod digest;
 mod dummy;

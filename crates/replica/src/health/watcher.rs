@@ -63,7 +63,7 @@ pub(crate) struct Watcher<W> {
     origin: Instant,
     monitor: Monitor,
     clock: ClusterClock,
-    /// Finds the findings that have begun or ended, so that only changes are logged.
+    /// Tracks which findings have begun or ended, so that only changes are logged.
     journal: Journal,
     /// The batch that the apply thread works on, and the index that it has reached.
     apply: Unchanged<Option<(u64, Index)>>,

@@ -30,7 +30,7 @@ pub(super) struct ApplyLoop<M: Machine> {
     pub(super) supervising: Option<Supervising>,
     /// `None` without a continuous backup.
     pub(super) archiving: Option<Arc<Archiving>>,
-    /// The callers of `BeginSnapshot`. They wait while the snapshot does, because other members have paused applying.
+    /// The callers of `BeginSnapshot`, while the snapshot waits for this member's turn to pause.
     pub(super) askers: Vec<oneshot::Sender<Option<EntryId>>>,
     /// Bytes applied since the main loop was last woken.
     pub(super) unreported: u64,

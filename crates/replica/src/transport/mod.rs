@@ -87,8 +87,8 @@ pub(crate) trait Deliver: Send + Sync + 'static {
     fn snapshot_damaged(&self, id: EntryId);
     /// A peer needs a newer snapshot than this node has.
     fn snapshot_wanted(&self);
-    /// A peer's host refuses connections, so its process has ended. If it was the leader, a follower campaigns without
-    /// waiting for the whole election timeout.
+    /// A peer's host refuses connections, so its process has probably ended. If it was the leader, a follower asks for
+    /// pre-votes without waiting for the whole election timeout.
     fn peer_gone(&self, peer: NodeId);
     /// Messages to or from a peer wait behind large ones. If it is the leader, a follower takes its answers for late,
     /// not for lost.

@@ -1,7 +1,7 @@
 //! The budget: everything that clients can make a member hold, counted until it is let go (ADR 0040).
 //!
 //! - Each connection has an [`Account`]. Memory is held by a [`Charge`] on it, in one of a few [`Share`]s.
-//! - Each share has its own limit, and a call takes them in their order. So no two calls wait for each other.
+//! - Each share has its own limit, and a call waits for them only in their order. So no two calls wait for each other.
 //! - The last quarter of each share is for connections that hold little of it.
 //! - A call waits for the memory of requests and responses, which others free soon. New calls and streams are refused.
 //! - While others wait, `review` closes the connections of clients that have stopped reading or sending.

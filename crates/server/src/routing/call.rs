@@ -124,8 +124,8 @@ impl UserSlot {
     }
 }
 
-/// An extension of a request whose message is in memory already, with the charge for it in [`Share::Requests`]. The call
-/// takes that over. If it queued for another one, the message would be counted by nobody meanwhile.
+/// An extension of a request whose message is in memory already, with its charge in [`Share::Requests`].
+/// A call that needs such a charge takes it over, so that the message does not wait uncounted for another.
 #[derive(Clone)]
 pub(crate) struct Reserved(pub(crate) Arc<Charge>);
 
@@ -297,6 +297,7 @@ impl HttpBody for RequestBody {
         if self.waiting.is_none() {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
             let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            // A charge that is not taken over must end here: a range may wait for the same share.
             let reserved = self.reserved.take();
             match data.and_then(|data| Some((self.arrive(data)?, data.clone()))) {
                 Some((length, data)) => self.waiting = Some((data, self.state.reserve(length, reserved))),
