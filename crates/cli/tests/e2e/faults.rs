@@ -1,12 +1,11 @@
 //! Three processes under load while nodes are killed and left behind.
 
 use crate::harness::cluster::Cluster;
-use crate::harness::eventually;
 use crate::harness::faults::{kill, roll};
 use crate::harness::living::SurvivorClients;
 use crate::harness::verify::{agreement, check_record};
 use crate::harness::workload::Workload;
-use crate::support::{TIMING, on_cluster};
+use crate::support::{TIMING, on_cluster, until};
 use anyhow::ensure;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -67,7 +66,7 @@ fn nodes_restarted_one_after_the_other_lose_nothing() {
 fn all_killed_at_once_find_their_data() {
     on_cluster(3, TIMING, async |cluster| {
         let workload = Workload::start(&cluster.clients(), 2).await?;
-        eventually("some writes", async || enough(&workload, 100)).await?;
+        more_writes(&workload, 100).await?;
         for node in 0..3 {
             cluster.kill(node)?;
         }
@@ -89,11 +88,7 @@ fn a_follower_whose_log_is_gone_catches_up_by_snapshot_while_writes_go_on() {
         let follower = (leader + 1) % 3;
         let workload = Workload::start(&cluster.clients(), 2).await?;
         cluster.kill(follower)?;
-        let before = workload.acknowledged();
-        eventually("writes without the follower", async || {
-            enough(&workload, before + 2000)
-        })
-        .await?;
+        more_writes(&workload, 2000).await?;
         let snapshots = snapshots(cluster, follower)?;
         // The node takes no snapshots of its own now, so any new one came from the leader.
         cluster.restart_with(follower, &["--snapshot-count", "1000000000"])?;
@@ -115,8 +110,12 @@ fn snapshots(cluster: &Cluster, node: usize) -> anyhow::Result<BTreeSet<OsString
     entries.map(|entry| Ok(entry?.file_name())).collect()
 }
 
-fn enough(workload: &Workload, goal: usize) -> anyhow::Result<()> {
-    let acknowledged = workload.acknowledged();
-    ensure!(acknowledged >= goal, "{acknowledged} writes of {goal}");
+/// Waits for so many more writes. The timeout applies to each hundred, so that a busy machine does not fail the test.
+async fn more_writes(workload: &Workload, count: usize) -> anyhow::Result<()> {
+    let end = workload.acknowledged() + count;
+    while workload.acknowledged() < end {
+        let goal = end.min(workload.acknowledged() + 100);
+        until("writes go on", async || Ok(workload.acknowledged() >= goal)).await?;
+    }
     Ok(())
 }
