@@ -3,8 +3,8 @@
 //! - The bugs are in a copy of the workspace only: `cargo run -p xtask -- mutants` makes it and runs this crate there.
 //! - A seed finds a bug if its run fails with the bug switched on and not without.
 //! - Every bug is looked for among the same seeds, in order, with the same options. All kinds of run take turns,
-//!   so that no bug is easier to find than another. Bugs of the keyspace, of limping, of space, of managed members
-//!   and of the backup are looked for in the profiles for these.
+//!   so that no bug is easier to find than another. Bugs of forgetting, of the keyspace, of limping, of space, of
+//!   managed members and of the backup are looked for in the profiles for these.
 
 #![forbid(unsafe_code)]
 
@@ -130,15 +130,20 @@ fn scenario(area: Area) -> Scenario {
         Area::Space => Scenario::Filling,
         Area::Healing => Scenario::Healing,
         Area::Backup => Scenario::Backup,
-        Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client | Area::Keyspace => {
-            Scenario::Ordinary
-        }
+        Area::Vote
+        | Area::Append
+        | Area::Snapshot
+        | Area::Membership
+        | Area::Client
+        | Area::Forgetting
+        | Area::Keyspace => Scenario::Ordinary,
     }
 }
 
 /// The options with which `quorate sim run` runs `seed`.
 fn options(mutant: Mutant, seed: u64) -> Options {
     let kind = match mutant.area() {
+        Area::Forgetting => Kind::Forgetting,
         Area::Keyspace => Kind::Keyspace,
         Area::Limping | Area::Space | Area::Healing | Area::Backup => Kind::default(),
         Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client => Kind::of_seed(seed),

@@ -23,7 +23,7 @@ struct Options {
     #[arg(long, value_name = "M", value_delimiter = ',')]
     only: Vec<String>,
     /// Maximum number of seeds for each bug
-    #[arg(long, value_name = "N", default_value = "3000")]
+    #[arg(long, value_name = "N", default_value = "8000")]
     seeds: NonZeroU64,
     /// The first seed
     #[arg(long, value_name = "S", default_value_t = 1)]

@@ -47,6 +47,7 @@ sample! {
     sessions_that_end_by_a_clock_are_found M64;
     joint_members_that_count_by_half_are_found M71;
     campaigns_on_a_mere_report_are_found M73;
+    logs_that_open_without_their_end_are_found M77;
     commands_taken_for_their_equals_are_found M81;
     skipped_commands_are_found M85;
     rights_lost_with_a_snapshot_are_found M87;

@@ -32,6 +32,8 @@ pub enum Area {
     Membership,
     /// Reads, leases and retried requests.
     Client,
+    /// Data directories that have forgotten something.
+    Forgetting,
     /// The keyspace, its watches and its segments.
     Keyspace,
     /// Service and health while disks hang and links crawl.
@@ -128,10 +130,10 @@ mutants! {
     M72 Client "Who promised a leader to elect nobody else votes for others all the same.";
     M73 Vote "A follower that is told that its leader is gone campaigns without a pre-vote.";
     M74 Append "Entries that the disk has stay in memory, however many they are.";
-    M75 Append "A node that starts has forgotten what was committed.";
-    M76 Append "What a leader has in the place of committed entries is taken to be the same.";
-    M77 Append "A log that has lost its end is opened as if it were whole.";
-    M78 Append "Peers forget how far a node had come when it starts again.";
+    M75 Forgetting "A node that starts has forgotten what was committed.";
+    M76 Forgetting "What a leader has in the place of committed entries is taken to be the same.";
+    M77 Forgetting "A log that has lost its end is opened as if it were whole.";
+    M78 Forgetting "Peers forget how far a node had come when it starts again.";
     M81 Client "A follower takes any equal command that is committed for the one that it handed on.";
     M82 Client "A command handed to a leader counts as lost once another leads, not once it has committed.";
     M83 Vote "Answers about a log that was fetched over are sent all the same.";

@@ -3,6 +3,8 @@
 //! - Nodes that meet tell each other the record of their last start, as production's handshake does. A node that
 //!   is shown to have forgotten something ends, and counts as lost. That must never happen to a node that has
 //!   forgotten nothing.
+//! - Two losses must be noticed: committed entries that a log lost after an orderly stop, and a start that a running
+//!   peer has seen.
 //! - If no node that remembers more can be reached, the node takes part, and Raft promises nothing any more. From
 //!   then on only this is checked: no assertion fails, and whatever a client was told is there in the end, or some
 //!   member has refused something and said why.
@@ -47,6 +49,10 @@ pub(super) struct AmnesiaState {
     disputes: BTreeMap<NodeId, Index>,
     /// The pairs of nodes that have met, each in one of its lives.
     met: BTreeSet<((NodeId, Life), (NodeId, Life))>,
+    /// For a node in one of its lives and a peer: the number and the name of the peer's last start that it admitted.
+    admitted: BTreeMap<(NodeId, Life, NodeId), (u64, u64)>,
+    /// An entry that the node whose log was shortened had synced and knew to be committed, if it stopped in good order.
+    must_reach: Option<(NodeId, Index)>,
 }
 
 impl World {
@@ -95,6 +101,12 @@ impl World {
         }
         self.note(format!("the log of {node} loses its end"));
         let death = *rng.pick(&[Death::Killed, Death::Stopped]);
+        let server = &self.servers[&node];
+        let is_orderly = death == Death::Stopped && !server.is_full && !server.is_armed;
+        self.forgetting.must_reach = server.process.as_ref().filter(|_| is_orderly).map(|process| {
+            let status = process.driver.status();
+            (node, status.commit_index.min(status.durable_index))
+        });
         self.die(node, death);
         cut_end(&self.server(node).disk, rng);
     }
@@ -197,6 +209,16 @@ impl World {
         Ok(())
     }
 
+    /// Checks that a node that accepts its shortened log, which ends at `last`, could not know of the loss.
+    pub(super) fn check_opened_log(&mut self, node: NodeId, last: Index) -> Result<(), Violation> {
+        let Some((_, had)) = self.forgetting.must_reach.take_if(|(of, _)| *of == node) else {
+            return Ok(());
+        };
+        Invariant::SilentLoss.require(had <= last, || {
+            format!("{node} opens a log that ends at {last}, and had {had} when it stopped in good order")
+        })
+    }
+
     /// Ends a node whose log lacks what it has acknowledged, as production does, and checks that it has forgotten
     /// something.
     pub(super) fn noticed_own_loss(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
@@ -252,9 +274,22 @@ impl World {
                 // If the disk refuses this write, no promise is broken.
                 let _ = unsaved.write();
             }
+            self.check_admitted(node, peer, (start.number, start.name()))?;
         }
         self.forgetting.met.insert(pair);
         Ok(true)
+    }
+
+    /// Checks that the starts of a peer that one process admits never go back.
+    fn check_admitted(&mut self, node: NodeId, peer: NodeId, start: (u64, u64)) -> Result<(), Violation> {
+        let key = (node, self.servers[&node].life, peer);
+        let before = self.forgetting.admitted.insert(key, start).unwrap_or(start);
+        Invariant::SilentLoss.require(before == start || before.0 < start.0, || {
+            format!(
+                "{node} admits start {} of {peer} after another start {}",
+                start.0, before.0
+            )
+        })
     }
 
     /// Records what the others have acknowledged to a leader, as production does at each tick.

@@ -110,6 +110,7 @@ impl World {
             return self.start_failed(node, why);
         }
         self.mark_start(node, &opened);
+        self.check_opened_log(node, opened.stored.last.index)?;
         if !self.is_managed() && !self.call_all(node)? {
             return Ok(());
         }
