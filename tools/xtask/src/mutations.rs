@@ -51,10 +51,10 @@ fn table(report: &Value, switches: &Switches) -> Result<String> {
             .get(name)
             .with_context(|| format!("no patch has the switch mutant!({name})"))?;
         let found = &row["found"];
-        let (seed, invariant) = match found.is_null() {
-            true => ("–".to_owned(), "**not found**"),
-            false => (found["seed"].to_string(), text(&found["invariant"])?),
-        };
+        let seed = found["seed"]
+            .as_u64()
+            .map_or("–".to_owned(), |seed| seed.to_string());
+        let invariant = found["invariant"].as_str().unwrap_or("**not found**");
         let seconds = row["virtual_seconds"]
             .as_f64()
             .context("a row without virtual_seconds")?;
