@@ -60,7 +60,8 @@ pub enum Invariant {
     QuorumLog,
     /// D1: a node that starts finds all that it synced, and a prefix of what it wrote after that.
     Recovery,
-    /// D2: a write that a client was told of is still there, or a member reports that data were lost.
+    /// D2: a write that a client was told of is still there, or a member reports that data were lost. Nodes refuse
+    /// a log that lost committed entries after an orderly stop, and a peer whose starts go back.
     SilentLoss,
     /// C1: every request is answered exactly once.
     AnsweredOnce,

@@ -2,8 +2,8 @@
 //!
 //! - The bugs are in a copy of the workspace only: `cargo run -p xtask -- mutants` makes it and runs this crate there.
 //! - A seed finds a bug if its run fails with the bug switched on and not without.
-//! - Every bug is looked for among the same seeds, in order, with the same options. All kinds of run take turns,
-//!   so that no bug is easier to find than another. Bugs of forgetting, of the keyspace, of limping, of space, of
+//! - Every bug is looked for among the same seeds, in order, and all bugs of an area with the same options.
+//!   The kinds of run take turns. Bugs of forgetting, of the keyspace, of limping, of space, of
 //!   managed members and of the backup are looked for in the profiles for these.
 
 #![forbid(unsafe_code)]

@@ -131,12 +131,12 @@ mutants! {
     M73 Vote "A follower that is told that its leader is gone campaigns without a pre-vote.";
     M74 Append "Entries that the disk has stay in memory, however many they are.";
     M75 Forgetting "A node that starts has forgotten what was committed.";
-    M76 Forgetting "What a leader has in the place of committed entries is taken to be the same.";
+    M76 Forgetting "A node follows any leader, whatever that has in place of committed entries.";
     M77 Forgetting "A log that has lost its end is opened as if it were whole.";
-    M78 Forgetting "Peers forget how far a node had come when it starts again.";
-    M81 Client "A follower takes any equal command that is committed for the one that it handed on.";
-    M82 Client "A command handed to a leader counts as lost once another leads, not once it has committed.";
-    M83 Vote "Answers about a log that was fetched over are sent all the same.";
+    M78 Forgetting "A node forgets the starts of its peers.";
+    M81 Client "A follower takes any equal committed command for the one that it forwarded.";
+    M82 Client "A forwarded command counts as lost once another node leads, not once that one has committed.";
+    M83 Vote "Acknowledgments of a log that was replaced by a fetched one are still sent.";
     M84 Vote "A node that replaces entries which it told its leader of stays in that leader's term.";
     M85 Keyspace "After a crash, the first command behind the snapshot counts as applied (etcd 13766).";
     M86 Keyspace "A single member answers a write before its disk has it (etcd 14370).";

@@ -110,7 +110,7 @@ fn snapshots(cluster: &Cluster, node: usize) -> anyhow::Result<BTreeSet<OsString
     entries.map(|entry| Ok(entry?.file_name())).collect()
 }
 
-/// Waits for so many more writes. The timeout applies to each hundred, so that a busy machine does not fail the test.
+/// Waits for `count` more writes. The timeout applies to each hundred, so that a busy machine does not fail the test.
 async fn more_writes(workload: &Workload, count: usize) -> anyhow::Result<()> {
     let end = workload.acknowledged() + count;
     while workload.acknowledged() < end {

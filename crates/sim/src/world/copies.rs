@@ -3,8 +3,8 @@
 //! - Nodes that meet tell each other the record of their last start, as production's handshake does. A node that
 //!   is shown to have forgotten something ends, and counts as lost. That must never happen to a node that has
 //!   forgotten nothing.
-//! - Two losses must be noticed: committed entries that a log lost after an orderly stop, and a start that a running
-//!   peer has seen.
+//! - A node must refuse a log that lost committed entries after an orderly stop. A running node must refuse a peer
+//!   whose starts go back.
 //! - If no node that remembers more can be reached, the node takes part, and Raft promises nothing any more. From
 //!   then on only this is checked: no assertion fails, and whatever a client was told is there in the end, or some
 //!   member has refused something and said why.
@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_node::codec::StartRecord;
 use quorate_raft::{Event, Index, NodeId, RoleKind, Term};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
@@ -49,9 +50,9 @@ pub(super) struct AmnesiaState {
     disputes: BTreeMap<NodeId, Index>,
     /// The pairs of nodes that have met, each in one of its lives.
     met: BTreeSet<((NodeId, Life), (NodeId, Life))>,
-    /// For a node in one of its lives and a peer: the number and the name of the peer's last start that it admitted.
-    admitted: BTreeMap<(NodeId, Life, NodeId), (u64, u64)>,
-    /// An entry that the node whose log was shortened had synced and knew to be committed, if it stopped in good order.
+    /// The last start of each peer that a node has admitted in one of its lives.
+    admitted: BTreeMap<(NodeId, Life, NodeId), StartRecord>,
+    /// The node whose log was shortened after an orderly stop, and its last synced and committed entry.
     must_reach: Option<(NodeId, Index)>,
 }
 
@@ -209,7 +210,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a node that accepts its shortened log, which ends at `last`, could not know of the loss.
+    /// Checks that a log that is opened after an orderly stop has all entries that were synced and committed.
     pub(super) fn check_opened_log(&mut self, node: NodeId, last: Index) -> Result<(), Violation> {
         let Some((_, had)) = self.forgetting.must_reach.take_if(|(of, _)| *of == node) else {
             return Ok(());
@@ -274,21 +275,19 @@ impl World {
                 // If the disk refuses this write, no promise is broken.
                 let _ = unsaved.write();
             }
-            self.check_admitted(node, peer, (start.number, start.name()))?;
+            self.check_admitted(node, peer, start)?;
         }
         self.forgetting.met.insert(pair);
         Ok(true)
     }
 
     /// Checks that the starts of a peer that one process admits never go back.
-    fn check_admitted(&mut self, node: NodeId, peer: NodeId, start: (u64, u64)) -> Result<(), Violation> {
+    fn check_admitted(&mut self, node: NodeId, peer: NodeId, start: StartRecord) -> Result<(), Violation> {
         let key = (node, self.servers[&node].life, peer);
         let before = self.forgetting.admitted.insert(key, start).unwrap_or(start);
-        Invariant::SilentLoss.require(before == start || before.0 < start.0, || {
-            format!(
-                "{node} admits start {} of {peer} after another start {}",
-                start.0, before.0
-            )
+        let is_same = (before.number, before.name()) == (start.number, start.name());
+        Invariant::SilentLoss.require(is_same || before.number < start.number, || {
+            format!("{node} admits {start:?} of {peer} after {before:?}")
         })
     }
 
