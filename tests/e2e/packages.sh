@@ -11,7 +11,7 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/lib.sh
 packages=$(realpath "$1")
 program=$packages/quorate
-most_bytes=${MOST_BYTES:-26000000}
+most_bytes=${MOST_BYTES:-25000000}
 
 bytes=$(stat -c %s "$program")
 check "the program has at most $most_bytes bytes, not $bytes" yes "$([ "$bytes" -le "$most_bytes" ] && echo yes)"
