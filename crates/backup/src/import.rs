@@ -27,6 +27,25 @@ pub fn in_memory(file: &Path) -> Result<Imported, BackupError> {
     imported.map_err(|what| backup.contradiction(what))
 }
 
+impl Backup {
+    /// The names of the users that have a password, each with its hash.
+    ///
+    /// # Errors
+    /// If a user cannot be read.
+    pub fn password_hashes(&self) -> Result<Vec<(String, String)>, BackupError> {
+        let mut hashes = Vec::new();
+        each(self, AUTH_USERS, |_, value| {
+            let user = parse_user(value)?;
+            hashes.extend(
+                user.password
+                    .map(|hash| (user.name.to_string(), hash.expose().to_owned())),
+            );
+            Ok(())
+        })?;
+        Ok(hashes)
+    }
+}
+
 /// `add` takes each version, with its value or without.
 fn read(
     backup: &Backup,

@@ -13,6 +13,7 @@ use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
 use quorate::{Configuration, Entry, EntryId, MemberContext, NodeId, Payload};
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_kv::follow::FollowEntry;
 use quorate_kv::{
     Backup, BackupLimits, KeyRange, Keyspace, LogEntry, Member, MemberId, Projection, Range, RevisionBump,
     Version,
@@ -303,7 +304,11 @@ fn first_unknown(directory: &OfflineDirectory, path: &Path) -> Option<OfflineSta
         let Payload::Command(command) = payload else {
             return None;
         };
-        let (directory, what) = (path.to_owned(), LogEntry::decode(command).err()?.to_string());
+        let error = match FollowEntry::decode(&command).transpose() {
+            Some(entry) => entry.err(),
+            None => LogEntry::decode(command).err(),
+        };
+        let (directory, what) = (path.to_owned(), error?.to_string());
         Some(OfflineStateError::Unknown { directory, id, what })
     })
 }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 use quorate::segments::{self, Segments};
 use quorate::{EntryId, Index};
-use quorate_kv::{Keyspace, LogEntry, Storage};
+use quorate_kv::follow::FollowEntry;
+use quorate_kv::{Error, Keyspace, LogEntry, Storage};
 
 use crate::offline::Losses;
 
@@ -52,6 +53,34 @@ impl Replaying {
         }
         Ok(())
     }
+
+    fn follow(&mut self, id: EntryId, entry: FollowEntry) -> Result<(), ApplyError> {
+        for command in self.keyspace.admit_follower(entry).unwrap_or_default() {
+            // The entry has many revisions, and any of them may be the goal.
+            if self
+                .until
+                .is_some_and(|until| self.archived_revision(id.index) >= until)
+            {
+                break;
+            }
+            match self.keyspace.apply_followed(command.into()).0.result {
+                Ok(_) => {}
+                Err(error @ Error::StorageFailed(_)) => {
+                    return Err(ApplyError(format!("entry {id}: {error}")));
+                }
+                Err(_refused) => break,
+            }
+        }
+        self.remove_compacted();
+        Ok(())
+    }
+
+    /// Keeps the index of a continuous backup from growing with the whole history since its base.
+    fn remove_compacted(&mut self) {
+        while self.until.is_some() && self.keyspace.needs_compact_step() {
+            self.keyspace.compact_step(COMPACTION_STEP);
+        }
+    }
 }
 
 impl Machine for Replaying {
@@ -67,8 +96,10 @@ impl Machine for Replaying {
 
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyError> {
         let unknown = |error| ApplyError(format!("entry {id}: {error}; {UNKNOWN}"));
+        if let Some(entry) = FollowEntry::decode(&command).map_err(unknown)? {
+            return self.follow(id, *entry);
+        }
         match (LogEntry::decode(command).map_err(unknown)?, self.until) {
-            (entry, None) => return self.replay(id, entry),
             // Each of these leases ends in a revision of its own, and any of them may be the goal.
             (LogEntry::Expiries(expired), Some(until)) => {
                 for lease in expired {
@@ -77,12 +108,9 @@ impl Machine for Replaying {
                     }
                 }
             }
-            (entry, Some(_)) => self.replay(id, entry)?,
+            (entry, _) => self.replay(id, entry)?,
         }
-        // Otherwise the index would grow with the whole history since the base.
-        while self.keyspace.needs_compact_step() {
-            self.keyspace.compact_step(COMPACTION_STEP);
-        }
+        self.remove_compacted();
         Ok(())
     }
 

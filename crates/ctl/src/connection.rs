@@ -111,9 +111,18 @@ impl Client {
     ///
     /// If an endpoint or a certificate cannot be used, or no password can be read.
     pub(super) fn new(flags: &Global) -> Result<Self, Failure> {
+        Self::with_login(flags, flags.tls()?, flags.credentials()?)
+    }
+
+    /// As [`Self::new`], with these TLS settings and credentials.
+    pub(super) fn with_login(
+        flags: &Global,
+        tls: Tls,
+        credentials: Option<Credentials>,
+    ) -> Result<Self, Failure> {
         let settings = Settings {
-            tls: flags.tls()?,
-            credentials: flags.credentials()?,
+            tls,
+            credentials,
             dial_timeout: flags.dial_timeout,
             command_timeout: flags.command_timeout,
             keepalive_time: flags.keepalive_time,
@@ -193,6 +202,11 @@ impl Client {
     /// The endpoints as they were given, without users and passwords.
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().map(|(text, _)| text.clone()).collect()
+    }
+
+    /// The endpoints, for a caller that connects by itself.
+    pub(super) fn targets(&self) -> Vec<Target> {
+        self.endpoints.iter().map(|(_, target)| target.clone()).collect()
     }
 
     /// The time limit of a short command.
@@ -280,7 +294,7 @@ impl Client {
     }
 
     /// The reason why an endpoint cannot be used though something answers there.
-    async fn explanation(&self) -> Option<String> {
+    pub(super) async fn explanation(&self) -> Option<String> {
         let all = self.endpoints.iter().map(async |(text, target)| {
             let reason = target.diagnose().await?;
             Some(format!("{text}: {reason}"))

@@ -303,6 +303,12 @@ impl Target {
         })
     }
 
+    /// Connects without a handshake, for a caller that passes on the bytes of another.
+    pub(crate) async fn open_tcp(&self) -> io::Result<TcpStream> {
+        let port = self.connector.as_ref().map_or(HTTP_PORT, |_| HTTPS_PORT);
+        Ok(dial_tcp(self.endpoint.uri(), port).await?.1)
+    }
+
     /// A channel that connects when it is used.
     pub fn connect_lazy(&self) -> Channel {
         match self.connector.clone() {

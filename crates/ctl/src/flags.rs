@@ -67,13 +67,13 @@ pub(crate) struct Global {
     password: String,
     /// Authorities of the servers' certificates, in PEM form
     #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    pub(super) cacert: Option<PathBuf>,
     /// Client certificate, in PEM form
     #[arg(long, global = true, value_name = "FILE")]
-    cert: Option<PathBuf>,
+    pub(super) cert: Option<PathBuf>,
     /// Key of the client certificate, in PEM form
     #[arg(long, global = true, value_name = "FILE")]
-    key: Option<PathBuf>,
+    pub(super) key: Option<PathBuf>,
     /// Accept any certificate of a server, without a check
     #[arg(long, global = true)]
     insecure_skip_tls_verify: bool,
@@ -98,7 +98,7 @@ pub(crate) struct Global {
         default_value = "",
         hide_default_value = true
     )]
-    discovery_srv: String,
+    pub(super) discovery_srv: String,
     /// Suffix for the names of the services that --discovery-srv looks up
     #[arg(
         long,

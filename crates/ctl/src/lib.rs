@@ -97,6 +97,17 @@ pub trait Program {
         async { anyhow::bail!("this program saves no snapshot") }
     }
 
+    /// Reads the users that have a password, each with its hash, from the snapshot that a member sends.
+    ///
+    /// # Errors
+    ///
+    /// If it is incomplete, or there is no room for it.
+    fn password_hashes(
+        _stream: Streaming<SnapshotResponse>,
+    ) -> impl Future<Output = anyhow::Result<Vec<(String, String)>>> {
+        async { anyhow::bail!("this program reads no snapshot") }
+    }
+
     /// Reads some keys of a state in a continuous backup. Returns its revision, and the keys in their order.
     ///
     /// # Errors

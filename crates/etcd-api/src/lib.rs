@@ -13,6 +13,8 @@ mod error;
 mod unary;
 
 pub use error::EtcdError;
+#[doc(hidden)]
+pub use unary::Untyped;
 
 /// The encoded `FileDescriptorSet` of all packages. It is used for reflection, for the JSON gateway, and by tests
 /// that go through all methods.

@@ -31,7 +31,7 @@ where
 }
 
 /// A codec that passes the bytes of a message on as they are.
-struct Untyped;
+pub struct Untyped;
 
 impl Codec for Untyped {
     type Encode = Vec<u8>;

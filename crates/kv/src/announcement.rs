@@ -58,6 +58,8 @@ pub enum Feature {
     StateHash = 0,
     /// The member applies [`LogEntry::Expiries`](crate::LogEntry::Expiries).
     ExpiryBatches = 1,
+    /// The member applies a [`FollowEntry`](crate::follow::FollowEntry).
+    Following = 2,
 }
 
 /// The set of features that a member understands. Bits that this release has no name for are kept.
@@ -71,7 +73,8 @@ impl Features {
     /// The features of this release.
     pub const OWN: Features = Features::NONE
         .with(Feature::StateHash)
-        .with(Feature::ExpiryBatches);
+        .with(Feature::ExpiryBatches)
+        .with(Feature::Following);
 
     /// Returns this set with one more feature.
     #[must_use]

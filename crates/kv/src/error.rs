@@ -45,6 +45,12 @@ pub enum Error {
     /// The quota is used up: see [`crate::AlarmKind::NoSpace`].
     #[error("database space exceeded")]
     NoSpace,
+    /// The cluster follows another one: see [`crate::follow`].
+    #[error("this cluster is a read-only copy of another: write there, or see `quorate ctl follow status`")]
+    Closed,
+    /// A follower's request was made for another epoch or revision.
+    #[error("the follower's request is out of date")]
+    StaleFollower,
     /// The members' data differ: see [`crate::AlarmKind::Corrupt`].
     #[error("corrupt cluster")]
     Corrupt,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::follow::Pairing;
 use crate::lease::Leases;
 use crate::log::{RevisionLog, Storage};
 use crate::reader::IN_MEMORY;
@@ -18,7 +19,7 @@ use crate::{
 
 /// The replicated state: keys with their history, leases, members, alarms, users and roles.
 ///
-/// - Only [`Keyspace::apply`] changes what can be observed.
+/// - Only [`Keyspace::apply`] and the entries of a [follower](crate::follow) change what can be observed.
 /// - [`Keyspace::compact_step`] only frees room. Members may call it at different times.
 #[derive(Debug)]
 pub struct Keyspace {
@@ -33,6 +34,7 @@ pub struct Keyspace {
     /// decide nothing.
     pub(crate) shortages: BTreeMap<MemberId, Resource>,
     pub(crate) auth: AuthStore,
+    pub(crate) pairing: Option<Pairing>,
     /// A handle that every open snapshot, backup and checksum clones. While there are clones, compactions remove
     /// nothing.
     pub(crate) snapshots: Arc<()>,
@@ -68,6 +70,7 @@ impl Keyspace {
             alarms: BTreeSet::new(),
             shortages: BTreeMap::new(),
             auth: AuthStore::default(),
+            pairing: None,
             snapshots: Arc::new(()),
         }
     }
@@ -86,10 +89,24 @@ impl Keyspace {
     /// Then a client must only get the result of [`DeferredReads::complete`].
     pub fn apply_deferring(&mut self, proposal: impl Into<Proposal>) -> (Applied, Option<DeferredReads>) {
         let Proposal { caller, command } = proposal.into();
-        let mut effects = Effects::default();
         // The right is checked on the state that the command changes. Users may have changed since it was
         // proposed.
         let permitted = self.permit(&caller, Action::Apply(&command));
+        self.apply_if(permitted.and_then(|()| self.check_open(&command)), command)
+    }
+
+    /// As [`Self::apply_deferring`], for a command that [`Self::admit_follower`] has returned.
+    pub fn apply_followed(&mut self, proposal: Proposal) -> (Applied, Option<DeferredReads>) {
+        self.apply_if(Ok(()), proposal.command)
+    }
+
+    #[inline]
+    fn apply_if(
+        &mut self,
+        permitted: Result<(), Error>,
+        command: Command,
+    ) -> (Applied, Option<DeferredReads>) {
+        let mut effects = Effects::default();
         let result = permitted.and_then(|()| self.execute(command, &mut effects));
         let applied = Applied {
             revision: self.store.revision(),

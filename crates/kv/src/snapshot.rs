@@ -81,6 +81,8 @@ pub(crate) enum FrameKind {
     Index = 10,
     /// As [`Self::Index`], with deletions that a compaction has removed. Only format 4 has this kind.
     Deletions = 11,
+    /// A [`crate::follow::Pairing`], in any format. Releases that cannot follow refuse it, and so never open a copy.
+    Pairing = 12,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -299,6 +301,9 @@ impl Keyspace {
                 resource: resource_to_wire(self.shortage(alarm)),
             };
             snapshot.write_message(FrameKind::Alarm, &message);
+        }
+        if let Some(pairing) = &self.pairing {
+            snapshot.write_message(FrameKind::Pairing, pairing);
         }
         if !self.auth.is_unchanged() {
             self.write_auth(snapshot);

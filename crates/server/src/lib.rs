@@ -24,6 +24,7 @@ mod connection;
 mod corruption;
 mod dashboard;
 mod etcd_guard;
+mod following;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

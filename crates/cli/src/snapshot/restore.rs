@@ -32,6 +32,9 @@ pub(crate) struct Options {
     file: PathBuf,
     #[command(flatten)]
     member: NewMember,
+    /// Make a cluster that refuses writes and waits for `quorate ctl follow run`
+    #[arg(long, conflicts_with = "bump_revision")]
+    follow: bool,
     /// Accept a file with a wrong hash or none, such as member/snap/db of an etcd that was shut down cleanly
     #[arg(long)]
     skip_hash_check: bool,
@@ -94,14 +97,17 @@ pub(crate) struct NewMember {
 ///
 /// If the flags make no sense, the backup cannot be used, or the directory is not empty or cannot be made.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    let output = options.output;
+    let (output, follows) = (options.output, options.follow);
     if options.wal_dir.is_some() {
         output::print_error("--wal-dir has no effect: the log is in the data directory");
     }
     let restore = options.into_restore();
     let member = restore.member.clone();
     let checking = tokio::task::spawn_blocking(move || restore.check());
-    let checked = checking.await.context("cannot wait for the backup")??;
+    let mut checked = checking.await.context("cannot wait for the backup")??;
+    if follows {
+        checked.close();
+    }
     if let Some(warning) = checked.warning() {
         output::print_error(warning);
     }

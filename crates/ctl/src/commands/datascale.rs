@@ -102,9 +102,14 @@ impl Datascale {
 
 /// Finds the resident memory in a page of metrics, in bytes.
 fn resident(page: &str) -> Option<f64> {
+    metric(page, METRIC)
+}
+
+/// Finds a metric without labels in a page of metrics.
+pub(super) fn metric(page: &str, name: &str) -> Option<f64> {
     let value = page
         .lines()
-        .find_map(|line| line.strip_prefix(METRIC)?.strip_prefix(' '))?;
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     value.trim().parse().ok()
 }
 

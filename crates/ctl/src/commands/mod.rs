@@ -5,6 +5,7 @@ mod check;
 mod datascale;
 mod elect;
 mod endpoint;
+mod follow;
 mod kv;
 mod lease;
 mod lock;
@@ -142,6 +143,12 @@ enum Command<P: Program> {
     /// Copy keys to another cluster, and keep them up to date there
     #[command(after_help = "Example:\n  quorate ctl make-mirror 10.1.0.1:2379 --prefix config/")]
     MakeMirror(mirror::MakeMirror),
+    /// Run Quorate beside another cluster with the same data, and switch between them
+    #[command(
+        subcommand,
+        after_help = "Example:\n  quorate ctl follow run --old 10.0.0.1:2379 --endpoints 10.0.0.1:2479"
+    )]
+    Follow(follow::Follow),
     /// Show the global options
     #[command(after_help = "Example:\n  quorate ctl options")]
     Options(args::Ignored),
@@ -192,6 +199,7 @@ impl<P: Program> Options<P> {
             Command::Check(check) => check.run(flags, &client()?).await,
             Command::Snapshot(snapshot) => snapshot.run(flags, printer).await,
             Command::MakeMirror(mirror) => mirror.run(&client()?).await,
+            Command::Follow(follow) => Box::pin(follow.run::<P>(flags, printer)).await,
             Command::Options(_) => Ok(output::print(&help::options(P::definition()))?),
             Command::Help { words } => Ok(output::print(&help::of(P::definition(), &words)?)?),
             Command::Completion(options) => Ok(completion::run(&options, P::definition())?),

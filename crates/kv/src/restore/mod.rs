@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::follow::Pairing;
 use crate::index::{Builder, Entry, Flaw, KeyIndex, MALFORMED, keep_all};
 use crate::lease::{Leases, SavedLease};
 use crate::log::{RevisionLog, Storage};
@@ -109,6 +110,7 @@ struct Building {
     alarms: BTreeSet<Alarm>,
     shortages: BTreeMap<MemberId, Resource>,
     auth: AuthBuilding,
+    pairing: Option<Pairing>,
     /// The records of a whole snapshot, and their index.
     records: Vec<Record>,
     index: KeyIndex,
@@ -126,6 +128,7 @@ impl Building {
             alarms: BTreeSet::new(),
             shortages: BTreeMap::new(),
             auth: AuthBuilding::default(),
+            pairing: None,
             records: Vec::new(),
             index: KeyIndex::default(),
         }
@@ -136,6 +139,7 @@ impl Building {
             kind if kind == FrameKind::Leases as u8 => self.add_leases(&frame),
             kind if kind == FrameKind::Member as u8 => self.add_member(&frame),
             kind if kind == FrameKind::Alarm as u8 => self.add_alarm(&frame),
+            kind if kind == FrameKind::Pairing as u8 => frame.message().map(|read| self.pairing = Some(read)),
             kind if kind == FrameKind::Records as u8 && self.is_whole() => {
                 frame.each_block(|block| self.add_record(block))
             }
@@ -296,6 +300,7 @@ impl Building {
             features: self.features,
             alarms: self.alarms,
             shortages: self.shortages,
+            pairing: self.pairing,
             auth: self.auth.finish().map_err(|what| end.wrong(what))?,
             ..Keyspace::around(store)
         })

@@ -5,6 +5,7 @@
 //! | 1 | commands of anonymous callers |
 //! | 2 | callers; changes of users and roles |
 //! | 3 | a batch of expired leases, and nothing else |
+//! | 4 | a [`FollowEntry`](crate::follow::FollowEntry), and nothing else |
 //!
 //! Each proposal uses the lowest format that can express it. So a cluster that has never used authentication
 //! writes only what older programs can read.
@@ -38,8 +39,10 @@ const FORMAT_WITHOUT_CALLER: u8 = 1;
 /// The newest format of a proposal.
 const FORMAT: u8 = 2;
 
-/// The newest format of an entry.
+/// The newest format of a [`LogEntry`].
 const FORMAT_OF_EXPIRIES: u8 = 3;
+
+pub(crate) const FORMAT_OF_FOLLOWER: u8 = 4;
 
 /// The protobuf tag of the mark: field number 14, type 64 bits.
 const MARK: u8 = (14 << 3) | 1;
@@ -81,7 +84,7 @@ pub(crate) fn encode_checkpoint(checkpoint: LeaseCheckpoint) -> Bytes {
     with_format(FORMAT_WITHOUT_CALLER, &CommandMessage { body, caller: None })
 }
 
-fn with_format(format: u8, message: &impl Message) -> Bytes {
+pub(crate) fn with_format(format: u8, message: &impl Message) -> Bytes {
     let mut bytes = vec![format];
     message.encode(&mut bytes).expect("the buffer grows as needed");
     bytes.into()
@@ -90,8 +93,8 @@ fn with_format(format: u8, message: &impl Message) -> Bytes {
 pub(crate) fn decode_entry(bytes: Bytes) -> Result<LogEntry, DecodeError> {
     match bytes.first() {
         Some(&FORMAT_OF_EXPIRIES) => return decode_expiries(&bytes[1..]),
-        Some(&found) if found > FORMAT_OF_EXPIRIES => {
-            let known = FORMAT_OF_EXPIRIES;
+        Some(&found) if found > FORMAT_OF_FOLLOWER => {
+            let known = FORMAT_OF_FOLLOWER;
             return Err(DecodeError::UnknownFormat { found, known });
         }
         Some(_) | None => {}

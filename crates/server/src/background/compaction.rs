@@ -36,7 +36,7 @@ pub(crate) async fn compact(node: Arc<Node>, policy: AutoCompaction) {
         let Some(revision) = schedule.due(shared.now(), shared.revision()) else {
             continue;
         };
-        if !node.is_leader() {
+        if !node.is_leader() || shared.following.is_closed() {
             continue;
         }
         match node.propose(Caller::Member, Command::Compact { revision }).await {

@@ -63,10 +63,10 @@ async fn end_expired(node: &Arc<Node>) {
     }
 }
 
-/// The next leases to revoke; `None` if none has expired, or if this member is not the leader.
+/// The next leases to revoke; `None` if none has expired, this member is not the leader, or the cluster is closed.
 async fn next_batch(node: &Node) -> Option<Vec<(LeaseId, LeaseEpoch)>> {
     let shared = node.shared();
-    if !node.is_leader() || !shared.leases.lock().has_expired(shared.now()) {
+    if !node.is_leader() || !shared.leases.lock().has_expired(shared.now()) || shared.following.is_closed() {
         return None;
     }
     let expired = answer!(node.read_local(Query::ExpiredLeases).await.ok()?, ExpiredLeases);

@@ -55,6 +55,7 @@ impl KvMachine {
             Query::Role(caller, role) => Answer::Role(auth.role(&caller, &role)),
             Query::Roles(caller) => Answer::Roles(auth.roles(&caller)),
             Query::Members => Answer::Members(self.keyspace.members().cloned().collect()),
+            Query::Pairing => Answer::Pairing(Box::new(self.keyspace.pairing().cloned().unwrap_or_default())),
             Query::Alarms => Answer::Alarms(self.keyspace.alarms().collect()),
             Query::Shortage(alarm) => Answer::Shortage(self.keyspace.shortage(&alarm)),
             Query::LostVersions(known) => match self.keyspace.lost_records() {

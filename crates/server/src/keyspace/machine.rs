@@ -15,15 +15,17 @@ use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotE
 use quorate::segments::{self, Segments};
 use quorate::tuning::CHUNK_BYTES;
 use quorate::{EntryId, Index};
+use quorate_kv::follow::FollowEntry;
 use quorate_kv::{
-    AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint, LeaseClock,
-    LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot, Storage,
-    TokenEvent, TokenTable, Waker, WatchConfig, WatchHub,
+    Applied, AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
+    LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
+    Storage, TokenEvent, TokenTable, Waker, WatchConfig, WatchHub,
 };
 use tokio::sync::{Notify, watch};
 
 use crate::budget::Budget;
 use crate::corruption::{Announcements, ReceivedAnnouncement};
+use crate::following::Following;
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
 pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, Query};
@@ -54,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) budget: Arc<Budget>,
     /// The announcements of the members.
     pub(crate) announced: Arc<Announcements>,
+    pub(crate) following: Following,
     /// Notified when watchers need history.
     pub(crate) catch_ups: Arc<Notify>,
     /// Notified when compacted history must be removed.
@@ -83,6 +86,7 @@ impl Shared {
 
             memory,
             announced: Arc::default(),
+            following: Following::default(),
             catch_ups,
             removals: Notify::new(),
             origin: Instant::now(),
@@ -192,10 +196,11 @@ impl KvMachine {
         id: EntryId,
         proposal: Proposal,
         bytes: usize,
+        apply: impl FnOnce(&mut Keyspace, Proposal) -> (Applied, Option<DeferredReads>),
     ) -> Result<Outcome, ApplyError> {
         let work = Work::begin(&proposal.command, bytes);
         let heard = ReceivedAnnouncement::in_command(&proposal.command);
-        let (applied, deferred) = self.keyspace.apply_deferring(proposal);
+        let (applied, deferred) = apply(&mut self.keyspace, proposal);
         if let Err(error @ Error::StorageFailed(_)) = &applied.result {
             return Err(ApplyError(format!(
                 "entry {id}: {error}; start this member again while the others run, or replace it"
@@ -224,11 +229,47 @@ impl KvMachine {
 
     fn apply_expiries(&mut self, id: EntryId, expired: Vec<(LeaseId, LeaseEpoch)>) -> Result<(), ApplyError> {
         for lease in expired {
-            self.apply_proposal(id, Command::expiry(lease).into(), size_of_val(&lease))?;
+            self.apply_proposal(
+                id,
+                Command::expiry(lease).into(),
+                size_of_val(&lease),
+                Keyspace::apply_deferring,
+            )?;
         }
         // The proposer looks at the clock to see which leases have ended.
         self.publish_leases();
         Ok(())
+    }
+
+    fn apply_followed(
+        &mut self,
+        id: EntryId,
+        entry: FollowEntry,
+        bytes: usize,
+    ) -> Result<Outcome, ApplyError> {
+        self.applied = id;
+        let commands = match self.keyspace.admit_follower(entry) {
+            Ok(commands) => commands,
+            Err(error) => return Ok(self.plain_outcome(Err(error))),
+        };
+        self.shared.following.observe(self.keyspace.pairing());
+        let bytes = bytes / commands.len().max(1);
+        for command in commands {
+            let outcome = self.apply_proposal(id, command.into(), bytes, Keyspace::apply_followed)?;
+            if outcome.result.is_err() {
+                return Ok(outcome);
+            }
+        }
+        Ok(self.plain_outcome(Ok(())))
+    }
+
+    /// The outcome of an entry whose response nobody reads.
+    fn plain_outcome(&self, result: Result<(), Error>) -> Outcome {
+        Outcome {
+            revision: self.keyspace.revision(),
+            result: result.map(|()| Response::LeaseRenew(Vec::new())),
+            deferred: None,
+        }
     }
 
     fn apply_checkpoint(&mut self, id: EntryId, checkpoint: LeaseCheckpoint) {
@@ -291,17 +332,18 @@ impl Machine for KvMachine {
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Outcome, ApplyError> {
         let bytes = command.len();
         // An unknown command stops the member: if it skipped what others apply, their states would differ.
-        match LogEntry::decode(command).map_err(|error| ApplyError(format!("entry {id}: {error}")))? {
-            LogEntry::Proposal(proposal) => return self.apply_proposal(id, proposal, bytes),
+        let unknown = |error| ApplyError(format!("entry {id}: {error}"));
+        if let Some(entry) = FollowEntry::decode(&command).map_err(unknown)? {
+            return self.apply_followed(id, *entry, bytes);
+        }
+        match LogEntry::decode(command).map_err(unknown)? {
+            LogEntry::Proposal(proposal) => {
+                return self.apply_proposal(id, proposal, bytes, Keyspace::apply_deferring);
+            }
             LogEntry::Expiries(expired) => self.apply_expiries(id, expired)?,
             LogEntry::Checkpoint(checkpoint) => self.apply_checkpoint(id, checkpoint),
         }
-        // No client waits for these entries.
-        Ok(Outcome {
-            revision: self.keyspace.revision(),
-            result: Ok(Response::LeaseRenew(Vec::new())),
-            deferred: None,
-        })
+        Ok(self.plain_outcome(Ok(())))
     }
 
     fn batch_applied(&mut self) {
@@ -418,6 +460,7 @@ impl Machine for KvMachine {
         self.shared.sessions.lock().clear();
         self.publish_auth();
         self.shared.announced.look_at_members(&self.keyspace);
+        self.shared.following.observe(self.keyspace.pairing());
         let revision = self.keyspace.revision();
         self.shared.revision.store(revision.0, Ordering::Release);
         self.publish_size();

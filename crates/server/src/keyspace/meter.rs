@@ -101,6 +101,7 @@ impl Meter {
             Answer::User(_) | Answer::Users(_) | Answer::Role(_) | Answer::Roles(_) => return,
             Answer::Members(_)
             | Answer::Alarms(_)
+            | Answer::Pairing(_)
             | Answer::Shortage(_)
             | Answer::LostVersions(_)
             | Answer::KeyspaceStats(_)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate::segments::{Position, Usage};
+use quorate_kv::follow::Pairing;
 use quorate_kv::{
     Alarm, AuthStatus, Backup, BackupBatch, BackupLimits, Caller, Command, DeletionCost, Error, HashProgress,
     HashStep, KeyRange, LeaseEpoch, LeaseId, LostVersion, Member, Page, PageRequest, PasswordHash,
@@ -61,6 +62,8 @@ pub(crate) enum Query {
     Members,
     /// Lists the active alarms.
     Alarms,
+    /// Reads the state of `quorate ctl follow`.
+    Pairing,
     /// Reads the resource whose shortage has led to an alarm.
     Shortage(Alarm),
     /// Lists the lost records with their keys, unless they are these.
@@ -105,6 +108,7 @@ pub(crate) enum Answer {
     Roles(Result<Vec<RoleName>, Error>),
     Members(Vec<Member>),
     Alarms(Vec<Alarm>),
+    Pairing(Box<Pairing>),
     Shortage(Option<Resource>),
     LostVersions(Option<(Vec<Position>, Vec<LostVersion>)>),
     KeyspaceStats(KeyspaceStats),

@@ -123,6 +123,7 @@ pub(crate) fn with_troubles<T>(node: &Node, mut response: Response<T>) -> Respon
     for line in troubles(node, &verdict)
         .into_iter()
         .chain(unknown)
+        .chain(node.shared().following.remarks())
         .take(MAX_LINES)
     {
         let line = MetadataValue::from_bytes(line.as_bytes());
@@ -171,6 +172,7 @@ pub(crate) fn json(node: &Node) -> Value {
     json!({
         "state": verdict.state.name(),
         "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
+        "following": node.shared().following.json(),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
         "members": verdict.members.iter().map(member).collect::<Value>(),
     })

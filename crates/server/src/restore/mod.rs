@@ -117,6 +117,7 @@ impl Restore {
                 compact: self.mark_compacted,
             },
             member: self.member.clone(),
+            is_closed: false,
         })
     }
 }
@@ -128,6 +129,7 @@ pub struct CheckedRestore {
     bump: RevisionBump,
     member: ServerConfig,
     warning: Option<String>,
+    is_closed: bool,
 }
 
 impl CheckedRestore {
@@ -137,6 +139,11 @@ impl CheckedRestore {
         self.warning.as_deref()
     }
 
+    /// Makes the new cluster refuse writes and keep its leases, so that it can follow the cluster of the backup.
+    pub fn close(&mut self) {
+        self.is_closed = true;
+    }
+
     /// Creates the data directory. Another thread can make it give up by setting `stop`.
     ///
     /// # Errors
@@ -144,9 +151,14 @@ impl CheckedRestore {
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
         let (backup, mut refusal) = (&self.backup, None);
         let (salt, staging) = (Salt::of(backup.digest(), self.bump), stage(&self.member)?);
+        let salt = if self.is_closed { salt.of_closed() } else { salt };
         let restored = begin_cluster(&staging, &self.member, (&salt, None), |segments| {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
-            let imported = imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
+            let mut imported =
+                imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
+            if self.is_closed {
+                imported.keyspace.close();
+            }
             Ok((imported.keyspace, imported.orphans))
         });
         let restored = restored.map_err(|error| refusal.map_or(error, RestoreError::Backup))?;

@@ -42,6 +42,11 @@ impl Salt {
         Salt::of(&Sha256::digest(place.as_flattened()).into(), bump)
     }
 
+    /// The salt for the same state in a cluster that is to follow another.
+    pub(super) fn of_closed(&self) -> Salt {
+        Salt::of(&Sha256::digest(&self.0).into(), RevisionBump::default())
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }

@@ -253,7 +253,11 @@ impl RequestRouter {
     fn max_message_bytes(&self, service: ServiceName) -> usize {
         let has_keys = matches!(
             service,
-            ServiceName::Kv | ServiceName::Watch | ServiceName::Lock | ServiceName::Election
+            ServiceName::Kv
+                | ServiceName::Watch
+                | ServiceName::Lock
+                | ServiceName::Election
+                | ServiceName::Follow
         );
         match has_keys {
             true => self.node.config().limits.max_message_bytes(),
@@ -351,7 +355,7 @@ impl Future for CountedResponse {
 fn needs_data(service: ServiceName) -> bool {
     match service {
         ServiceName::Kv | ServiceName::Watch | ServiceName::Lease | ServiceName::Auth => true,
-        ServiceName::Lock | ServiceName::Election => true,
+        ServiceName::Lock | ServiceName::Election | ServiceName::Follow => true,
         ServiceName::Cluster | ServiceName::Maintenance | ServiceName::Health => false,
         ServiceName::Reflection | ServiceName::ReflectionAlpha => false,
     }

@@ -7,7 +7,7 @@ use tonic::codec::CompressionEncoding;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
-use super::{Auth, Cluster, Election, Kv, Lease, Lock, Maintenance, Queues, Watch};
+use super::{Auth, Cluster, Election, Follow, Kv, Lease, Lock, Maintenance, Queues, Watch};
 use crate::node::Node;
 use crate::reflection::Reflection;
 
@@ -33,6 +33,7 @@ pub(crate) struct Services {
     pub(crate) auth: Auth,
     pub(crate) lock: Lock,
     pub(crate) election: Election,
+    pub(crate) follow: Follow,
     pub(crate) health: HealthServer<HealthService>,
     pub(crate) reflection: Reflection,
 }
@@ -57,6 +58,7 @@ impl Services {
                 queues: queues.clone(),
             },
             election: Election { node: node(), queues },
+            follow: Follow { node: node() },
             health: with_gzip!(HealthServer::new(health)),
             reflection: Reflection::new(),
         }

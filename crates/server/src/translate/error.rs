@@ -45,6 +45,7 @@ pub(crate) fn refused(error: Error) -> Status {
         Error::Unreadable(_) => Status::unavailable(format!(
             "quorate: {error}; ask another member, or see this member's log for the key and the remedy"
         )),
+        Error::Closed | Error::StaleFollower => Status::failed_precondition(format!("quorate: {error}")),
         // Not a code on which clients repeat a write.
         Error::ResponseLost(_) => Status::data_loss(format!("quorate: {error}")),
         other @ (Error::StorageFailed(_) | _) => Status::unknown(format!("etcdserver: {other}")),

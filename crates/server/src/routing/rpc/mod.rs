@@ -41,6 +41,7 @@ pub(crate) enum ServiceName {
     Auth,
     Lock,
     Election,
+    Follow,
     Health,
     Reflection,
     ReflectionAlpha,
@@ -284,8 +285,8 @@ mod tests {
         }
         assert_eq!(
             methods.by_path.len(),
-            count + 4,
-            "two of the health service and one of each version of reflection are added"
+            count + 6,
+            "two for following, two of the health service and one of each version of reflection are added"
         );
     }
 

@@ -160,6 +160,14 @@ pub(super) const METHODS: &[ServiceEntry] = &[
         ],
     ),
     (
+        ServiceName::Follow,
+        "quoratepb.Follow",
+        &[
+            ("Read", unary!(follow.read), Decided),
+            ("Propose", unary!(follow.propose), Decided),
+        ],
+    ),
+    (
         ServiceName::Health,
         "grpc.health.v1.Health",
         &[

@@ -1,0 +1,134 @@
+//! Compares the clusters: all keys at one revision, or the changes of each revision in a span.
+//!
+//! etcd's hash depends on how far it has compacted and names no key, so the data itself is read.
+
+use super::cluster::Cluster;
+use super::events::Events;
+use super::pair::Pair;
+use super::problem::{RESTORE, Result, fatal, transient};
+use super::replay::resumable_revision;
+use super::revision::successor;
+use crate::args::Keys;
+use crate::print::text::quote;
+use quorate_etcd_api::etcdserverpb::RangeRequest;
+use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_kv::follow::Side;
+use tokio::try_join;
+
+impl Pair<'_> {
+    /// Compares all keys at the target's revision. Returns that revision, and the number of keys.
+    pub(super) async fn compare_keys(&self, source: Side) -> Result<(i64, usize)> {
+        let (source, target) = self.source_and_target(source);
+        let revision = common_revision(source, target).await?;
+        let mut request = RangeRequest {
+            revision,
+            limit: PAGE_KEYS,
+            ..Keys::prefixed("").request()
+        };
+        let mut count = 0;
+        loop {
+            let new = self.new.range(request.clone()).await?;
+            let next = new
+                .kvs
+                .last()
+                .filter(|_| new.more)
+                .map(|last| successor(&last.key));
+            // etcd counts all keys up to the end of a range, whatever the limit.
+            let range_end = next.clone().unwrap_or(request.range_end.clone());
+            let old = self.old.range(RangeRequest {
+                range_end,
+                limit: PAGE_KEYS + 1,
+                ..request.clone()
+            });
+            check_equal(revision, &old.await?.kvs, &new.kvs)?;
+            count += new.kvs.len();
+            match next {
+                Some(next) => request.key = next,
+                None => return Ok((revision, count)),
+            }
+        }
+    }
+
+    /// Compares the changes since a revision at which the clusters were equal. Returns the last revision that it has
+    /// compared, or `None` if that history is gone.
+    pub(super) async fn compare_history(&self, source: Side, equal: i64) -> Result<Option<i64>> {
+        let (source, target) = self.source_and_target(source);
+        let (old, new) = try_join!(self.old.oldest_revision(), self.new.oldest_revision())?;
+        let (oldest, last) = (old.max(new), common_revision(source, target).await?);
+        if last == equal || !(oldest..last).contains(&equal) {
+            return Ok((last == equal).then_some(last));
+        }
+        // The equal revision is read again, because an etcd that was restored from an older backup keeps its id.
+        let first = equal.max(oldest + 1);
+        let (mut old, mut new) = try_join!(Events::from(&self.old, first), Events::from(&self.new, first))?;
+        for revision in first..=last {
+            check_equal(revision, &old.next().await?, &new.next().await?)?;
+        }
+        Ok(Some(last))
+    }
+
+    /// Compares the times to live of the leases that both have. The replay sees to it that they have the same ones.
+    pub(super) async fn compare_leases(&self) -> Result<()> {
+        let ids = self.new.leases().await?;
+        let (old, new) = try_join!(self.old.times_to_live(&ids), self.new.times_to_live(&ids))?;
+        match old
+            .iter()
+            .find(|(id, ttl)| new.get(id).is_some_and(|other| other != *ttl))
+        {
+            Some((id, ttl)) => Err(transient!(
+                "lease {:x} lasts {ttl} s in the old cluster and {} s in the new one: revoke it, or wait until it ends",
+                id.0,
+                new[id]
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the target is an earlier state of the source, from which it can follow. Returns its revision.
+    pub(super) async fn check_copy(&self, source: Side) -> Result<i64> {
+        let (from, target) = self.source_and_target(source);
+        resumable_revision(from, target).await?;
+        Ok(self.compare_keys(source).await?.0)
+    }
+}
+
+/// The target's revision, which the source must have reached.
+async fn common_revision(source: &Cluster, target: &Cluster) -> Result<i64> {
+    let (revision, newest) = (target.revision().await?, source.revision().await?);
+    if revision <= newest {
+        return Ok(revision);
+    }
+    let first = async { Events::from(target, newest + 1).await?.next().await };
+    let key = first
+        .await
+        .map_or("a key".to_owned(), |changes| quote(&changes[0].key));
+    Err(fatal!(
+        "the clusters differ at revision {}: only {target} has changed {key}; {RESTORE}",
+        newest + 1
+    ))
+}
+
+/// Names the first key that differs. Values can be secrets, and are never shown.
+fn check_equal(revision: i64, old: &[KeyValue], new: &[KeyValue]) -> Result<()> {
+    let place = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let describe = |kv: &KeyValue| match (quote(&kv.key), kv.version) {
+        (key, 0) => format!("the deletion of {key}"),
+        (key, version) => {
+            let (created, changed, lease) = (kv.create_revision, kv.mod_revision, kv.lease);
+            format!("{key} (version {version}, created {created}, changed {changed}, lease {lease:x})")
+        }
+    };
+    let difference = match [old, new].map(|kvs| kvs.get(place).map(describe)) {
+        [None, None] => return Ok(()),
+        [Some(old), None] => format!("only the old one has {old}"),
+        [None, Some(new)] => format!("only the new one has {new}"),
+        [Some(old), Some(new)] if old == new => format!("{old} has two different values"),
+        [Some(old), Some(new)] => format!("the old one has {old} where the new one has {new}"),
+    };
+    Err(fatal!(
+        "the clusters differ at revision {revision}: {difference}; {RESTORE}"
+    ))
+}
+
+/// A page has at most 100 MB with values of the largest default size.
+const PAGE_KEYS: i64 = 64;

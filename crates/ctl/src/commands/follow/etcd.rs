@@ -1,0 +1,172 @@
+//! The follower's commands as calls of etcd's API.
+
+use super::cluster::Cluster;
+use super::problem::{Result, transient};
+use super::users::FOLLOWER;
+use base64::prelude::*;
+use prost::Message;
+use quorate_etcd_api::authpb::{Permission, permission::Type};
+use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_etcd_api::etcdserverpb::request_op::Request;
+use quorate_etcd_api::etcdserverpb::*;
+use quorate_kv::{Access, Assign, AuthCommand, Command, Op, Operand, Put, Relation};
+
+/// A method with its encoded request.
+macro_rules! call {
+    ($method:literal, $request:expr) => {
+        ($method, $request.encode_to_vec())
+    };
+}
+
+/// Applies one command, and returns the revision after it.
+#[allow(clippy::wildcard_enum_match_arm, reason = "the follower makes no others")]
+pub(super) async fn apply(etcd: &Cluster, command: Command) -> Result<i64> {
+    let (method, request) = match command {
+        Command::Txn(txn) => {
+            let compare = txn.compares.iter().map(comparison).collect();
+            let (success, failure) = (txn.success.into_iter().map(operation).collect(), Vec::new());
+            call!(
+                "KV/Txn",
+                TxnRequest {
+                    compare,
+                    success,
+                    failure
+                }
+            )
+        }
+        Command::Compact { revision } => {
+            let (revision, physical) = (revision.0, false);
+            call!("KV/Compact", CompactionRequest { revision, physical })
+        }
+        Command::LeaseGrant { id, ttl_secs: ttl } => {
+            call!("Lease/LeaseGrant", LeaseGrantRequest { id: id.0, ttl })
+        }
+        Command::LeaseRevoke { id, .. } => call!("Lease/LeaseRevoke", LeaseRevokeRequest { id: id.0 }),
+        Command::Auth(command) => auth_call(command)?,
+        _ => unreachable!("the follower makes no other command"),
+    };
+    // Every response begins with its header, and this type has nothing else.
+    let answer: CompactionResponse = etcd.decode(etcd.call_encoded(method, request).await?)?;
+    Ok(answer.header.unwrap_or_default().revision)
+}
+
+fn comparison(compare: &quorate_kv::Compare) -> Compare {
+    let (target, operand) = match compare.operand {
+        Operand::Version(version) => (CompareTarget::Version, TargetUnion::Version(version)),
+        Operand::Mod(revision) => (CompareTarget::Mod, TargetUnion::ModRevision(revision.0)),
+        Operand::Create(_) | Operand::Value(_) | Operand::Lease(_) => unreachable!("no guard has these"),
+    };
+    let result = match compare.relation {
+        Relation::Equal => CompareResult::Equal,
+        Relation::Greater => CompareResult::Greater,
+        Relation::Less => CompareResult::Less,
+        Relation::NotEqual => CompareResult::NotEqual,
+    };
+    let (key, range_end) = compare.keys.to_pair();
+    Compare {
+        result: result.into(),
+        target: target.into(),
+        key,
+        range_end,
+        target_union: Some(operand),
+    }
+}
+
+fn operation(op: Op) -> RequestOp {
+    let request = Some(match op {
+        Op::Put(Put {
+            key,
+            value: Assign::Set(value),
+            lease: Assign::Set(lease),
+            ..
+        }) => Request::RequestPut(PutRequest {
+            key,
+            value,
+            lease: lease.map_or(0, |lease| lease.0),
+            ..PutRequest::default()
+        }),
+        Op::DeleteRange(delete) => {
+            let ((key, range_end), prev_kv) = (delete.keys.to_pair(), false);
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                range_end,
+                prev_kv,
+            })
+        }
+        Op::Put(_) | Op::Range(_) | Op::Txn(_) => unreachable!("an event is a whole put or a deletion"),
+    });
+    RequestOp { request }
+}
+
+fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
+    Ok(match command {
+        AuthCommand::Enable => call!("Auth/AuthEnable", ()),
+        AuthCommand::Disable => call!("Auth/AuthDisable", ()),
+        AuthCommand::UserAdd { user, .. } => {
+            let (name, password) = (user.to_string(), first_password(user.as_str())?);
+            call!(
+                "Auth/UserAdd",
+                AuthUserAddRequest {
+                    name,
+                    password,
+                    ..Default::default()
+                }
+            )
+        }
+        AuthCommand::UserChangePassword { user, password } => {
+            let request = AuthUserChangePasswordRequest {
+                name: user.to_string(),
+                password: String::new(),
+                hashed_password: BASE64_STANDARD.encode(password.expose()),
+            };
+            call!("Auth/UserChangePassword", request)
+        }
+        // A request whose only field is a name is encoded as that name alone.
+        AuthCommand::UserDelete { user } => call!("Auth/UserDelete", user.to_string()),
+        AuthCommand::RoleAdd { role } => call!("Auth/RoleAdd", role.to_string()),
+        AuthCommand::RoleDelete { role } => call!("Auth/RoleDelete", role.to_string()),
+        AuthCommand::UserGrantRole { user, role } => {
+            let (user, role) = (user.to_string(), role.to_string());
+            call!("Auth/UserGrantRole", AuthUserGrantRoleRequest { user, role })
+        }
+        AuthCommand::UserRevokeRole { user, role } => {
+            let (name, role) = (user.to_string(), role.to_string());
+            call!("Auth/UserRevokeRole", AuthUserRevokeRoleRequest { name, role })
+        }
+        AuthCommand::RoleGrantPermission { role, permission } => {
+            let (name, (key, range_end)) = (role.to_string(), permission.keys.to_pair());
+            let perm_type = i32::from(match permission.access {
+                Access::Read => Type::Read,
+                Access::Write => Type::Write,
+                Access::ReadWrite => Type::Readwrite,
+            });
+            let perm = Some(Permission {
+                perm_type,
+                key,
+                range_end,
+            });
+            call!(
+                "Auth/RoleGrantPermission",
+                AuthRoleGrantPermissionRequest { name, perm }
+            )
+        }
+        AuthCommand::RoleRevokePermission { role, keys } => {
+            let (role, (key, range_end)) = (role.to_string(), keys.to_pair());
+            call!(
+                "Auth/RoleRevokePermission",
+                AuthRoleRevokePermissionRequest { role, key, range_end }
+            )
+        }
+        AuthCommand::Login(_) => unreachable!("logins are not followed"),
+    })
+}
+
+/// The password that a new user has until its hash is set. In etcd, a user without one could never get one.
+fn first_password(user: &str) -> Result<String> {
+    if user == FOLLOWER {
+        return Ok(FOLLOWER.to_owned());
+    }
+    let mut random = [0; 24];
+    getrandom::fill(&mut random).map_err(|error| transient!("cannot make a password: {error}"))?;
+    Ok(BASE64_STANDARD.encode(random))
+}

@@ -1,0 +1,125 @@
+//! Closes the old cluster to clients, and opens it again.
+//!
+//! A Quorate gets a copy of the pairing. An etcd is closed in two steps. The alarm CORRUPT *freezes* it at once, with its
+//! leases. Then its users are closed and the alarm is lifted, so that the follower can write.
+//!
+//! Each alarm has the epoch that raised it in place of a member's id, so a late request cannot lift a later one.
+
+use super::cluster::Cluster;
+use super::problem::{Result, fatal, transient};
+use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
+use quorate_etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
+use quorate_kv::follow::{Pairing, Side};
+
+impl Cluster {
+    /// True if no follower has frozen or closed this cluster.
+    pub(super) async fn is_open(&self) -> Result<bool> {
+        match self.is_etcd().await? {
+            // The users are closed before the alarm is lifted, so they are read after it.
+            true => Ok(self.freezes().await?.is_empty() && !self.has_closed_users().await?),
+            false => Ok(!self.pairing().await?.is_closed),
+        }
+    }
+
+    /// Stops all writes of clients, and the expiry of leases.
+    pub(super) async fn freeze(&self, pairing: &Pairing) -> Result<()> {
+        match self.is_etcd().await? {
+            true => self.alarm(AlarmAction::Activate, alarm_id(pairing)).await,
+            false => self.copy_pairing(pairing, Side::New).await,
+        }
+    }
+
+    /// Undoes [`Self::freeze`] for this epoch and all earlier ones, and gives a Quorate the current pairing.
+    pub(super) async fn unfreeze(&self, pairing: &Pairing) -> Result<()> {
+        if !self.is_etcd().await? {
+            return self.copy_pairing(pairing, pairing.source()).await;
+        }
+        let own = alarm_id(pairing) >> 32 << 32..=alarm_id(pairing);
+        for id in self.freezes().await? {
+            if own.contains(&id) || !pairing.is_active() {
+                self.alarm(AlarmAction::Deactivate, id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the cluster if it is the source, and otherwise closes it to all but the follower.
+    pub(super) async fn settle(&self, pairing: &Pairing) -> Result<()> {
+        self.check_not_forced_open(pairing).await?;
+        if self.is_etcd().await? {
+            let users = self.users().await?;
+            let goal = if pairing.source() == Side::Old {
+                users.opened()
+            } else {
+                users.closed()
+            };
+            self.apply(pairing.epoch, users.changes(&goal)).await?;
+        }
+        self.unfreeze(pairing).await
+    }
+
+    /// Checks that the cluster is still open or closed as the pairing says. It lifts a freeze that has come late.
+    pub(super) async fn check_settled(&self, pairing: &Pairing) -> Result<()> {
+        self.check_not_forced_open(pairing).await?;
+        self.unfreeze(pairing).await?;
+        match pairing.source() == Side::Old && !self.is_open().await? {
+            true => Err(transient!(
+                "{self} refuses writes: it may have switched to a third cluster"
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn check_not_forced_open(&self, pairing: &Pairing) -> Result<()> {
+        match pairing.source() == Side::New && self.is_open().await? {
+            true => Err(fatal!(
+                "{self} was opened by force, so both accept writes: choose one with `quorate ctl follow end --force`"
+            )),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) async fn alarms(&self) -> Result<Vec<AlarmMember>> {
+        Ok(self.call::<AlarmResponse>("Maintenance/Alarm", &()).await?.alarms)
+    }
+
+    /// The ids of the alarms that followers have raised.
+    pub(super) async fn freezes(&self) -> Result<Vec<u64>> {
+        let ids = self.alarms().await?.into_iter().map(|alarm| alarm.member_id);
+        Ok(ids.filter(|id| id >> 48 == ALARM_PREFIX).collect())
+    }
+
+    async fn alarm(&self, action: AlarmAction, member_id: u64) -> Result<()> {
+        let (action, alarm) = (action.into(), AlarmType::Corrupt.into());
+        self.call(
+            "Maintenance/Alarm",
+            &AlarmRequest {
+                action,
+                member_id,
+                alarm,
+            },
+        )
+        .await
+    }
+
+    async fn copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {
+        let (stored, mut copy) = (self.pairing().await?, pairing.clone());
+        copy.is_closed = writable == Side::New;
+        if !pairing.is_active() {
+            // The end overrules every follower, even one whose epoch the operator could not read.
+            copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
+        } else if stored.epoch > pairing.epoch || (stored.is_active() && stored.new_id != pairing.new_id) {
+            return Err(transient!(
+                "{self} has a later follower, or following was ended there"
+            ));
+        }
+        self.store(stored.epoch, copy).await
+    }
+}
+
+fn alarm_id(pairing: &Pairing) -> u64 {
+    ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & 0xffff_ffff
+}
+
+const ALARM_PREFIX: u64 = 0xf011;
+const END_EPOCHS: u64 = 1 << 16;

@@ -1,0 +1,284 @@
+//! The follower's way through the phases.
+//!
+//! - Each step is a compare-and-swap of the pairing that raises its epoch, so of two followers only one succeeds.
+//! - A follower acts only while its heartbeats succeed. Another takes over once they have stopped for longer.
+//! - The step from `Draining` to `Settling` decides a switch. One that is interrupted before it is undone, and one that is
+//!   interrupted after it is finished.
+
+use super::cluster::Cluster;
+use super::leases::Renewals;
+use super::pair::Pair;
+use super::problem::{Problem, Result, log, transient};
+use quorate_kv::follow::{Pairing, Phase, Side};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+use tokio::select;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+
+pub(super) struct Follower<'a> {
+    pub(super) pair: &'a Pair<'a>,
+    pub(super) id: u64,
+    /// The pairing that the next heartbeat stores.
+    pub(super) pairing: RefCell<Pairing>,
+    /// The last error of each job that is failing.
+    problems: RefCell<BTreeMap<&'static str, String>>,
+    /// Held by the one job that advances `equal_revision`.
+    pub(super) comparing: Mutex<()>,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(pair: &'a Pair<'a>) -> Follower<'a> {
+        Follower {
+            pair,
+            id: RandomState::new().hash_one(0),
+            pairing: RefCell::default(),
+            problems: RefCell::default(),
+            comparing: Mutex::default(),
+        }
+    }
+
+    /// Runs until following is ended. `source` counts only if the clusters are not paired yet.
+    pub(super) async fn run(&self, source: Side) -> Result<String> {
+        let begin = async {
+            loop {
+                match self.pair.begin(source).await {
+                    Err(problem) if !problem.is_fatal && !problem.is_of_login() => {
+                        self.note("start", Err(problem))?
+                    }
+                    outcome => return self.note("start", Ok(())).and(outcome),
+                }
+                sleep(HEARTBEAT).await;
+            }
+        };
+        // An etcd that was just restored is still open, and its leases run out during the checks.
+        let is_copy = async || Ok(source == Side::New || !self.pair.old.is_open().await?);
+        select! {
+            outcome = begin => outcome?,
+            problem = self.renew_while(is_copy) => return Err(problem),
+        }
+        self.stand_by(TAKEOVER_TIMEOUT).await?;
+        Ok("Following was ended.".to_owned())
+    }
+
+    /// Acts whenever no other follower has been heard for `timeout`, until following is ended.
+    pub(super) async fn stand_by(&self, timeout: Duration) -> Result<()> {
+        let act = async {
+            loop {
+                let outcome = match self.wait_for_turn(timeout).await {
+                    Ok(pairing) if !pairing.is_active() => return Ok(()),
+                    Ok(pairing) => self.act(pairing).await,
+                    Err(problem) => Err(problem),
+                };
+                match outcome {
+                    // Somebody else has changed the pairing, as `switch` does.
+                    Err(problem) if is_stale(&problem) => {}
+                    outcome => {
+                        self.note("phase", outcome)?;
+                        sleep(HEARTBEAT).await;
+                    }
+                }
+            }
+        };
+        // Renewals do no harm, so they need neither a turn nor the new cluster.
+        select! {
+            outcome = act => outcome,
+            problem = self.renew_while(async || Ok(!self.pair.old.is_open().await?)) => Err(problem),
+        }
+    }
+
+    async fn renew_while(&self, is_needed: impl AsyncFn() -> Result<bool>) -> Problem {
+        let mut renewals = Renewals::default();
+        let renew = async || match is_needed().await? {
+            true => renewals.renew(&self.pair.old).await,
+            false => Ok(()),
+        };
+        self.repeat("renewals", HEARTBEAT, renew).await
+    }
+
+    async fn wait_for_turn(&self, timeout: Duration) -> Result<Pairing> {
+        let (mut last, mut since) = (self.pair.pairing().await?, Instant::now());
+        while last.is_active() && last.heartbeats > 0 && last.follower != self.id && since.elapsed() < timeout
+        {
+            sleep(HEARTBEAT).await;
+            let pairing = self.pair.pairing().await?;
+            if pairing.heartbeats != last.heartbeats {
+                since = Instant::now();
+            }
+            last = pairing;
+        }
+        Ok(last)
+    }
+
+    /// Goes from phase to phase, until something fails.
+    async fn act(&self, found: Pairing) -> Result<()> {
+        let (mut phase, was_own) = (found.phase(), found.follower == self.id);
+        self.pairing.replace(Pairing {
+            follower: self.id,
+            ..found
+        });
+        if phase == Phase::Draining || (phase == Phase::Preparing && !was_own) {
+            phase = self.refuse(transient!("the follower was interrupted; try again"));
+        }
+        loop {
+            let entered = self.enter(phase).await?;
+            let outcome = match phase {
+                Phase::Following => self.with_heartbeats(entered, self.follow()).await.map(|()| phase),
+                Phase::Preparing => {
+                    let prepared = self.with_heartbeats(entered, self.prepare()).await;
+                    Ok(prepared.map_or_else(|problem| self.refuse(problem), |()| Phase::Draining))
+                }
+                Phase::Draining => self.decide().await,
+                Phase::Settling => self
+                    .with_heartbeats(entered, self.settle())
+                    .await
+                    .map(|()| Phase::Following),
+                Phase::Unpaired | Phase::Ended => return Ok(()),
+            };
+            if let Err(problem) = &outcome
+                && problem.is_fatal
+            {
+                self.report_last(problem).await;
+            }
+            phase = outcome?;
+        }
+    }
+
+    /// Stops the writes, and exchanges source and target if the target gets all of them.
+    async fn decide(&self) -> Result<Phase> {
+        // The relays let go of their clients first, which then wait instead of being refused.
+        sleep(4 * super::relay::POLL).await;
+        self.pairing.borrow_mut().is_closed = true;
+        let entered = self.enter(Phase::Draining).await?;
+        if let Err(problem) = self.with_heartbeats(entered, self.drain()).await {
+            // Nobody else can finish this epoch's switch. So the old cluster need not wait for the new one, which may be down.
+            // If this fails, `Settling` does it.
+            let _ = self.pair.old.unfreeze(&self.current()).await;
+            return Ok(self.refuse(problem));
+        }
+        let target = self.source().other();
+        self.pairing.borrow_mut().set_source(target);
+        Ok(Phase::Settling)
+    }
+
+    fn refuse(&self, problem: Problem) -> Phase {
+        log(&format!("the switch is not made: {}", problem.text));
+        self.pairing.borrow_mut().refusal = Some(problem.text);
+        Phase::Settling
+    }
+
+    /// Stores a phase with the next epoch. Returns the moment before it did.
+    async fn enter(&self, phase: Phase) -> Result<Instant> {
+        let mut pairing = self.current();
+        pairing.set_phase(phase);
+        pairing.epoch += 1;
+        if phase == Phase::Settling {
+            pairing.is_closed = pairing.source() == Side::Old;
+        }
+        self.problems.borrow_mut().remove("phase");
+        self.heartbeat(self.pairing.replace(pairing).epoch).await
+    }
+
+    /// Leaves a fatal problem for `status`. If that fails, `status` still says that no follower runs.
+    async fn report_last(&self, problem: &Problem) {
+        let mut last = self.current();
+        (last.equal_since, last.equal_revision, last.problems) = (None, None, vec![problem.text.clone()]);
+        last.epoch += 1;
+        let _ = self.pair.new.store(self.epoch(), last).await;
+    }
+
+    /// Does work, and drops it as soon as another follower could take over.
+    async fn with_heartbeats(&self, mut sent: Instant, work: impl Future<Output = Result<()>>) -> Result<()> {
+        let heartbeats = async {
+            loop {
+                sleep_until(sent + HEARTBEAT).await;
+                let deadline = sent + TAKEOVER_TIMEOUT - 2 * HEARTBEAT;
+                let late = transient!("the new cluster does not answer the follower's heartbeat");
+                sent = select! {
+                    biased;
+                    () = sleep_until(deadline) => return Err(late),
+                    sent = self.heartbeat(self.epoch()) => sent?,
+                };
+            }
+        };
+        select! {
+            biased;
+            outcome = heartbeats => outcome,
+            outcome = Box::pin(work) => outcome,
+        }
+    }
+
+    async fn heartbeat(&self, epoch: u64) -> Result<Instant> {
+        let mut pairing = self.current();
+        pairing.heartbeats += 1;
+        pairing.problems = self.problems.borrow().values().cloned().collect();
+        pairing.problems.dedup();
+        self.pairing.replace(pairing.clone());
+        let sent = Instant::now();
+        self.pair.new.store(epoch, pairing).await.map(|()| sent)
+    }
+
+    /// Repeats a job with a pause, until it has a fatal problem.
+    pub(super) async fn repeat(
+        &self,
+        name: &'static str,
+        pause: Duration,
+        mut job: impl AsyncFnMut() -> Result<()>,
+    ) -> Problem {
+        loop {
+            if let Err(problem) = self.note(name, job().await) {
+                return problem;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Keeps the outcome of a job for the heartbeats, and logs it if it is news. Only a fatal problem is returned.
+    pub(super) fn note(&self, job: &'static str, outcome: Result<()>) -> Result<()> {
+        let mut problems = self.problems.borrow_mut();
+        match outcome {
+            Err(problem) if problem.is_fatal => return Err(problem),
+            Err(problem) if is_stale(&problem) => {}
+            Err(Problem { text, .. }) => {
+                if !problems.values().any(|known| *known == text) {
+                    log(&text);
+                }
+                problems.insert(job, text);
+            }
+            Ok(()) => {
+                if problems.remove(job).is_some() && problems.is_empty() {
+                    log("all problems are over");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn current(&self) -> Pairing {
+        self.pairing.borrow().clone()
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.pairing.borrow().epoch
+    }
+
+    pub(super) fn source(&self) -> Side {
+        self.pairing.borrow().source()
+    }
+
+    pub(super) fn source_and_target(&self) -> (&'a Cluster, &'a Cluster) {
+        self.pair.source_and_target(self.source())
+    }
+}
+
+pub(super) fn is_stale(problem: &Problem) -> bool {
+    problem
+        .text
+        .ends_with(&quorate_kv::Error::StaleFollower.to_string())
+}
+
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
+/// The silence after which another follower takes over.
+pub(super) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,218 @@
+//! The follower's work in each phase. A job that fails is repeated, and holds up no other.
+
+use super::follower::{Follower, HEARTBEAT};
+use super::leases::Renewals;
+use super::problem::{Problem, Result, log, transient, unix_time};
+use super::replay::Replay;
+use quorate_kv::follow::Side;
+use quorate_kv::{Command, Revision};
+use std::time::Duration;
+use tokio::select;
+use tokio::time::{Instant, sleep, timeout};
+
+impl Follower<'_> {
+    /// `Following`: keeps the target equal, and proves it.
+    pub(super) async fn follow(&self) -> Result<()> {
+        let (source, target) = self.source_and_target();
+        log(&format!("{source} accepts writes, and {target} follows it"));
+        let fence = async || self.pair.old.check_settled(&self.current()).await;
+        Err(select! {
+            problem = self.replay() => problem,
+            problem = self.repeat("fence", OFTEN, fence) => problem,
+            problem = self.repeat("history", OFTEN, async || self.compare_and_compact().await) => problem,
+            problem = self.repeat("users", SELDOM, async || self.copy_users().await) => problem,
+            problem = self.repeat("keys", SELDOM, async || self.compare_all_if_due().await) => problem,
+        })
+    }
+
+    /// `Preparing`: does all that takes long or may fail, while clients still write.
+    pub(super) async fn prepare(&self) -> Result<()> {
+        let (source, target) = self.source_and_target();
+        self.pair.old.check_settled(&self.current()).await?;
+        let checks = async {
+            for cluster in [source, target] {
+                if !cluster.alarms().await?.is_empty() {
+                    return Err(transient!("{cluster} has an alarm: see `quorate ctl alarm list`"));
+                }
+                self.pair.check_quota(source.side, cluster.side).await?;
+            }
+            source.forget_passwords();
+            self.copy_users().await?;
+            self.pair.compare_leases().await?;
+            self.compare().await?;
+            // A lease that ran out in a frozen etcd could not be renewed any more.
+            Renewals::default().renew(source).await?;
+            let close = timeout(CATCH_UP_TIMEOUT, self.until_caught_up()).await;
+            close.map_err(|_| transient!("{target} does not catch up: see `quorate ctl follow status`"))?
+        };
+        select! {
+            problem = self.replay() => Err(problem),
+            outcome = checks => outcome,
+        }
+    }
+
+    /// `Draining`: stops the source, and proves that the target has all of it. The new cluster is closed already.
+    pub(super) async fn drain(&self) -> Result<()> {
+        let ((source, target), old) = (self.source_and_target(), &self.pair.old);
+        let drain = async {
+            match source.side {
+                Side::Old => old.freeze(&self.current()).await?,
+                Side::New => old.check_settled(&self.current()).await?,
+            }
+            Replay::begin(self).await?.catch_up().await?;
+            // Clients count from their last renewal at the source.
+            Renewals::default().renew(target).await?;
+            if self.compare().await? != source.revision().await?
+                || old.is_open().await?
+                || old.freezes().await?.len() > 1
+            {
+                return Err(transient!(
+                    "somebody else has changed the alarms of {old}; try again"
+                ));
+            }
+            match Some(source.users().await?) == *source.known_users.borrow() {
+                true => Ok(()),
+                false => Err(transient!("users or roles were changed meanwhile; try again")),
+            }
+        };
+        let drained = timeout(DRAIN_TIMEOUT, drain).await;
+        drained.map_err(|_| {
+            transient!("the last writes did not reach {target} within {DRAIN_TIMEOUT:?}; try again")
+        })?
+    }
+
+    /// `Settling`: opens or closes the old cluster, however long it takes to reach it.
+    pub(super) async fn settle(&self) -> Result<()> {
+        while let Err(problem) = self.pair.old.settle(&self.current()).await {
+            self.note("fence", Err(problem))?;
+            sleep(HEARTBEAT).await;
+        }
+        self.note("fence", Ok(()))
+    }
+
+    async fn replay(&self) -> Problem {
+        let replay = async || {
+            self.pair.old.check_settled(&self.current()).await?;
+            let mut replay = Replay::begin(self).await?;
+            // If the target's last revisions were not the source's, going on from there would skip some.
+            self.compare().await?;
+            loop {
+                replay.round().await?;
+                self.note("replay", Ok(()))?;
+            }
+        };
+        self.repeat("replay", HEARTBEAT, replay).await
+    }
+
+    async fn until_caught_up(&self) -> Result<()> {
+        loop {
+            let (begun, goal) = (Instant::now(), self.source_and_target().0.revision().await?);
+            while self.compare().await? < goal {
+                sleep(super::relay::POLL).await;
+            }
+            if begun.elapsed() < MAX_LAG {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Proves that the clusters are equal at the target's revision, and returns it.
+    async fn compare(&self) -> Result<i64> {
+        let _turn = self.comparing.lock().await;
+        let by_history = match self.current().equal_revision {
+            Some(equal) => self.pair.compare_history(self.source(), equal).await?,
+            None => None,
+        };
+        let equal = match by_history {
+            Some(equal) => equal,
+            None => self.pair.compare_keys(self.source()).await?.0,
+        };
+        let mut pairing = self.pairing.borrow_mut();
+        pairing.equal_since.get_or_insert_with(unix_time);
+        Ok(*pairing.equal_revision.insert(equal))
+    }
+
+    async fn compare_and_compact(&self) -> Result<()> {
+        let (source, target) = self.source_and_target();
+        let revision = Revision(self.compare().await?.min(source.oldest_revision().await?));
+        match revision.0 > target.oldest_revision().await? {
+            true => {
+                target
+                    .apply(self.epoch(), vec![Command::Compact { revision }])
+                    .await
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Finds what has changed without a revision, as by a damaged disk.
+    async fn compare_all_if_due(&self) -> Result<()> {
+        if unix_time().abs_diff(self.current().compared_at) >= COMPARE_EVERY_SECS {
+            self.pair.compare_leases().await?;
+            let (revision, keys) = self.pair.compare_keys(self.source()).await?;
+            log(&format!("all {keys} keys are equal at revision {revision}"));
+            self.pairing.borrow_mut().compared_at = unix_time();
+            self.source_and_target().0.forget_passwords();
+        }
+        Ok(())
+    }
+
+    async fn copy_users(&self) -> Result<()> {
+        let (source, target) = self.source_and_target();
+        let wanted = source.users_with_passwords(self.pair.hashes).await?;
+        let found = target.users_with_passwords(self.pair.hashes).await?;
+        // The target may have been opened by force while the snapshots were read.
+        self.pair.old.check_settled(&self.current()).await?;
+        let mut goal = if target.is_etcd().await? {
+            wanted.closed()
+        } else {
+            wanted.opened()
+        };
+        if found.revision.is_none() {
+            if wanted.is_enabled && !found.opened().is_enabled {
+                return Err(transient!(
+                    "etcd 3.4 accepts no password hashes: turn authentication off again, or upgrade etcd"
+                ));
+            }
+            // This does not block the way back. `switch` prints it.
+            goal.hashes.retain(|_, hash| !hash.is_empty());
+            let names = found.other_passwords(&goal);
+            let problem = transient!(
+                "etcd 3.4 accepts no password hashes: after a switch back, set the passwords of {names:?} again"
+            );
+            self.note("passwords", if names.is_empty() { Ok(()) } else { Err(problem) })?;
+            goal.hashes.clear();
+        } else {
+            self.note("passwords", Ok(()))?;
+        }
+        let changes = found.changes(&goal);
+        if changes.is_empty() {
+            return Ok(());
+        }
+        log(&format!(
+            "the users and roles of {target} get {} changes",
+            changes.len()
+        ));
+        target.apply(self.epoch(), changes).await?;
+        match target
+            .users_with_passwords(self.pair.hashes)
+            .await?
+            .changes(&goal)
+            .first()
+        {
+            Some(change) => Err(transient!(
+                "{target} ignores {change:?}: delete that user or role there"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+const OFTEN: Duration = Duration::from_secs(1);
+const SELDOM: Duration = Duration::from_secs(5);
+const COMPARE_EVERY_SECS: u64 = 600;
+/// A switch stops the writes only once the target is less than this behind.
+const MAX_LAG: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time without writes after which a switch is undone.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,169 @@
+//! `follow`: keeps two clusters equal, revision by revision, and switches clients between them (ADR 0072).
+//!
+//! The *old* cluster is an etcd or a Quorate, and the *new* one is a Quorate. Clients write to the *source*, and the
+//! *target* is its copy. A switch exchanges source and target.
+//!
+//! - All state is the new cluster's [`quorate_kv::follow::Pairing`]. No process keeps a file, and any may die.
+//! - One follower acts at a time. `switch` only asks it, and takes its place if it is gone.
+//! - One cluster is closed to clients before the other is opened.
+//!
+//! Reading order: `follower` has the phases and `jobs` their work, by `replay`, `compare`, `users` and `fence`.
+
+mod cluster;
+mod compare;
+mod etcd;
+mod events;
+mod fence;
+mod follower;
+mod jobs;
+mod leases;
+mod operator;
+mod pair;
+mod problem;
+mod relay;
+mod replay;
+mod revision;
+mod users;
+
+use crate::failure::Failure;
+use crate::flags::Global;
+use crate::print::Printer;
+use crate::{Program, list};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use cluster::Cluster;
+use follower::Follower;
+use pair::Pair;
+use quorate_kv::follow::Side;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// The subcommands of `follow`.
+#[derive(Subcommand)]
+pub(crate) enum Follow {
+    /// Keep both clusters equal and compare them, until interrupted; --endpoints names the new one
+    #[command(
+        after_help = "Example:\n  quorate ctl follow run --old 10.0.0.1:2379 --endpoints 10.0.0.1:2479"
+    )]
+    Run {
+        #[command(flatten)]
+        old: Old,
+        /// Begin with the old cluster as the copy; it must be restored from a backup of the new one
+        #[arg(long)]
+        reverse: bool,
+    },
+    /// Show the lag, and since when the clusters are equal; the exit code is 1 if that is not known
+    #[command(after_help = "Example:\n  quorate ctl follow status -w json")]
+    Status,
+    /// Compare all keys of both clusters at one revision now
+    #[command(after_help = "Example:\n  quorate ctl follow compare --old 10.0.0.1:2379")]
+    Compare(Old),
+    /// Pass the connections of clients to the cluster that accepts writes, until interrupted
+    #[command(after_help = "Example:\n  quorate ctl follow relay --listen 10.0.0.1:2579 --old 10.0.0.1:2379")]
+    Relay {
+        #[command(flatten)]
+        old: Old,
+        /// Address for the clients
+        #[arg(long, value_name = "IP:PORT")]
+        listen: SocketAddr,
+    },
+    /// Make one cluster accept the writes, and the other follow it
+    #[command(after_help = "Example:\n  quorate ctl follow switch --to new --old 10.0.0.1:2379")]
+    Switch {
+        #[command(flatten)]
+        old: Old,
+        /// Cluster that is to accept writes
+        #[arg(long, value_name = "CLUSTER", value_parser = side())]
+        to: Side,
+    },
+    /// Stop following for good; the other cluster stays closed
+    #[command(after_help = "Example:\n  quorate ctl follow end --keep new --old 10.0.0.1:2379")]
+    End {
+        #[command(flatten)]
+        old: Old,
+        /// Cluster that goes on
+        #[arg(long, value_name = "CLUSTER", value_parser = side())]
+        keep: Side,
+        /// Open that cluster though it may lack the last writes, because the other one is lost
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+/// The flags that reach the old cluster. Both clusters have the same users, so they share the login.
+#[derive(Args)]
+pub(crate) struct Old {
+    /// Client endpoints of the old cluster, separated by commas
+    #[arg(long, value_name = "LIST", required = true)]
+    old: Vec<String>,
+    /// Authorities of the old cluster's certificates [default: that of --cacert]
+    #[arg(long, value_name = "FILE")]
+    old_cacert: Option<PathBuf>,
+    /// Client certificate for the old cluster [default: that of --cert]
+    #[arg(long, value_name = "FILE", requires = "old_key")]
+    old_cert: Option<PathBuf>,
+    /// Key of --old-cert
+    #[arg(long, value_name = "FILE", requires = "old_cert")]
+    old_key: Option<PathBuf>,
+}
+
+impl Follow {
+    pub(super) async fn run<P: Program>(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
+        self.run_with(flags, printer, |stream| Box::pin(P::password_hashes(stream)))
+            .await
+    }
+
+    async fn run_with(
+        self,
+        flags: &Global,
+        printer: Printer,
+        hashes: users::ReadHashes<'_>,
+    ) -> Result<(), Failure> {
+        let login = flags.credentials()?;
+        let new = || Cluster::new(Side::New, flags.clone(), login.clone());
+        let pair = |old: Old| {
+            let old = Cluster::new(Side::Old, old.over(flags.clone()), login.clone())?;
+            Ok::<_, Failure>(Pair {
+                old,
+                new: new()?,
+                hashes,
+            })
+        };
+        let outcome = match self {
+            Follow::Run { old, reverse } => {
+                let source = if reverse { Side::New } else { Side::Old };
+                Follower::new(&pair(old)?).run(source).await
+            }
+            Follow::Status => return operator::status(&new()?, printer).await,
+            Follow::Compare(old) => operator::compare(&pair(old)?).await,
+            Follow::Relay { old, listen } => relay::run(&pair(old)?, listen).await,
+            Follow::Switch { old, to } => operator::switch(&pair(old)?, to).await,
+            Follow::End {
+                old,
+                keep,
+                force: false,
+            } => operator::end(&pair(old)?, keep).await,
+            Follow::End {
+                old,
+                keep,
+                force: true,
+            } => operator::force(&pair(old)?, keep).await,
+        };
+        Ok(crate::output::print(&format!("{}\n", outcome?))?)
+    }
+}
+
+impl Old {
+    fn over(self, mut flags: Global) -> Global {
+        flags.endpoints = list::urls(&self.old);
+        flags.discovery_srv.clear();
+        flags.cacert = self.old_cacert.or(flags.cacert);
+        flags.cert = self.old_cert.or(flags.cert);
+        flags.key = self.old_key.or(flags.key);
+        flags
+    }
+}
+
+fn side() -> impl TypedValueParser<Value = Side> {
+    PossibleValuesParser::new(["old", "new"]).map(|name| if name == "old" { Side::Old } else { Side::New })
+}

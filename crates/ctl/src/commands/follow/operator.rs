@@ -1,0 +1,213 @@
+//! The commands that an operator runs beside the follower. Each returns the sentence that it prints.
+
+use super::cluster::Cluster;
+use super::follower::{Follower, TAKEOVER_TIMEOUT, is_stale};
+use super::pair::Pair;
+use super::problem::{Result, date, fatal, log};
+use super::relay::POLL;
+use crate::failure::{Failure, code};
+use crate::output;
+use crate::print::{Format, Printer};
+use quorate_kv::follow::{Pairing, Phase, Side};
+use serde_json::json;
+use std::collections::BTreeSet;
+use tokio::time::{Instant, sleep};
+
+pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failure> {
+    let (first, begun) = (active(new.pairing().await?)?, Instant::now());
+    let mut now = first.clone();
+    while now.heartbeats == first.heartbeats {
+        if begun.elapsed() > TAKEOVER_TIMEOUT {
+            now.problems.push(NO_FOLLOWER.to_owned());
+            break;
+        }
+        sleep(POLL).await;
+        now = new.pairing().await?;
+    }
+    let (source, target, lag) = (now.source(), now.source().other(), now.lag());
+    let is_switching = now.phase() != Phase::Following;
+    let mut lines = vec![match is_switching {
+        true => format!("A switch is under way. So far the {source} cluster is the source."),
+        false => format!("The {source} cluster accepts writes. The {target} one lags by {lag} revisions."),
+    }];
+    if let (Some(since), Some(revision)) = (now.equal_since.map(date), now.equal_revision) {
+        lines.push(format!(
+            "They have been equal since {since}, up to revision {revision}."
+        ));
+        lines.push(format!(
+            "All keys were last compared at {}.",
+            date(now.compared_at)
+        ));
+    }
+    lines.extend(now.problems.iter().map(|problem| format!("Problem: {problem}")));
+    let json = json!({
+        "source": source.to_string(),
+        "switching": is_switching,
+        "lag": lag,
+        "equalSince": now.equal_since,
+        "equalRevision": now.equal_revision,
+        "comparedAt": now.compared_at,
+        "problems": now.problems,
+    });
+    let text = if printer.format == Format::Json {
+        json.to_string()
+    } else {
+        lines.join("\n")
+    };
+    output::print(&format!("{text}\n"))?;
+    match now.problems.is_empty() && now.equal_since.is_some() {
+        true => Ok(()),
+        false => Err(Failure::Silent(code::ERROR)),
+    }
+}
+
+pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
+    let (revision, keys) = pair.compare_keys(pair.pairing().await?.source()).await?;
+    pair.compare_leases().await?;
+    Ok(format!("All {keys} keys are equal at revision {revision}."))
+}
+
+pub(super) async fn switch(pair: &Pair<'_>, to: Side) -> Result<String> {
+    let first = active(pair.pairing().await?)?;
+    pair.begin(first.source()).await?;
+    let substitute = Follower::new(pair);
+    tokio::select! {
+        outcome = request_switch(&substitute, first, to) => outcome?,
+        // It waits longer than a follower, which would stay afterwards.
+        outcome = substitute.stand_by(2 * TAKEOVER_TIMEOUT) => return outcome.and(Err(fatal!("following was ended"))),
+    }
+    Ok(format!(
+        "The {to} cluster accepts writes, and the {} one follows it.",
+        to.other()
+    ))
+}
+
+/// Asks the follower for a switch once it is heard and has no other one under way, and waits for the outcome.
+async fn request_switch(substitute: &Follower<'_>, first: Pairing, to: Side) -> Result<()> {
+    let (pair, mut is_requested, mut logged) = (substitute.pair, false, BTreeSet::new());
+    loop {
+        sleep(POLL).await;
+        // The substitute logs these errors.
+        let Ok(mut now) = pair.pairing().await else {
+            continue;
+        };
+        now.problems
+            .iter()
+            .filter(|text| logged.insert((*text).clone()))
+            .for_each(|text| log(text));
+        let source = now.source();
+        if now.phase() != Phase::Following || now.heartbeats == first.heartbeats {
+            continue;
+        } else if now.follower == substitute.id {
+            return Err(fatal!("the {source} cluster accepts writes, but {NO_FOLLOWER}"));
+        } else if source == to {
+            return Ok(());
+        } else if is_requested {
+            let reason = now.refusal.unwrap_or("another switch came after it".to_owned());
+            return Err(fatal!("the {source} cluster still accepts the writes: {reason}"));
+        }
+        now.set_phase(Phase::Preparing);
+        (now.epoch, now.refusal) = (now.epoch + 1, None);
+        match pair.new.store(now.epoch - 1, now).await {
+            Ok(()) => is_requested = true,
+            Err(problem) if is_stale(&problem) => {}
+            Err(problem) => {
+                return Err(fatal!(
+                    "{}; the switch may have begun, so run this again",
+                    problem.text
+                ));
+            }
+        }
+    }
+}
+
+pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
+    let stored = pair.pairing().await?;
+    if stored.source() != keep || !matches!(stored.phase(), Phase::Following | Phase::Ended) {
+        return Err(fatal!(
+            "the {keep} cluster may lack writes: switch to it first, or add --force if the other one is lost"
+        ));
+    }
+    pair.old.expect_id(stored.old_id)?;
+    pair.new.store(stored.epoch, ended(&stored, keep)).await?;
+    if let Err(problem) = pair.old.unfreeze(&ended(&stored, keep)).await {
+        log(&format!(
+            "the old cluster was not told, which matters only for a Quorate: {}",
+            problem.text
+        ));
+    }
+    Ok(format!(
+        "The {keep} cluster goes on alone. The {} one stays closed.",
+        keep.other()
+    ))
+}
+
+/// Opens one cluster, after an attempt to close the other.
+pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
+    let stored = match pair.pairing().await {
+        Err(problem) if problem.is_fatal || keep == Side::New => return Err(problem),
+        stored => stored,
+    };
+    let (kept, other) = pair.source_and_target(keep);
+    let revision = kept.revision().await?;
+    let end = ended(stored.as_ref().unwrap_or(&Pairing::default()), keep);
+    let store = async || pair.new.store(end.epoch - 1, end.clone()).await;
+    let closed = match keep {
+        Side::Old => {
+            async {
+                stored?;
+                store().await
+            }
+            .await
+        }
+        // Without a pairing, nothing says that --old names a cluster that may be closed.
+        Side::New if end.old_id == 0 => Err(fatal!("they were never paired")),
+        Side::New => {
+            async {
+                pair.old.expect_id(end.old_id)?;
+                pair.old.freeze(&end).await
+            }
+            .await
+        }
+    };
+    match closed {
+        Err(problem) if is_stale(&problem) => return Err(fatal!("the follower has just acted; try again")),
+        Err(problem) => log(&format!(
+            "{other} is not closed, so keep it stopped: {}",
+            problem.text
+        )),
+        Ok(()) => {}
+    }
+    match keep {
+        Side::Old => pair.old.settle(&end).await?,
+        Side::New => store().await?,
+    }
+    Ok(format!(
+        "The {keep} cluster goes on alone, from revision {revision}."
+    ))
+}
+
+fn ended(stored: &Pairing, keep: Side) -> Pairing {
+    Pairing {
+        epoch: stored.epoch + 1,
+        is_closed: keep == Side::Old,
+        source: keep.into(),
+        phase: Phase::Ended.into(),
+        ..stored.clone()
+    }
+}
+
+fn active(pairing: Pairing) -> Result<Pairing> {
+    match pairing.phase() {
+        Phase::Unpaired => Err(fatal!(
+            "following has not begun: start `quorate ctl follow run`, or see its log"
+        )),
+        Phase::Ended => Err(fatal!(
+            "following was ended, and the {} cluster was kept",
+            pairing.source()
+        )),
+        Phase::Following | Phase::Preparing | Phase::Draining | Phase::Settling => Ok(pairing),
+    }
+}
+
+const NO_FOLLOWER: &str = "no follower runs: start `quorate ctl follow run`";

@@ -1,0 +1,142 @@
+//! The two clusters, and the checks before one begins to follow the other.
+
+use super::cluster::Cluster;
+use super::problem::{Result, fatal, log, unix_time};
+use super::users::ReadHashes;
+use crate::commands::datascale::metric;
+use crate::endpoint::{page, staggered};
+use crate::output::size;
+use futures::StreamExt;
+use quorate_etcd_api::etcdserverpb::StatusResponse;
+use quorate_kv::follow::{Pairing, Phase, Side};
+use tokio::time::timeout;
+
+pub(super) struct Pair<'a> {
+    pub(super) old: Cluster,
+    pub(super) new: Cluster,
+    pub(super) hashes: ReadHashes<'a>,
+}
+
+impl Pair<'_> {
+    pub(super) fn source_and_target(&self, source: Side) -> (&Cluster, &Cluster) {
+        match source {
+            Side::Old => (&self.old, &self.new),
+            Side::New => (&self.new, &self.old),
+        }
+    }
+
+    /// Reads the pairing. While it is active, both clusters must be the ones that it names.
+    pub(super) async fn pairing(&self) -> Result<Pairing> {
+        let pairing = self.new.pairing().await?;
+        if pairing.is_active() {
+            self.new.expect_id(pairing.new_id)?;
+            self.old.expect_id(pairing.old_id)?;
+        }
+        Ok(pairing)
+    }
+
+    /// Pairs the clusters, unless they are paired. Nothing is changed before all checks have passed.
+    pub(super) async fn begin(&self, source: Side) -> Result<()> {
+        let stored = self.pairing().await?;
+        let old_id = match self.old.connection().await {
+            Err(problem) if problem.is_fatal || problem.is_of_login() => return Err(problem),
+            // An interrupted switch must be undone even if the old cluster is down.
+            _ if stored.is_active() => return Ok(()),
+            connection => connection?.id,
+        };
+        let of_old = if self.old.is_etcd().await? {
+            Pairing::default()
+        } else {
+            self.old.pairing().await?
+        };
+        let new_id = self.new.connection().await?.id;
+        if old_id == new_id {
+            return Err(fatal!("--old and --endpoints name the same cluster"));
+        }
+        if of_old.is_active() && of_old.new_id != new_id {
+            return Err(fatal!(
+                "the old cluster has another partner: end that with `quorate ctl follow end`"
+            ));
+        }
+        self.check_roles(&stored, source).await?;
+        self.check_quota(source, source.other()).await?;
+        let revision = self.check_copy(source).await?;
+        let pairing = Pairing {
+            epoch: stored.epoch.max(of_old.epoch) + 1,
+            is_closed: source == Side::Old,
+            old_id,
+            new_id,
+            source: source.into(),
+            phase: Phase::Settling.into(),
+            equal_revision: Some(revision),
+            equal_since: Some(unix_time()),
+            compared_at: unix_time(),
+            ..Pairing::default()
+        };
+        if source == Side::New {
+            self.old.freeze(&pairing).await?;
+        }
+        self.new.store(stored.epoch, pairing).await
+    }
+
+    /// Refuses to copy a closed cluster, or to close one that clients may use.
+    async fn check_roles(&self, stored: &Pairing, source: Side) -> Result<()> {
+        let (from, _) = self.source_and_target(source);
+        if source == Side::Old && stored.phase() == Phase::Ended {
+            return Err(fatal!(
+                "following was ended: docs/3-run/migrating.md#when-something-fails says how to begin again"
+            ));
+        }
+        if !from.is_open().await? {
+            return Err(fatal!(
+                "{from} refuses writes, so it cannot be followed: check --old, --endpoints and --reverse"
+            ));
+        }
+        let is_empty = self.new.revision().await? == 1 && self.new.users().await?.revision == Some(1);
+        match source == Side::New || stored.is_closed || is_empty {
+            true => Ok(()),
+            false => Err(fatal!(
+                "the new cluster has data of its own: make it from a backup of the old one, with `quorate snapshot restore --follow`"
+            )),
+        }
+    }
+
+    /// Checks that the data of the source fits into the quota of one cluster.
+    pub(super) async fn check_quota(&self, source: Side, of: Side) -> Result<()> {
+        let (source, cluster) = (self.source_and_target(source).0, self.source_and_target(of).0);
+        let bytes = source.status().await?.db_size_in_use.unsigned_abs();
+        match cluster.quota().await? {
+            Some(quota) if bytes > quota => {
+                let (bytes, quota) = (size(bytes), size(quota));
+                return Err(fatal!(
+                    "the data has {bytes}, and the quota of {cluster} is {quota}: raise its --quota-backend-bytes"
+                ));
+            }
+            Some(_) => {}
+            None => log(&format!("{cluster} tells no quota, so that is not checked")),
+        }
+        Ok(())
+    }
+}
+
+impl Cluster {
+    async fn status(&self) -> Result<StatusResponse> {
+        self.call("Maintenance/Status", &()).await
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "the metric is a number of bytes")]
+    async fn quota(&self) -> Result<Option<u64>> {
+        if let Ok(quota @ 1..) = self.status().await?.db_size_quota.try_into() {
+            return Ok(Some(quota));
+        }
+        // Before version 3.6, etcd has it only in its metrics.
+        let read = async |endpoint: String| {
+            let page = page(&endpoint, self.flags.web_connector(&endpoint).ok()?, "/metrics");
+            let page = timeout(self.flags.command_timeout, page).await.ok()?.ok()?;
+            metric(&page, "etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)
+        };
+        let mut quotas =
+            staggered(self.logins[0].endpoints().into_iter().map(read)).filter_map(std::future::ready);
+        Ok(quotas.next().await.map(|quota| quota as u64))
+    }
+}

@@ -1,0 +1,131 @@
+//! One address for clients, which leads to the cluster that accepts writes.
+//!
+//! - It passes bytes on and reads none, so TLS and logins stay between the client and the member.
+//! - During a switch it closes its connections and lets new ones wait. Clients take that for the restart of a member.
+//! - No write depends on it for safety, because the other cluster refuses writes by itself.
+
+use super::pair::Pair;
+use super::problem::{Result, fatal, log};
+use crate::endpoint::{Target, staggered};
+use futures::StreamExt;
+use quorate_kv::follow::{Phase, Side};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::select;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> {
+    let listener =
+        listen(address).map_err(|error| fatal!("cannot listen on {address}: {error}; change --listen"))?;
+    let mut route = None;
+    loop {
+        route = select! {
+            next = next_route(pair, route) => next?,
+            () = serve(pair, route, &listener) => route,
+        };
+        log(&route.map_or("clients wait".to_owned(), |side| {
+            format!("clients go to the {side} cluster")
+        }));
+    }
+}
+
+fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    socket.set_reuseaddr(true)?;
+    // The connections inherit both.
+    socket.set_keepalive(true)?;
+    socket.set_nodelay(true)?;
+    socket.bind(address)?;
+    socket.listen(MAX_WAITING)
+}
+
+/// Waits until clients must go elsewhere. `None` means that they must wait.
+async fn next_route(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Side>> {
+    let mut logged = String::new();
+    loop {
+        let route = match route_by_pairing(pair, current).await {
+            Ok(route) => route,
+            // A relay that has clients outlives every error.
+            Err(problem) if problem.is_fatal && current.is_none() => return Err(problem),
+            Err(problem) => {
+                if problem.text != logged {
+                    logged = problem.text;
+                    log(&logged);
+                }
+                sleep(10 * POLL).await;
+                // The clients of the old cluster must not depend on the new one.
+                match pair.old.is_open().await {
+                    Ok(true) => Some(Side::Old),
+                    Ok(false) => current.filter(|side| *side == Side::New),
+                    Err(_) => current,
+                }
+            }
+        };
+        if route != current {
+            return Ok(route);
+        }
+        sleep(POLL).await;
+    }
+}
+
+async fn route_by_pairing(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Side>> {
+    let pairing = pair.pairing().await?;
+    Ok(match (pairing.phase(), pairing.source()) {
+        (Phase::Draining, _) => None,
+        (_, source) if current == Some(source) => current,
+        (_, Side::Old) => pair.old.is_open().await?.then_some(Side::Old),
+        (Phase::Ended, Side::New) => Some(Side::New),
+        // The old cluster may have been opened by force, while the new one was taken for lost.
+        (_, Side::New) => match timeout(10 * POLL, pair.old.is_open()).await {
+            Ok(Ok(true)) => Some(Side::Old),
+            Ok(Ok(false)) => Some(Side::New),
+            Ok(Err(_)) | Err(_) => current.or(Some(Side::New)),
+        },
+    })
+}
+
+/// Passes connections on. They all end when the future is dropped.
+async fn serve(pair: &Pair<'_>, route: Option<Side>, listener: &TcpListener) {
+    let Some(side) = route else {
+        return std::future::pending().await;
+    };
+    let cluster = pair.source_and_target(side).0;
+    let (members, mut connections) = (Arc::from(cluster.logins[0].targets()), JoinSet::new());
+    loop {
+        match listener.accept().await {
+            Ok((client, _)) => {
+                drop(connections.spawn(forward(client, Arc::clone(&members), cluster.flags.dial_timeout)))
+            }
+            Err(error) => {
+                log(&format!("cannot accept a client: {error}"));
+                sleep(10 * POLL).await;
+            }
+        }
+        while connections.try_join_next().is_some() {}
+    }
+}
+
+/// Connects a client to the first member that accepts. If anything fails, the client sees its connection end.
+async fn forward(mut client: TcpStream, members: Arc<[Target]>, dial_timeout: Duration) -> Option<()> {
+    let mut attempts = staggered(members.iter().map(Target::open_tcp));
+    let mut member = loop {
+        if let Ok(member) = timeout(dial_timeout, attempts.next()).await.ok()?? {
+            break member;
+        }
+    };
+    drop(attempts);
+    copy_bidirectional(&mut client, &mut member).await.ok().map(drop)
+}
+
+/// The pause between two reads of the pairing.
+pub(super) const POLL: Duration = Duration::from_millis(50);
+/// The most connections that the kernel keeps waiting.
+const MAX_WAITING: u32 = 4096;

@@ -1,0 +1,128 @@
+//! The command that repeats one revision of the source, with the same changes in the same order.
+
+use super::cluster::{Cluster, last_where};
+use super::problem::Result;
+use crate::args::Keys;
+use bytes::Bytes;
+use quorate_etcd_api::etcdserverpb::RangeRequest;
+use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_kv::{
+    Assign, Command, Compare, DeleteRange, KeyRange, LeaseId, Op, Operand, Put, Relation, Revision,
+    RevokeCause, Txn,
+};
+use std::collections::BTreeSet;
+
+/// The operations that servers accept in one transaction by default.
+pub(super) const MAX_OPERATIONS: usize = 128;
+
+/// The command for the changes of one revision. If they are more than [`MAX_OPERATIONS`], `target` is read, and must be
+/// at the revision before.
+pub(super) async fn command(target: &Cluster, changes: &[KeyValue]) -> Result<Command> {
+    let is_large = changes.len() > MAX_OPERATIONS;
+    let puts = changes.iter().filter(|change| !is_deletion(change));
+    let puts: BTreeSet<&Bytes> = puts.map(|put| &put.key).collect();
+    if is_large
+        && puts.is_empty()
+        && let Some(id) = lease_of_exactly(target, changes).await?
+    {
+        let cause = RevokeCause::Requested;
+        return Ok(Command::LeaseRevoke { id, cause });
+    }
+    let (mut success, mut rest) = (Vec::new(), changes);
+    let delete = |keys| Op::DeleteRange(DeleteRange { keys, prev_kv: false });
+    while let Some(first) = rest.first() {
+        let key = first.key.clone();
+        let (op, count) = if !is_deletion(first) {
+            let lease = Assign::Set(LeaseId::from_wire(first.lease));
+            (
+                Op::Put(Put {
+                    lease,
+                    ..Put::new(key, first.value.clone())
+                }),
+                1,
+            )
+        } else if puts.contains(&key) {
+            // A transaction may put a key that it deletes only if the range has no end.
+            (delete(KeyRange::From(key)), ascending_deletions(rest).len())
+        } else if is_large {
+            let count = adjacent(target, ascending_deletions(rest), &puts).await?;
+            (delete(span(&rest[..count])), count)
+        } else {
+            (delete(KeyRange::Single(key)), 1)
+        };
+        success.push(op);
+        rest = &rest[count..];
+    }
+    Ok(Command::Txn(Txn {
+        compares: guard(&changes[0]),
+        success,
+        failure: Vec::new(),
+    }))
+}
+
+/// The conditions that hold before a change and not after it. So a request that has timed out is not applied twice.
+fn guard(change: &KeyValue) -> Vec<Compare> {
+    let compare = |relation, operand| Compare {
+        keys: KeyRange::Single(change.key.clone()),
+        relation,
+        operand,
+    };
+    let version = match is_deletion(change) {
+        true => compare(Relation::Greater, Operand::Version(0)),
+        false => compare(Relation::Equal, Operand::Version(change.version - 1)),
+    };
+    vec![
+        version,
+        compare(Relation::Less, Operand::Mod(Revision(change.mod_revision))),
+    ]
+}
+
+/// The lease whose end deletes these keys in this order, and no others.
+async fn lease_of_exactly(target: &Cluster, deletions: &[KeyValue]) -> Result<Option<LeaseId>> {
+    let first = target
+        .range(Keys::one(deletions[0].key.clone()).request())
+        .await?;
+    let Some(id) = first.kvs.first().and_then(|kv| LeaseId::from_wire(kv.lease)) else {
+        return Ok(None);
+    };
+    let mut keys = target.lease_keys(id).await?;
+    keys.sort();
+    Ok(keys.iter().eq(deletions.iter().map(|kv| &kv.key)).then_some(id))
+}
+
+/// The deletions at the beginning of `changes` whose keys ascend, as those of one range do.
+fn ascending_deletions(changes: &[KeyValue]) -> &[KeyValue] {
+    let mut runs = changes.chunk_by(|before, after| is_deletion(after) && before.key < after.key);
+    runs.next().unwrap_or_default()
+}
+
+/// The number of keys at the beginning of `deletions` that have no other key between them.
+async fn adjacent(target: &Cluster, deletions: &[KeyValue], puts: &BTreeSet<&Bytes>) -> Result<usize> {
+    let length = |count: i64| usize::try_from(count).expect("it is at most a length");
+    let are_adjacent = async |count| {
+        let keys = span(&deletions[..length(count)]);
+        let (key, range_end) = keys.to_pair();
+        let request = RangeRequest {
+            count_only: true,
+            ..Keys { key, range_end }.request()
+        };
+        Ok(!puts.iter().any(|put| keys.contains(put)) && target.range(request).await?.count == count)
+    };
+    last_where(1, deletions.len() as i64 + 1, are_adjacent)
+        .await
+        .map(length)
+}
+
+fn span(changes: &[KeyValue]) -> KeyRange {
+    let (start, end) = (changes[0].key.clone(), successor(&changes[changes.len() - 1].key));
+    KeyRange::Span { start, end }
+}
+
+/// The smallest key after this one.
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
+
+fn is_deletion(change: &KeyValue) -> bool {
+    change.version == 0
+}

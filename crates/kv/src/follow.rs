@@ -1,0 +1,245 @@
+//! The switch that closes a keyspace to clients while it follows another cluster (ADR 0072).
+//!
+//! - A closed keyspace changes its keys, leases and users only by a [`FollowEntry`]. No lease expires in it.
+//! - Each entry names the epoch that its sender knows, so a late or repeated one is refused.
+//! - When the keyspace opens, every lease gets its whole time again, because it has not seen the renewals.
+//!
+//! The keyspace goes by [`Pairing::epoch`] and [`Pairing::is_closed`]. It only stores the other fields, for
+//! `quorate ctl follow`. The items of this module may change in any release.
+
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+
+use crate::{AuthCommand, Command, DecodeError, Error, Keyspace, Revision};
+
+/// The state of two clusters of which one follows the other. The default is that of a cluster without a partner.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Pairing {
+    /// Grows with each change of the phase or the follower.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// True if this cluster refuses the writes of clients.
+    #[prost(bool, tag = "2")]
+    pub is_closed: bool,
+    /// The id of the old cluster.
+    #[prost(uint64, tag = "3")]
+    pub old_id: u64,
+    /// The id of the new cluster.
+    #[prost(uint64, tag = "4")]
+    pub new_id: u64,
+    /// The cluster that clients write to. The other one is the target.
+    #[prost(enumeration = "Side", tag = "5")]
+    pub source: i32,
+    /// The step that the follower works on.
+    #[prost(enumeration = "Phase", tag = "6")]
+    pub phase: i32,
+    /// The random id of the one process that may act.
+    #[prost(uint64, tag = "7")]
+    pub follower: u64,
+    /// The number of heartbeats that followers have sent.
+    #[prost(uint64, tag = "8")]
+    pub heartbeats: u64,
+    /// The newest revision that was seen at the source.
+    #[prost(int64, tag = "9")]
+    pub source_revision: i64,
+    /// The newest revision that was seen at the target.
+    #[prost(int64, tag = "10")]
+    pub target_revision: i64,
+    /// The newest revision at which both are known to be equal.
+    #[prost(int64, optional, tag = "11")]
+    pub equal_revision: Option<i64>,
+    /// The Unix time since which every comparison has found them equal.
+    #[prost(int64, optional, tag = "12")]
+    pub equal_since: Option<i64>,
+    /// The Unix time at which all keys were last compared.
+    #[prost(int64, tag = "13")]
+    pub compared_at: i64,
+    /// The follower's present problems. They can name keys and users.
+    #[prost(string, repeated, tag = "14")]
+    pub problems: Vec<String>,
+    /// The reason why the last switch was not made.
+    #[prost(string, optional, tag = "15")]
+    pub refusal: Option<String>,
+}
+
+/// One of the two clusters. A switch does not change these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration, derive_more::Display)]
+pub enum Side {
+    /// The etcd or Quorate that clients used first.
+    #[display("old")]
+    Old = 0,
+    /// The Quorate whose [`Pairing`] decides.
+    #[display("new")]
+    New = 1,
+}
+
+/// The steps of following. A switch goes from `Following` through the next three, and back to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum Phase {
+    /// No follower has run yet.
+    Unpaired = 0,
+    /// The target follows the source.
+    Following = 1,
+    /// A switch was requested, and is checked while clients still write.
+    Preparing = 2,
+    /// The source stops its writes, and the target gets the last ones.
+    Draining = 3,
+    /// The switch is decided, either way. The old cluster is opened or closed accordingly.
+    Settling = 4,
+    /// The source goes on alone.
+    Ended = 5,
+}
+
+/// A follower's request, which becomes one entry of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FollowEntry {
+    /// The epoch that the keyspace must have.
+    pub epoch: u64,
+    /// The revision that the keyspace must have, if that matters.
+    pub after: Option<Revision>,
+    /// The new pairing, if it changes.
+    pub pairing: Option<Pairing>,
+    /// Commands for a closed keyspace. The first that fails ends the entry.
+    pub commands: Vec<Command>,
+}
+
+impl Side {
+    /// The other cluster.
+    #[must_use]
+    pub fn other(self) -> Side {
+        match self {
+            Side::Old => Side::New,
+            Side::New => Side::Old,
+        }
+    }
+}
+
+impl Pairing {
+    /// True from the first run of a follower until following is ended.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        !matches!(self.phase(), Phase::Unpaired | Phase::Ended)
+    }
+
+    /// The number of revisions that the target lacked at the last heartbeat.
+    #[must_use]
+    pub fn lag(&self) -> i64 {
+        self.source_revision.saturating_sub(self.target_revision).max(0)
+    }
+}
+
+impl Keyspace {
+    /// The pairing, if this cluster has ever had one.
+    #[must_use]
+    pub fn pairing(&self) -> Option<&Pairing> {
+        self.pairing.as_ref()
+    }
+
+    /// Closes the first state of a cluster that is to follow another.
+    pub fn close(&mut self) {
+        self.pairing.get_or_insert_default().is_closed = true;
+    }
+
+    /// Begins to apply an entry. Returns the commands for [`Self::apply_followed`].
+    ///
+    /// # Errors
+    /// [`Error::StaleFollower`] if the entry was made for another state.
+    pub fn admit_follower(&mut self, entry: FollowEntry) -> Result<Vec<Command>, Error> {
+        let was_closed = self.is_closed();
+        if entry.epoch != self.pairing().map_or(0, |pairing| pairing.epoch)
+            || entry.after.is_some_and(|after| after != self.revision())
+            || !(was_closed || entry.commands.is_empty())
+        {
+            return Err(Error::StaleFollower);
+        }
+        self.pairing = entry.pairing.or(self.pairing.take());
+        let mut commands = entry.commands;
+        if was_closed && !self.is_closed() {
+            let ids = self.leases().map(|(id, _)| id).collect();
+            commands.push(Command::LeaseRenew { ids });
+        }
+        Ok(commands)
+    }
+
+    pub(crate) fn check_open(&self, command: &Command) -> Result<(), Error> {
+        match self.is_closed() && is_followed(command) {
+            true => Err(Error::Closed),
+            false => Ok(()),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.pairing().is_some_and(|pairing| pairing.is_closed)
+    }
+}
+
+/// True if a command changes what both clusters must have in common.
+fn is_followed(command: &Command) -> bool {
+    match command {
+        Command::Auth(AuthCommand::Login(_))
+        | Command::PublishMember(_)
+        | Command::Announce(_)
+        | Command::Alarm { .. }
+        | Command::ReportShortage { .. } => false,
+        Command::Put(_)
+        | Command::DeleteRange(_)
+        | Command::Txn(_)
+        | Command::Compact { .. }
+        | Command::LeaseGrant { .. }
+        | Command::LeaseRevoke { .. }
+        | Command::LeaseRenew { .. }
+        | Command::Auth(_) => true,
+    }
+}
+
+impl FollowEntry {
+    /// Encodes the entry. Only members with [`crate::Feature::Following`] can read it.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let message = EntryMessage {
+            epoch: self.epoch,
+            after: self.after.map(|after| after.0),
+            pairing: self.pairing.clone(),
+            commands: self.commands.iter().map(Command::encode).collect(),
+        };
+        crate::wire::with_format(crate::wire::FORMAT_OF_FOLLOWER, &message)
+    }
+
+    /// Decodes an entry of the log. Returns `None` for all that are for [`crate::LogEntry::decode`].
+    ///
+    /// # Errors
+    /// If the entry is malformed, or has a command that no follower sends.
+    #[inline]
+    pub fn decode(bytes: &Bytes) -> Result<Option<Box<FollowEntry>>, DecodeError> {
+        if bytes.first() != Some(&crate::wire::FORMAT_OF_FOLLOWER) {
+            return Ok(None);
+        }
+        let message = EntryMessage::decode(bytes.slice(1..))?;
+        let command = |bytes| match Command::decode(bytes)? {
+            command if is_followed(&command) => Ok(command),
+            _ => Err(DecodeError::Field("commands")),
+        };
+        Ok(Some(Box::new(FollowEntry {
+            epoch: message.epoch,
+            after: message.after.map(Revision),
+            pairing: message.pairing,
+            commands: message
+                .commands
+                .into_iter()
+                .map(command)
+                .collect::<Result<_, _>>()?,
+        })))
+    }
+}
+
+#[derive(Message)]
+struct EntryMessage {
+    #[prost(uint64, tag = "1")]
+    epoch: u64,
+    #[prost(int64, optional, tag = "2")]
+    after: Option<i64>,
+    #[prost(message, optional, tag = "3")]
+    pairing: Option<Pairing>,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    commands: Vec<Bytes>,
+}

@@ -1,0 +1,67 @@
+//! `quoratepb.Follow`: the calls of `quorate ctl follow`, which only root may make (ADR 0072).
+//!
+//! The right is checked here and not by the router, which would write each heartbeat to the audit log.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_etcd_api::EtcdError;
+use quorate_kv::follow::{FollowEntry, Pairing};
+use quorate_kv::{Command, Feature};
+use tonic::{Request, Response, Status};
+
+use crate::auth::session;
+use crate::keyspace::machine::Query;
+use crate::node::{Node, answer};
+use crate::services::RpcResult;
+use crate::translate;
+
+/// The gRPC service.
+pub(crate) struct Follow {
+    pub(super) node: Arc<Node>,
+}
+
+impl Follow {
+    /// Reads the pairing linearizably.
+    pub(crate) async fn read(&self, request: Request<()>) -> RpcResult<Pairing> {
+        self.check_root(&request).await?;
+        Ok(Response::new(*answer!(
+            self.node.read(Query::Pairing).await?,
+            Pairing
+        )))
+    }
+
+    /// Proposes an encoded [`FollowEntry`], and returns the revision after it.
+    pub(crate) async fn propose(&self, request: Request<Bytes>) -> RpcResult<i64> {
+        self.check_root(&request).await?;
+        let (node, bytes) = (&self.node, request.into_inner());
+        // An entry that cannot be decoded would stop every member.
+        let Ok(Some(entry)) = FollowEntry::decode(&bytes) else {
+            let problem = "quorate: the request is malformed: use the `quorate` of this member's release";
+            return Err(Status::invalid_argument(problem));
+        };
+        // Once there is a pairing, a member that was just added must not hold the follower up.
+        let lacking = node.members_without(Feature::Following).join(", ");
+        if !lacking.is_empty() && node.shared().following.pairing().is_none() {
+            let problem = format!("quorate: start or upgrade these members first: {lacking}");
+            return Err(Status::failed_precondition(problem));
+        }
+        if entry.commands.iter().any(Command::may_grow) && !node.space.admits(bytes.len(), node.shared()) {
+            return Err(EtcdError::NoSpace.into());
+        }
+        let outcome = node.replica().propose(bytes).await;
+        let outcome = outcome.map_err(|error| translate::propose_failed(&error))?;
+        outcome.result.map_err(translate::refused)?;
+        Ok(Response::new(outcome.revision.0))
+    }
+
+    async fn check_root<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        let node = &self.node;
+        // The keyspace does not check the caller again, so a state from before the start must not decide.
+        if !node.is_current() {
+            node.confirm_current().await?;
+        }
+        let check = |caller| async move { node.check_root(&caller).await };
+        session(request).act(node, check).await
+    }
+}
