@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Follows docs/3-run/control-plane.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
-# Quorate, are restored as docs/3-run/recovery.md says, and move back. Then a new control plane begins on Quorate.
+# Quorate, are restored as docs/3-run/recovery.md says, and move back. Quorate then follows etcd, and takes its place.
+# Last, a new control plane begins on Quorate.
 #
 #   tests/kubernetes/kubeadm.sh target/release/quorate
 #
@@ -37,7 +38,7 @@ start_node() {
 
 # in_shell COMMANDS: runs them in the shell that the page sets up, for a cluster of one node. Each must succeed.
 in_shell() {
-    (cd "$scratch" && timeout 300 bash -ec "$(sed 's/,b=.*//' "$scratch/there/1")"$'\n'"$1")
+    (cd "$scratch" && timeout 300 bash -ec "$(sed 's/,b=.*//; /^OLD=/s/,.*//' "$scratch"/{there,beside}/1)"$'\n'"$1")
 }
 
 follow() {
@@ -51,9 +52,9 @@ follow() {
 
 objects() { kubectl get secrets,namespaces -o 'jsonpath={range .items[*]}{.metadata.uid} {.metadata.resourceVersion} {.data}{"\n"}{end}'; }
 
-# serves NAME VERSION: the store is that program, has the objects that were noted, and takes another.
+# serves NAME VERSION [PORT]: the store is that program, has the objects that were noted, and takes another.
 serves() {
-    check_like "$1 is the store" "\"Version\" : \"$2\"" "$(in_shell "quorate ctl endpoint status -w fields")"
+    check_like "$1 is the store" "\"Version\" : \"$2\"" "$(in_shell "ETCDCTL_ENDPOINTS=https://127.0.0.1:${3:-2379} quorate ctl endpoint status -w fields")"
     [ ! -e "$scratch/objects" ] || check "$1 has all objects, at their revisions" "$(cat "$scratch/objects")" "$(objects)"
     must "$1 takes a write" kubectl create secret generic "$1" --from-literal "written-to=$1"
     objects >"$scratch/objects"
@@ -62,6 +63,7 @@ serves() {
 blocks $page "The image" sh "$scratch/image"
 blocks $page "A new control plane" yaml "$scratch/new"
 blocks $page "Flags, probes and memory" yaml "$scratch/memory"
+blocks $page "Beside etcd" sh "$scratch/beside"
 blocks $page "Moving a control plane" sh "$scratch/there"
 blocks $page "Moving it back" sh "$scratch/back"
 blocks docs/3-run/recovery.md "Before you begin" sh "$scratch/shell"
@@ -84,6 +86,23 @@ follow there/2 restore/all there/6
 serves restored "$our_version"
 follow there/{2,3} back/1 there/6
 serves etcd-again "$etcds_version"
+
+rm -rf /var/lib/etcd.old
+follow beside/{2,3,4}
+serves relayed-etcd "$etcds_version" 2579
+follow beside/5
+serves relayed-quorate "$our_version" 2579
+for probe in {2381,2481}/{livez,readyz}; do must "the probe $probe while etcd follows" curl -fs "http://127.0.0.1:$probe"; done
+follow beside/6
+serves relayed-etcd-again "$etcds_version" 2579
+for probe in {2381,2481}/{livez,readyz}; do must "the probe $probe while Quorate follows" curl -fs "http://127.0.0.1:$probe"; done
+follow beside/{5,7,8}
+must "etcd ends after following" bash -c '! curl -s http://127.0.0.1:2381/livez'
+serves quorate-alone "$our_version" 2579
+follow beside/9
+serves quorate-in-place "$our_version"
+check_like "the member has the addresses that kubeadm expects" "a, https://$node_address:2380, https://$node_address:2379," \
+    "$(in_shell "quorate ctl member list")"
 
 follow there/2
 rm /etc/kubernetes/manifests/etcd.yaml
