@@ -71,10 +71,11 @@ installed=$(apart '
         rm -r /etc/systemd/system/quorate.service.d
         install -d -o quorate -m 700 /srv/data
         python3 /tmp/manager.py | grep IDENTITY
-        systemd-analyze verify quorate.service 2>&1 | grep -i quorate
+        systemd-analyze verify quorate.service quorate-follow@{run,relay}.service 2>&1 | grep -i quorate
+        find /lib/systemd/system /etc/systemd/system -name quorate-follow@\*
         man -w quorate quorate-start quorate-snapshot-save >/dev/null && echo has manual pages
         bash -c \"source /usr/share/bash-completion/completions/quorate && complete -p quorate\" | cut -c1-8
-        dpkg --purge quorate >/dev/null 2>&1; ls -d /usr/bin/quorate /var/lib/quorate 2>/dev/null
+        dpkg --purge quorate >/dev/null 2>&1; ls -d /usr/bin/quorate /lib/systemd/system/quorate* /var/lib/quorate 2>/dev/null
     "
 ' "$scratch" "$packages"/quorate_*.deb 2>"$scratch/installed.err")
 check "the package is installed, started by its unit, used and removed" "ready
@@ -83,6 +84,7 @@ OK b
 stopped with 0
 the data is in /var/lib/quorate
 0o700 IDENTITY True
+/lib/systemd/system/quorate-follow@.service
 has manual pages
 complete
 /var/lib/quorate" "$installed" || cat "$scratch/installed.err" >&2
