@@ -18,6 +18,10 @@ PATH=$scratch/bin:$PATH
 # unit NAME: runs as the packages' units do on the machine $machine.
 unit() {
     local command=(etcd) data=etcd/default
+    if [[ $1 == quorate-follow@* ]]; then
+        read -ra command < <(sed -n 's/^FLAGS=//p' "$scratch/$machine/etc/default/${1/@/-}")
+        exec env -i PATH="$PATH" TMPDIR="$scratch" quorate ctl follow "${1#*@}" "${command[@]}"
+    fi
     [ "$1" = etcd ] || command=(quorate start) data=quorate
     # shellcheck disable=SC2046  # one word a variable
     exec env -i PATH="$PATH" ETCD_DATA_DIR="$scratch/$machine/var/lib/$data" $(cat "$scratch/$machine/etc/default/$1") "${command[@]}"
@@ -28,13 +32,14 @@ systemctl() {
     case "$1 ${*: -1}" in
     "start my-service") touch "$scratch/go" && launch my-service my_service ;;
     "stop my-service") rm "$scratch/go" && { finish my-service || true; } ;;
+    "restart my-service") systemctl stop my-service && systemctl start my-service ;;
     enable* | start*) [ -v "running[$name]" ] || launch "$name" unit "${*: -1}" ;;
     disable* | stop*) [ ! -v "running[$name]" ] || finish "$name" TERM || true ;;
     *) return 1 ;;
     esac
 }
 scp() { cp "$1" "$scratch/$(tr -d : <<<"${2##*.}")/"; }
-install() { mkdir -p "${*: -1}"; }
+install() { if [ "$1" = -d ]; then mkdir -p "${*: -1}"; else command install "$@"; fi; }
 chown() { [ -e "${*: -1}" ]; }
 # The page waits for as long as it takes, and a test must not.
 sleep() { [ "$SECONDS" -lt 240 ] || { echo "FAILED: it waits in vain" >&2 && exit 1; }; command sleep 0.1; }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Follows docs/3-run/migrating.md with a real etcd: three members and a client that writes all the time move to Quorate and
-# back. Then the same for an etcd that was killed. It uses the etcd, etcdctl and etcdutl on the path.
+# back, first through backups and then side by side. Then an etcd that was killed moves.
+# It uses the etcd, etcdctl and etcdutl on the path.
 #
 #   tests/e2e/migration.sh target/release/quorate
 #
@@ -14,35 +15,48 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/machines.sh
 command -v etcdutl >/dev/null || ln -s "$(command -v etcdctl)" "$scratch/bin/etcdutl"
 
+client() { etcdctl --endpoints "$endpoints" "$@"; }
+read_settings() { endpoints=$(<"$scratch/1/etc/default/my-service"); }
+
 # my_service: writes one key after the other, and notes those that were acknowledged.
 my_service() {
     local key
     unset ETCDCTL_ENDPOINTS
+    read_settings
     while [ -e "$scratch/go" ]; do
         key=written/$(date +%s%N)
-        etcdctl --endpoints "$all" put "$key" yes >/dev/null && echo "$key" >>"$scratch/acknowledged"
+        client put "$key" yes >/dev/null && echo "$key" >>"$scratch/acknowledged"
     done
 }
 
-follow() {
-    local step machine
+# section HEADING [COMMAND]: runs the blocks of a section, and the command after each, with the block's file.
+section() {
+    local steps number step machine
     blocks docs/3-run/migrating.md "$1" sh "$scratch/$1"
-    for step in "$scratch/$1"/?; do
+    steps=("$scratch/$1"/*)
+    for number in $(seq ${#steps[@]}); do
+        step=$scratch/$1/$number
         case $(head -1 "$step") in
         "# On every member"*) for machine in 1 2 3; do on "$machine" "$step"; done ;;
         *) on 1 "$step" ;;
         esac
+        "${2:-true}" "$step"
     done
 }
 
-# serves NAME VERSION: the client goes on writing, and every member is of that program and has all that was acknowledged.
-serves() {
-    local before machine
+await_writes() {
+    local before
     before=$(wc -l <"$scratch/acknowledged")
-    until [ "$(wc -l <"$scratch/acknowledged")" -gt $((before + 5)) ]; do sleep 1; done
+    until [ "$(wc -l <"$scratch/acknowledged")" -gt $((before + $1)) ]; do sleep 1; done
+}
+
+# serves NAME VERSION [PORT]: the client goes on writing, and every member is of that program and has all that was acknowledged.
+serves() {
+    local machine port=${3:-2379}
+    await_writes 5
     sort "$scratch/acknowledged" >"$scratch/expected"
     for machine in 1 2 3; do
-        set -- "$1" "$2" --endpoints "$net$machine:2379"
+        set -- "$1" "$2" --endpoints "$net$machine:$port"
         check_like "$1 answers" "\"Version\" : \"$2\"" "$(etcdctl "${@:3}" endpoint status -w fields)"
         check "$1 has every acknowledged write" "" \
             "$(etcdctl "${@:3}" get --prefix written/ --keys-only | sort | comm -13 - "$scratch/expected")"
@@ -68,15 +82,43 @@ there_and_back() {
     lease=$(etcdctl --endpoints "$all" lease grant 3000 | cut -d' ' -f2)
     etcdctl --endpoints "$all" put kept old >/dev/null
     etcdctl --endpoints "$all" put kept new --lease "$lease" >/dev/null
+    echo "$all" >"$scratch/1/etc/default/my-service"
     touch "$scratch/acknowledged"
     systemctl start my-service
     serves "etcd, at first" "$(version_of etcd)"
-    follow "From etcd to Quorate"
+    section "From etcd to Quorate"
     serves Quorate "$(version_of quorate start)"
-    follow "From Quorate to etcd"
+    section "From Quorate to etcd"
     serves "etcd, at last" "$(version_of etcd)"
+}
+
+# after_block FILE: the client still writes, and replaces the key `block` under a new lease. After a switch, etcd must get that too.
+after_block() {
+    local id
+    await_writes 1
+    read_settings
+    id=$(client lease grant 3000 | cut -d' ' -f2)
+    leases_by_revision[$(client put block "$id" --lease "$id" -w fields | sed -n 's/^"Revision" : //p')]=$id
+    grep -q '^follow switch' "$1" || return 0
+    serves "Quorate, through the relays" "$(version_of quorate start)" 2579
+    set -- etcdctl --endpoints "$all" --user quorate-follower:quorate-follower get block --print-value-only
+    await "$id" "$@"
+    check "etcd stays current" "$id" "$("$@")"
+    check_like "etcd refuses clients" "user name is empty" "$(etcdctl --endpoints "$all" put stray yes 2>&1)"
+}
+
+side_by_side() {
+    local machine=1 revision id leases_by_revision=()
+    rm -r "$scratch"/[123]/var/lib/quorate
+    section "Beside etcd" after_block
+    serves "Quorate, alone" "$(version_of quorate start)" 2479
+    for revision in "${!leases_by_revision[@]}"; do
+        id=${leases_by_revision[revision]}
+        check "Quorate has the revision $revision" "$id" "$(client get block --rev "$revision" --print-value-only)"
+        check_like "Quorate has its lease" "granted with TTL\(3000s\)" "$(client lease timetolive "$id")"
+    done
     systemctl stop my-service
-    for machine in 1 2 3; do finish "etcd$machine" KILL; done
+    for machine in 1 2 3; do finish "quorate$machine" KILL; done
 }
 
 # lone_etcd FLAG...: starts an etcd of one member, and waits for it.
@@ -114,5 +156,6 @@ after_a_crash() {
 }
 
 there_and_back
+side_by_side
 after_a_crash
 summary
