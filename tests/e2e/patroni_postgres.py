@@ -25,7 +25,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-import psycopg
+import psycopg  # type: ignore[import-not-found]
 
 LAUNCHER = Path(__file__).resolve().parent.parent / "cluster/command.py"
 # The least that Patroni takes.
