@@ -41,7 +41,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,backup,exams,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/train.py)
+    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/train.py)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
@@ -193,6 +193,13 @@ step_backups() {
     needs etcdctl:etcd-client etcd:etcd-server && build_release || return
     script snapshot
     script migration
+}
+
+# Quorate follows an etcd and another Quorate, finds differences, and switches under faults.
+step_follow() {
+    needs etcdctl:etcd-client etcd:etcd-server && build_release || return
+    check "following etcd" timeout 900 tests/follow/follow_trials.py "$quorate" "$(command -v etcd)"
+    check "following Quorate" timeout 900 tests/follow/follow_trials.py "$quorate" "$quorate"
 }
 
 # A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
@@ -492,6 +499,15 @@ step_long_crowd() {
     build_release || return
     check "ten minutes in a crowd" "$rig" crowd
     check "ten minutes in ten times the crowd" "$rig" crowd --times 10
+}
+
+# 200 switches with a fault, and 20 round trips each under Kubernetes and Patroni. It needs what `kubernetes` needs.
+step_switches() {
+    build_release || return
+    check "200 faults" tests/follow/follow_trials.py "$quorate" "$(command -v etcd)" --only faults --faults 40 --seeds {1..5} --jobs 3
+    check "Kubernetes" tests/kubernetes/switches.sh "$quorate"
+    check "Patroni" tests/e2e/patroni_postgres.sh "$quorate" follow
+    check "Patroni with authentication" tests/e2e/patroni_postgres.sh "$quorate" follow --auth
 }
 
 # A real Kubernetes with 1 GB of Secrets, an undo, kubeadm and the Helm chart. It needs root and control groups of version 1.

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
+use quorate_kv::follow::FollowEntry;
 use quorate_kv::{LogEntry, Proposal};
 
 fuzz_target!(|data: &[u8]| {
@@ -15,5 +16,8 @@ fuzz_target!(|data: &[u8]| {
     if let Ok(entry) = LogEntry::decode(Bytes::copy_from_slice(data)) {
         let again = LogEntry::decode(entry.encode()).expect("what was encoded decodes");
         assert_eq!(again, entry);
+    }
+    if let Ok(Some(entry)) = FollowEntry::decode(&Bytes::copy_from_slice(data)) {
+        assert_eq!(FollowEntry::decode(&entry.encode()), Ok(Some(entry)));
     }
 });

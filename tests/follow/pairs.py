@@ -6,7 +6,15 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from launcher import CLIENT_PORT, TIMEOUT_SECONDS, Cluster, Failure, Json, Node, Unanswered
+from launcher import (
+    CLIENT_PORT,
+    TIMEOUT_SECONDS,
+    Cluster,
+    Failure,
+    Json,
+    Node,
+    Unanswered,
+)
 
 OTHER = {"old": "new", "new": "old"}
 # The login of a closed etcd that had no authentication.
@@ -71,6 +79,15 @@ class Pair:
     def revision(self, side: str) -> int:
         return int(json.loads(self.ctl(side, "get", "any", "-w", "json"))["header"]["revision"])
 
+    def is_compacted(self, side: str, revision: int) -> bool:
+        try:
+            self.ctl(side, "get", "any", "--rev", str(revision))
+        except Unanswered as error:
+            if "has been compacted" in str(error):
+                return True
+            raise
+        return False
+
     def start(self, side: str) -> None:
         self.sides[side].start_all()
         self.sides[side].wait(f"the {side} cluster", lambda: self.revision(side))
@@ -112,6 +129,10 @@ class Pair:
         self.start_relay()
         self.proven()
 
+    def status(self) -> Json:
+        status: Json = json.loads(self.succeed(*self.words("status", "-w", "json")))
+        return status
+
     def proven(self) -> Json:
         """Waits until the follower has no problem, and has compared all that the source has now."""
         goal = self.tools.wait("the source's revision", lambda: self.revision(self.source))
@@ -119,7 +140,7 @@ class Pair:
         def attempt() -> Json | None:
             if self.follower.has_exited():
                 raise Failure("the follower has ended")
-            status: Json = json.loads(self.succeed(*self.words("status", "-w", "json")))
+            status = self.status()
             return status if status["equalRevision"] >= goal and not status["switching"] else None
 
         return self.tools.wait("equal clusters", attempt)

@@ -199,13 +199,8 @@ pub(crate) fn parse_role(value: &[u8]) -> Result<(RoleName, Vec<Permission>), Wr
 /// Encodes a permission.
 fn permission(permission: &Permission) -> authpb::Permission {
     let (key, range_end) = permission.keys.to_pair();
-    let perm_type = match permission.access {
-        Access::Read => authpb::permission::Type::Read,
-        Access::Write => authpb::permission::Type::Write,
-        Access::ReadWrite => authpb::permission::Type::Readwrite,
-    };
     authpb::Permission {
-        perm_type: perm_type.into(),
+        perm_type: permission.access as i32,
         key,
         range_end,
     }
@@ -213,12 +208,7 @@ fn permission(permission: &Permission) -> authpb::Permission {
 
 /// Parses a permission. In a range, etcd treats an empty first key as the lowest key.
 fn parse_permission(message: authpb::Permission) -> Result<Permission, Wrong> {
-    let access = match authpb::permission::Type::try_from(message.perm_type) {
-        Ok(authpb::permission::Type::Read) => Access::Read,
-        Ok(authpb::permission::Type::Write) => Access::Write,
-        Ok(authpb::permission::Type::Readwrite) => Access::ReadWrite,
-        Err(_) => return Err("a permission is of an unknown kind"),
-    };
+    let access = Access::from_wire(message.perm_type).ok_or("a permission is of an unknown kind")?;
     let key = match message.key.is_empty() && !message.range_end.is_empty() {
         true => Bytes::from_static(b"\0"),
         false => message.key,

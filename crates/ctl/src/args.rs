@@ -4,6 +4,7 @@ use super::failure::Failure;
 use bytes::Bytes;
 use clap::Args;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
+use quorate_kv::KeyRange;
 use std::ffi::OsString;
 use std::num::{IntErrorKind, ParseIntError};
 use std::os::unix::ffi::OsStringExt;
@@ -43,14 +44,8 @@ impl Keys {
 
     /// All keys that begin with `prefix`.
     pub(super) fn prefixed(prefix: impl Into<Bytes>) -> Self {
-        let key: Bytes = prefix.into();
-        match key.is_empty() {
-            true => Self::from(key),
-            false => Self {
-                range_end: prefix_end(&key),
-                key,
-            },
-        }
+        let (key, range_end) = KeyRange::prefix(prefix).to_pair();
+        Self { key, range_end }
     }
 
     /// All keys from `key` on.
@@ -77,15 +72,7 @@ impl Keys {
 
 /// The first key after all that begin with `prefix`; a zero byte if there is none.
 pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
-    match last {
-        Some(last) => {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
-            end.into()
-        }
-        None => ZERO,
-    }
+    KeyRange::prefix(prefix.to_vec()).to_pair().1
 }
 
 /// A zero byte: the least key, and the end of ranges without an end.

@@ -140,30 +140,13 @@ impl Client {
         Self::with(endpoints, Arc::clone(&self.settings))
     }
 
-    /// A client for another cluster, with TLS and credentials of its own but the same timeouts.
-    ///
-    /// # Errors
-    ///
-    /// If `endpoint` is not valid.
-    pub(super) fn for_other_cluster(
-        &self,
-        endpoint: String,
-        tls: Tls,
-        credentials: Option<Credentials>,
-    ) -> Result<Self, Failure> {
-        let settings = Settings {
-            tls,
-            credentials,
-            ..*self.settings
-        };
-        Self::with(vec![endpoint], Arc::new(settings))
-    }
-
     fn with(endpoints: Vec<String>, settings: Arc<Settings>) -> Result<Self, Failure> {
         let set_up = |endpoint: Endpoint| {
             endpoint
                 .connect_timeout(settings.dial_timeout)
                 .tcp_nodelay(true)
+                // Each stream has its own limit. HTTP/2 would end the connection over the small messages of one that waits.
+                .initial_connection_window_size(1 << 30)
                 .http2_keep_alive_interval(settings.keepalive_time)
                 .keep_alive_timeout(settings.keepalive_timeout)
         };

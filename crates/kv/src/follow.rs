@@ -1,11 +1,11 @@
-//! The switch that closes a keyspace to clients while it follows another cluster (ADR 0072).
+//! Closes a keyspace to clients while it follows another cluster (ADR 0072).
 //!
 //! - A closed keyspace changes its keys, leases and users only by a [`FollowEntry`]. No lease expires in it.
 //! - Each entry names the epoch that its sender knows, so a late or repeated one is refused.
 //! - When the keyspace opens, every lease gets its whole time again, because it has not seen the renewals.
 //!
 //! The keyspace goes by [`Pairing::epoch`] and [`Pairing::is_closed`]. It only stores the other fields, for
-//! `quorate ctl follow`. The items of this module may change in any release.
+//! `quorate ctl follow`, whose process is the *follower* here. The items of this module may change in any release.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -45,9 +45,9 @@ pub struct Pairing {
     /// The newest revision that was seen at the target.
     #[prost(int64, tag = "10")]
     pub target_revision: i64,
-    /// The newest revision at which both are known to be equal.
-    #[prost(int64, optional, tag = "11")]
-    pub equal_revision: Option<i64>,
+    /// The newest revision at which both were found equal.
+    #[prost(int64, tag = "11")]
+    pub equal_revision: i64,
     /// The Unix time since which every comparison has found them equal.
     #[prost(int64, optional, tag = "12")]
     pub equal_since: Option<i64>,
@@ -91,7 +91,7 @@ pub enum Phase {
 }
 
 /// A follower's request, which becomes one entry of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowEntry {
     /// The epoch that the keyspace must have.
     pub epoch: u64,
@@ -128,6 +128,7 @@ impl Pairing {
     }
 }
 
+#[doc(hidden)]
 impl Keyspace {
     /// The pairing, if this cluster has ever had one.
     #[must_use]

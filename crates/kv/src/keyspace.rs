@@ -96,6 +96,7 @@ impl Keyspace {
     }
 
     /// As [`Self::apply_deferring`], for a command that [`Self::admit_follower`] has returned.
+    #[doc(hidden)]
     pub fn apply_followed(&mut self, proposal: Proposal) -> (Applied, Option<DeferredReads>) {
         self.apply_if(Ok(()), proposal.command)
     }

@@ -34,6 +34,7 @@ mod compat;
 mod crc;
 mod deferred;
 mod error;
+#[doc(hidden)]
 pub mod follow;
 mod hash;
 mod history_parts;

@@ -1,6 +1,6 @@
 //! A member's view of `quorate ctl follow`, for its log, its health and its metrics.
 //!
-//! These need no login, so they count the follower's problems and do not quote them.
+//! These need no login, so they do not quote the problems, which can name keys.
 
 use std::time::{Duration, Instant};
 
@@ -24,15 +24,17 @@ impl Following {
         }
     }
 
-    /// The pairing, with the time since the follower was last heard.
-    pub(crate) fn pairing(&self) -> Option<(Pairing, Duration)> {
-        self.0.lock().clone().map(|(pairing, at)| (pairing, at.elapsed()))
+    /// The pairing and its age, if `quorate ctl follow run` should be running.
+    pub(crate) fn report(&self) -> Option<(Pairing, Duration)> {
+        let (pairing, at) = self.0.lock().clone()?;
+        (pairing.phase() != Phase::Ended).then(|| (pairing, at.elapsed()))
     }
 
-    /// As [`Self::pairing`], if a follower should be running.
-    pub(crate) fn report(&self) -> Option<(Pairing, Duration)> {
-        self.pairing()
-            .filter(|(pairing, _)| pairing.phase() != Phase::Ended)
+    /// True if that process is silent or has a problem.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.report().is_some_and(|(pairing, age)| {
+            age > SILENT_AFTER || !pairing.is_active() || !pairing.problems.is_empty()
+        })
     }
 
     /// True if the cluster refuses the writes of clients.
@@ -45,36 +47,17 @@ impl Following {
 
     /// The sentences that health shows.
     pub(crate) fn remarks(&self) -> impl Iterator<Item = String> + use<> {
-        let follower = self
-            .report()
-            .map(|(pairing, age)| match pairing.problems.is_empty() {
-                false => "the follower has a problem: see `quorate ctl follow status`".to_owned(),
-                true if age > SILENT_AFTER || !pairing.is_active() => {
-                    "no follower runs, so the lag is unknown: start `quorate ctl follow run`".to_owned()
-                }
-                true => format!(
-                    "the {} cluster lags by {} revisions",
-                    pairing.source().other(),
-                    pairing.lag()
-                ),
-            });
-        self.is_closed()
-            .then(|| CLOSED.to_owned())
-            .into_iter()
-            .chain(follower)
+        let lag = self.report().map(|(pairing, _)| match self.is_failing() {
+            true => "following has a problem: see `quorate ctl follow status`".to_owned(),
+            false => format!("the copy lags by {} revisions", pairing.lag()),
+        });
+        self.is_closed().then(|| CLOSED.to_owned()).into_iter().chain(lag)
     }
 
-    /// The part of the verdict.
+    /// The field `following` of the verdict.
     pub(crate) fn json(&self) -> Option<Value> {
-        self.report().map(|(pairing, age)| {
-            json!({
-                "closed": pairing.is_closed,
-                "lag": pairing.lag(),
-                "reportAge": age.as_secs_f64(),
-                "equalSince": pairing.equal_since,
-                "problems": pairing.problems.len(),
-            })
-        })
+        let (pairing, _) = self.report()?;
+        Some(json!({"closed": pairing.is_closed, "lag": pairing.lag(), "failing": self.is_failing()}))
     }
 }
 

@@ -89,24 +89,19 @@ impl Datascale {
             output::print(&message).map_or(Failure::StdoutClosed, |()| Failure::Silent(code::ERROR))
         };
         let endpoint = flags.endpoints.first().ok_or_else(unknown)?;
-        let connector = flags.web_connector(endpoint)?;
-        let page = timeout(
-            flags.command_timeout,
-            endpoint::page(endpoint, connector, "/metrics"),
-        )
-        .await;
-        let page = page.ok().and_then(Result::ok).ok_or_else(unknown)?;
-        resident(&page).filter(|bytes| *bytes > 0.0).ok_or_else(unknown)
+        read_metric(flags, endpoint, METRIC).await.ok_or_else(unknown)
     }
 }
 
-/// Finds the resident memory in a page of metrics, in bytes.
-fn resident(page: &str) -> Option<f64> {
-    metric(page, METRIC)
+/// Reads a metric of an endpoint, if it has one above 0.
+pub(super) async fn read_metric(flags: &Global, endpoint: &str, name: &str) -> Option<f64> {
+    let page = endpoint::page(endpoint, flags.web_connector(endpoint).ok()?, "/metrics");
+    let page = timeout(flags.command_timeout, page).await.ok()?.ok()?;
+    metric(&page, name).filter(|value| *value > 0.0)
 }
 
 /// Finds a metric without labels in a page of metrics.
-pub(super) fn metric(page: &str, name: &str) -> Option<f64> {
+fn metric(page: &str, name: &str) -> Option<f64> {
     let value = page
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
@@ -125,6 +120,7 @@ mod tests {
     fn memory_is_read_as_servers_write_it() {
         let page = "HTTP/1.0 200 OK\r\n\r\n# HELP process_resident_memory_bytes Resident memory\n\
                     process_resident_memory_bytes 2.1e+07\nprocess_resident_memory_bytes_max 5\n";
+        let resident = |page| metric(page, METRIC);
         assert_eq!(resident(page), Some(2.1e7));
         assert_eq!(resident("process_resident_memory_bytes 1024\n"), Some(1024.0));
         assert_eq!(resident("# none"), None);

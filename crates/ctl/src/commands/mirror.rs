@@ -5,7 +5,7 @@ use crate::args::{self, Keys};
 use crate::connection::{Client, Credentials, Idempotency, kv as kv_client};
 use crate::endpoint::TlsFlags;
 use crate::failure::Failure;
-use crate::flags::TransportFlags;
+use crate::flags::{Global, TransportFlags};
 use crate::output;
 use bytes::Bytes;
 use clap::Args;
@@ -56,7 +56,7 @@ pub(crate) struct MakeMirror {
 }
 
 impl MakeMirror {
-    pub(super) async fn run(&self, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn run(&self, flags: &Global, client: &Client) -> Result<(), Failure> {
         let [destination] = args::exactly(&self.words, "make-mirror takes one destination argument")?;
         if self.no_dest_prefix && !self.dest_prefix.is_empty() {
             return Err(Failure::arguments(
@@ -75,9 +75,11 @@ impl MakeMirror {
         let tls = transport.tls_for(std::slice::from_ref(&destination))?;
         let credentials =
             Credentials::of_user(&self.dest_user, &self.dest_password, "Destination Password: ")?;
+        let mut flags = flags.clone();
+        flags.endpoints = vec![destination];
         let mirror = Mirror {
             source: client,
-            target: client.for_other_cluster(destination, tls, credentials)?,
+            target: Client::with_login(&flags, tls, credentials)?,
             prefix: args::bytes(&self.prefix),
             target_prefix: match (self.no_dest_prefix, self.dest_prefix.is_empty()) {
                 (true, _) => Bytes::new(),

@@ -106,14 +106,21 @@ pub struct UnixSeconds(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Read and watch the keys.
-    Read,
+    Read = 0,
     /// Put and delete the keys.
-    Write,
+    Write = 1,
     /// Read, watch, put and delete the keys.
-    ReadWrite,
+    ReadWrite = 2,
 }
 
 impl Access {
+    /// Parses the number that etcd gives an access. `as i32` is the way back.
+    #[must_use]
+    pub fn from_wire(number: i32) -> Option<Self> {
+        let all = [Self::Read, Self::Write, Self::ReadWrite];
+        all.into_iter().find(|access| *access as i32 == number)
+    }
+
     pub(crate) fn reads(self) -> bool {
         matches!(self, Self::Read | Self::ReadWrite)
     }

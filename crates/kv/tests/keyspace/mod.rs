@@ -2,6 +2,7 @@
 mod alarms;
 mod changes;
 mod compaction;
+mod following;
 mod lease_time;
 mod leases;
 mod listings;

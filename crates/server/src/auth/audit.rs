@@ -54,7 +54,7 @@ impl Who {
 pub(crate) struct Record {
     call: String,
     who: Who,
-    demand: RequiredRight,
+    pub(super) demand: Mutex<RequiredRight>,
     keys: Mutex<String>,
     ended: Mutex<Option<Ended>>,
 }
@@ -74,7 +74,7 @@ impl Record {
         Record {
             call,
             who,
-            demand,
+            demand: Mutex::new(demand),
             keys: Mutex::default(),
             ended: Mutex::new(None),
         }
@@ -82,7 +82,9 @@ impl Record {
 
     /// Records the keys that the call is about.
     pub(crate) fn note(&self, keys: &impl AuditedKeys) {
-        if is_of_note(self.demand) || tracing::enabled!(target: "quorate::audit", tracing::Level::INFO) {
+        if is_of_note(*self.demand.lock())
+            || tracing::enabled!(target: "quorate::audit", tracing::Level::INFO)
+        {
             keys.write_keys(&mut Text(&mut self.keys.lock()));
         }
     }
@@ -109,7 +111,8 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let ended = self.ended.get_mut().unwrap_or(Ended::Served(Code::Cancelled));
-        log(&self.who, &self.call, self.keys.get_mut(), ended, self.demand);
+        let demand = *self.demand.get_mut();
+        log(&self.who, &self.call, self.keys.get_mut(), ended, demand);
     }
 }
 

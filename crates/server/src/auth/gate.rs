@@ -93,6 +93,13 @@ impl Session {
         }
     }
 
+    /// Writes the call to the audit log like one that only root may make.
+    pub(crate) fn audit(&self) {
+        if let Some(record) = &self.record {
+            *record.demand.lock() = RequiredRight::Root;
+        }
+    }
+
     /// Logs a request for a watcher.
     pub(crate) fn log_watcher(&self, caller: &Caller, keys: &KeyRange, outcome: Result<(), &Status>) {
         if let Some(record) = &self.record {

@@ -54,6 +54,7 @@ impl Gauges {
         let alarms = family(r, "etcd_debugging_server_alarms", "Alarms that are on");
         plain.extend(register(r, FILES));
         plain.extend(register(r, WATCHES));
+        plain.extend(register(r, FOLLOWING));
         Gauges {
             plain,
             id,
@@ -116,6 +117,24 @@ struct AlarmLabels {
     server_id: Hex,
     alarm_type: &'static str,
 }
+
+const FOLLOWING: &[Row] = &[
+    (
+        "quorate_follow_closed",
+        "Whether this cluster is the read-only copy of another",
+        Member(|node| node.shared().following.is_closed().into()),
+    ),
+    (
+        "quorate_follow_lag_revisions",
+        "Revisions that the copy lacks",
+        Member(|node| node.shared().following.report().unwrap_or_default().0.lag()),
+    ),
+    (
+        "quorate_follow_failing",
+        "Whether `quorate ctl follow run` is silent or has a problem",
+        Member(|node| node.shared().following.is_failing().into()),
+    ),
+];
 
 const MEMBER: &[Row] = &[
     (

@@ -8,7 +8,6 @@
 
 mod applied;
 mod features;
-mod follow;
 mod gauges;
 mod health;
 mod observer;
@@ -35,7 +34,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use self::follow::FollowGauges;
 use self::gauges::Gauges;
 use self::process::Process;
 use self::register::{BareCounter, Labels, gauge};
@@ -49,7 +47,6 @@ pub(crate) struct Metrics {
     /// updated.
     registry: Mutex<Registry>,
     gauges: Gauges,
-    follow: FollowGauges,
     /// Metrics of the keyspace.
     pub(crate) applied: Applied,
     /// Metrics of the connections to peers.
@@ -91,7 +88,6 @@ impl Metrics {
         r.register_collector(Box::new(Process));
         Metrics {
             gauges: Gauges::new(r),
-            follow: FollowGauges::new(r),
             applied: Applied::new(r),
             peers: PeerCounts::new(r),
             health: HealthCounts::new(r),
@@ -159,7 +155,6 @@ impl Metrics {
     pub(crate) fn page(&self, node: &Node, figures: Option<&KeyspaceStats>, format: Format) -> String {
         let registry = self.registry.lock();
         self.gauges.set(node, figures);
-        self.follow.set(&node.shared().following);
         self.peers.set_known(&node.raft());
         let mut page = String::new();
         encoder::encode(&mut page, &registry).expect("writing to a String does not fail");

@@ -34,7 +34,7 @@ impl Follow {
     /// Proposes an encoded [`FollowEntry`], and returns the revision after it.
     pub(crate) async fn propose(&self, request: Request<Bytes>) -> RpcResult<i64> {
         self.check_root(&request).await?;
-        let (node, bytes) = (&self.node, request.into_inner());
+        let (node, session, bytes) = (&self.node, session(&request), request.into_inner());
         // An entry that cannot be decoded would stop every member.
         let Ok(Some(entry)) = FollowEntry::decode(&bytes) else {
             let problem = "quorate: the request is malformed: use the `quorate` of this member's release";
@@ -42,12 +42,20 @@ impl Follow {
         };
         // Once there is a pairing, a member that was just added must not hold the follower up.
         let lacking = node.members_without(Feature::Following).join(", ");
-        if !lacking.is_empty() && node.shared().following.pairing().is_none() {
+        if !lacking.is_empty() && entry.epoch == 0 {
             let problem = format!("quorate: start or upgrade these members first: {lacking}");
             return Err(Status::failed_precondition(problem));
         }
         if entry.commands.iter().any(Command::may_grow) && !node.space.admits(bytes.len(), node.shared()) {
             return Err(EtcdError::NoSpace.into());
+        }
+        let has_users = entry.commands.iter().any(|it| matches!(it, Command::Auth(_)));
+        if has_users
+            || entry
+                .pairing
+                .is_some_and(|next| next.is_closed != node.shared().following.is_closed())
+        {
+            session.audit();
         }
         let outcome = node.replica().propose(bytes).await;
         let outcome = outcome.map_err(|error| translate::propose_failed(&error))?;

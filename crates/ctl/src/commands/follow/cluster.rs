@@ -27,7 +27,7 @@ use tonic::{Request, Status};
 pub(super) struct Cluster {
     pub(super) side: Side,
     pub(super) flags: Global,
-    /// The operator's login. For the old cluster, that of a closed etcd without authentication follows.
+    /// The operator's login. The old cluster has a second one: see [`FOLLOWER`].
     pub(super) logins: Vec<Client>,
     connection: Mutex<Option<Rc<Connection>>>,
     id: Cell<Option<u64>>,
@@ -112,52 +112,33 @@ impl Cluster {
 
     /// Replaces the pairing, if the stored one has this epoch.
     pub(super) async fn store(&self, epoch: u64, pairing: Pairing) -> Result<()> {
-        let (after, pairing, commands) = (None, Some(pairing), Vec::new());
-        self.propose(FollowEntry {
+        let entry = FollowEntry {
             epoch,
-            after,
-            pairing,
-            commands,
-        })
-        .await
-        .map(drop)
+            pairing: Some(pairing),
+            ..FollowEntry::default()
+        };
+        self.call(PROPOSE, &entry.encode()).await
     }
 
-    /// Applies commands that make no revision to the target, in order.
-    pub(super) async fn apply(&self, epoch: u64, commands: Vec<Command>) -> Result<()> {
-        for chunk in commands.chunks(MAX_COMMANDS) {
-            self.apply_after(epoch, None, chunk.to_vec()).await?;
-        }
-        Ok(())
-    }
-
-    /// Applies commands to the target, in order, and returns its revision. Only a Quorate checks `epoch` and `after`.
-    pub(super) async fn apply_after(
-        &self,
-        epoch: u64,
-        after: Option<Revision>,
-        commands: Vec<Command>,
-    ) -> Result<i64> {
-        if !self.is_etcd().await? {
-            let pairing = None;
-            return self
-                .propose(FollowEntry {
-                    epoch,
-                    after,
-                    pairing,
-                    commands,
-                })
-                .await;
-        }
+    /// Applies commands to the target in order, and returns its revision. Only a Quorate checks `epoch` and `after`.
+    pub(super) async fn apply(&self, epoch: u64, after: Option<Revision>, all: &[Command]) -> Result<i64> {
         let mut revision = 0;
-        for command in commands {
-            revision = super::etcd::apply(self, command).await?;
+        if self.is_etcd().await? {
+            for command in all {
+                revision = super::etcd::apply(self, command.clone()).await?;
+            }
+            return Ok(revision);
+        }
+        for chunk in all.chunks(MAX_COMMANDS) {
+            let entry = FollowEntry {
+                epoch,
+                after,
+                pairing: None,
+                commands: chunk.to_vec(),
+            };
+            revision = self.call(PROPOSE, &entry.encode()).await?;
         }
         Ok(revision)
-    }
-
-    async fn propose(&self, entry: FollowEntry) -> Result<i64> {
-        self.call("/quoratepb.Follow/Propose", &entry.encode()).await
     }
 
     /// Calls a method, which is a whole path or has the form `KV/Range`.
@@ -325,6 +306,7 @@ fn probe(revision: i64) -> RangeRequest {
     }
 }
 
+const PROPOSE: &str = "/quoratepb.Follow/Propose";
 const READ: &str = "/quoratepb.Follow/Read";
 /// The most commands in one entry.
 pub(super) const MAX_COMMANDS: usize = 1000;

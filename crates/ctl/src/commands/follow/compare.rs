@@ -6,7 +6,6 @@ use super::cluster::Cluster;
 use super::events::Events;
 use super::pair::Pair;
 use super::problem::{RESTORE, Result, fatal, transient};
-use super::replay::resumable_revision;
 use super::revision::successor;
 use crate::args::Keys;
 use crate::print::text::quote;
@@ -50,20 +49,35 @@ impl Pair<'_> {
     }
 
     /// Compares the changes since a revision at which the clusters were equal. Returns the last revision that it has
-    /// compared, or `None` if that history is gone.
-    pub(super) async fn compare_history(&self, source: Side, equal: i64) -> Result<Option<i64>> {
+    /// compared, or `None` if that history is gone. `kept` has the watches of the last call, if that has succeeded.
+    pub(super) async fn compare_history<'a>(
+        &'a self,
+        source: Side,
+        equal: i64,
+        kept: &mut Option<(Events<'a>, Events<'a>)>,
+    ) -> Result<Option<i64>> {
         let (source, target) = self.source_and_target(source);
-        let (old, new) = try_join!(self.old.oldest_revision(), self.new.oldest_revision())?;
-        let (oldest, last) = (old.max(new), common_revision(source, target).await?);
-        if last == equal || !(oldest..last).contains(&equal) {
-            return Ok((last == equal).then_some(last));
-        }
-        // The equal revision is read again, because an etcd that was restored from an older backup keeps its id.
-        let first = equal.max(oldest + 1);
-        let (mut old, mut new) = try_join!(Events::from(&self.old, first), Events::from(&self.new, first))?;
-        for revision in first..=last {
+        let last = common_revision(source, target).await?;
+        let (mut old, mut new) = match kept.take() {
+            _ if last < equal => return Ok(None),
+            Some(watches) => watches,
+            None => {
+                let oldest = source
+                    .oldest_revision()
+                    .await?
+                    .max(target.oldest_revision().await?);
+                if equal < oldest {
+                    return Ok(None);
+                }
+                // The equal revision is read again, because an etcd that was restored from an older backup keeps its id.
+                let first = equal.max(oldest + 1);
+                try_join!(Events::from(&self.old, first), Events::from(&self.new, first))?
+            }
+        };
+        for revision in old.next..=last {
             check_equal(revision, &old.next().await?, &new.next().await?)?;
         }
+        *kept = Some((old, new));
         Ok(Some(last))
     }
 
@@ -82,13 +96,6 @@ impl Pair<'_> {
             )),
             None => Ok(()),
         }
-    }
-
-    /// Checks that the target is an earlier state of the source, from which it can follow. Returns its revision.
-    pub(super) async fn check_copy(&self, source: Side) -> Result<i64> {
-        let (from, target) = self.source_and_target(source);
-        resumable_revision(from, target).await?;
-        Ok(self.compare_keys(source).await?.0)
     }
 }
 

@@ -5,11 +5,11 @@ use super::problem::{Result, transient};
 use super::users::FOLLOWER;
 use base64::prelude::*;
 use prost::Message;
-use quorate_etcd_api::authpb::{Permission, permission::Type};
+use quorate_etcd_api::authpb::Permission;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::request_op::Request;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_kv::{Access, Assign, AuthCommand, Command, Op, Operand, Put, Relation};
+use quorate_kv::{Assign, AuthCommand, Command, Op, Operand, Put, Relation};
 
 /// A method with its encoded request.
 macro_rules! call {
@@ -51,10 +51,8 @@ pub(super) async fn apply(etcd: &Cluster, command: Command) -> Result<i64> {
 }
 
 fn comparison(compare: &quorate_kv::Compare) -> Compare {
-    let (target, operand) = match compare.operand {
-        Operand::Version(version) => (CompareTarget::Version, TargetUnion::Version(version)),
-        Operand::Mod(revision) => (CompareTarget::Mod, TargetUnion::ModRevision(revision.0)),
-        Operand::Create(_) | Operand::Value(_) | Operand::Lease(_) => unreachable!("no guard has these"),
+    let Operand::Mod(revision) = compare.operand else {
+        unreachable!("a guard compares revisions")
     };
     let result = match compare.relation {
         Relation::Equal => CompareResult::Equal,
@@ -65,10 +63,10 @@ fn comparison(compare: &quorate_kv::Compare) -> Compare {
     let (key, range_end) = compare.keys.to_pair();
     Compare {
         result: result.into(),
-        target: target.into(),
+        target: CompareTarget::Mod.into(),
         key,
         range_end,
-        target_union: Some(operand),
+        target_union: Some(TargetUnion::ModRevision(revision.0)),
     }
 }
 
@@ -135,11 +133,7 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
         }
         AuthCommand::RoleGrantPermission { role, permission } => {
             let (name, (key, range_end)) = (role.to_string(), permission.keys.to_pair());
-            let perm_type = i32::from(match permission.access {
-                Access::Read => Type::Read,
-                Access::Write => Type::Write,
-                Access::ReadWrite => Type::Readwrite,
-            });
+            let perm_type = permission.access as i32;
             let perm = Some(Permission {
                 perm_type,
                 key,

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, Connection};
 use super::problem::{RESTORE, Result, fatal, transient};
 use crate::connection::watch;
-use futures::{StreamExt, stream};
+use futures::stream;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -21,7 +21,7 @@ pub(super) struct Events<'a> {
     received: VecDeque<KeyValue>,
     /// True if the last received revision may go on in the next message.
     is_fragment: bool,
-    next: i64,
+    pub(super) next: i64,
     /// The newest revision that the server has named.
     pub(super) newest: i64,
 }
@@ -35,7 +35,8 @@ impl<'a> Events<'a> {
             fragment: true,
             ..WatchCreateRequest::default()
         }));
-        let requests = stream::iter([WatchRequest { request_union }]).chain(stream::pending());
+        // The requests end here. Otherwise the watch would live on after it is dropped.
+        let requests = stream::iter([WatchRequest { request_union }]);
         let connection = cluster.connection().await?;
         let mut client = watch(connection.service.clone());
         Ok(Events {

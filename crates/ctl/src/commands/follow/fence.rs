@@ -34,7 +34,7 @@ impl Cluster {
         if !self.is_etcd().await? {
             return self.copy_pairing(pairing, pairing.source()).await;
         }
-        let own = alarm_id(pairing) >> 32 << 32..=alarm_id(pairing);
+        let own = alarm_id(pairing) & !EPOCH_BITS..=alarm_id(pairing);
         for id in self.freezes().await? {
             if own.contains(&id) || !pairing.is_active() {
                 self.alarm(AlarmAction::Deactivate, id).await?;
@@ -46,14 +46,15 @@ impl Cluster {
     /// Opens the cluster if it is the source, and otherwise closes it to all but the follower.
     pub(super) async fn settle(&self, pairing: &Pairing) -> Result<()> {
         self.check_not_forced_open(pairing).await?;
-        if self.is_etcd().await? {
+        // A switch that was refused has changed no users. They may be closed for a third cluster.
+        if pairing.refusal.is_none() && self.is_etcd().await? {
             let users = self.users().await?;
             let goal = if pairing.source() == Side::Old {
                 users.opened()
             } else {
                 users.closed()
             };
-            self.apply(pairing.epoch, users.changes(&goal)).await?;
+            self.apply(pairing.epoch, None, &users.changes(&goal)).await?;
         }
         self.unfreeze(pairing).await
     }
@@ -84,7 +85,7 @@ impl Cluster {
     }
 
     /// The ids of the alarms that followers have raised.
-    pub(super) async fn freezes(&self) -> Result<Vec<u64>> {
+    async fn freezes(&self) -> Result<Vec<u64>> {
         let ids = self.alarms().await?.into_iter().map(|alarm| alarm.member_id);
         Ok(ids.filter(|id| id >> 48 == ALARM_PREFIX).collect())
     }
@@ -118,8 +119,10 @@ impl Cluster {
 }
 
 fn alarm_id(pairing: &Pairing) -> u64 {
-    ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & 0xffff_ffff
+    ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & EPOCH_BITS
 }
 
 const ALARM_PREFIX: u64 = 0xf011;
+const EPOCH_BITS: u64 = 0xffff_ffff;
+/// More epochs than a follower goes through before it finds the cluster open.
 const END_EPOCHS: u64 = 1 << 16;

@@ -6,6 +6,7 @@
 //!   interrupted after it is finished.
 
 use super::cluster::Cluster;
+use super::events::Events;
 use super::leases::Renewals;
 use super::pair::Pair;
 use super::problem::{Problem, Result, log, transient};
@@ -25,8 +26,8 @@ pub(super) struct Follower<'a> {
     pub(super) pairing: RefCell<Pairing>,
     /// The last error of each job that is failing.
     problems: RefCell<BTreeMap<&'static str, String>>,
-    /// Held by the one job that advances `equal_revision`.
-    pub(super) comparing: Mutex<()>,
+    /// The watches of the comparison, which one job at a time advances.
+    pub(super) comparing: Mutex<Option<(Events<'a>, Events<'a>)>>,
 }
 
 impl<'a> Follower<'a> {
@@ -72,6 +73,7 @@ impl<'a> Follower<'a> {
                     Ok(pairing) => self.act(pairing).await,
                     Err(problem) => Err(problem),
                 };
+                self.comparing.lock().await.take();
                 match outcome {
                     // Somebody else has changed the pairing, as `switch` does.
                     Err(problem) if is_stale(&problem) => {}
@@ -91,11 +93,16 @@ impl<'a> Follower<'a> {
 
     async fn renew_while(&self, is_needed: impl AsyncFn() -> Result<bool>) -> Problem {
         let mut renewals = Renewals::default();
-        let renew = async || match is_needed().await? {
+        let mut renew = async || match is_needed().await? {
             true => renewals.renew(&self.pair.old).await,
             false => Ok(()),
         };
-        self.repeat("renewals", HEARTBEAT, renew).await
+        // Closing and opening etcd changes the login. The other jobs report one that stays refused.
+        let quietly = async || match renew().await {
+            Err(problem) if problem.is_of_login() => Ok(()),
+            outcome => outcome,
+        };
+        self.repeat("renewals", HEARTBEAT, quietly).await
     }
 
     async fn wait_for_turn(&self, timeout: Duration) -> Result<Pairing> {
@@ -149,7 +156,7 @@ impl<'a> Follower<'a> {
     /// Stops the writes, and exchanges source and target if the target gets all of them.
     async fn decide(&self) -> Result<Phase> {
         // The relays let go of their clients first, which then wait instead of being refused.
-        sleep(4 * super::relay::POLL).await;
+        sleep(RELEASE_TIME).await;
         self.pairing.borrow_mut().is_closed = true;
         let entered = self.enter(Phase::Draining).await?;
         if let Err(problem) = self.with_heartbeats(entered, self.drain()).await {
@@ -184,7 +191,7 @@ impl<'a> Follower<'a> {
     /// Leaves a fatal problem for `status`. If that fails, `status` still says that no follower runs.
     async fn report_last(&self, problem: &Problem) {
         let mut last = self.current();
-        (last.equal_since, last.equal_revision, last.problems) = (None, None, vec![problem.text.clone()]);
+        (last.equal_since, last.problems) = (None, vec![problem.text.clone()]);
         last.epoch += 1;
         let _ = self.pair.new.store(self.epoch(), last).await;
     }
@@ -279,6 +286,8 @@ pub(super) fn is_stale(problem: &Problem) -> bool {
         .ends_with(&quorate_kv::Error::StaleFollower.to_string())
 }
 
+/// The time in which a relay reads the pairing several times.
+const RELEASE_TIME: Duration = super::relay::POLL.saturating_mul(4);
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
 /// The silence after which another follower takes over.
 pub(super) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

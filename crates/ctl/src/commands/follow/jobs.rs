@@ -16,11 +16,19 @@ impl Follower<'_> {
         let (source, target) = self.source_and_target();
         log(&format!("{source} accepts writes, and {target} follows it"));
         let fence = async || self.pair.old.check_settled(&self.current()).await;
+        let mut failures = 0;
+        let users = async || {
+            // Each attempt can read a whole snapshot.
+            sleep(SELDOM * failures.min(60)).await;
+            let outcome = self.copy_users().await;
+            failures = if outcome.is_ok() { 0 } else { failures + 1 };
+            outcome
+        };
         Err(select! {
             problem = self.replay() => problem,
             problem = self.repeat("fence", OFTEN, fence) => problem,
             problem = self.repeat("history", OFTEN, async || self.compare_and_compact().await) => problem,
-            problem = self.repeat("users", SELDOM, async || self.copy_users().await) => problem,
+            problem = self.repeat("users", SELDOM, users) => problem,
             problem = self.repeat("keys", SELDOM, async || self.compare_all_if_due().await) => problem,
         })
     }
@@ -40,10 +48,11 @@ impl Follower<'_> {
             self.copy_users().await?;
             self.pair.compare_leases().await?;
             self.compare().await?;
+            let caught_up = timeout(CATCH_UP_TIMEOUT, self.until_caught_up()).await;
+            caught_up
+                .map_err(|_| transient!("{target} does not catch up: see `quorate ctl follow status`"))??;
             // A lease that ran out in a frozen etcd could not be renewed any more.
-            Renewals::default().renew(source).await?;
-            let close = timeout(CATCH_UP_TIMEOUT, self.until_caught_up()).await;
-            close.map_err(|_| transient!("{target} does not catch up: see `quorate ctl follow status`"))?
+            Renewals::default().renew(source).await
         };
         select! {
             problem = self.replay() => Err(problem),
@@ -59,16 +68,16 @@ impl Follower<'_> {
                 Side::Old => old.freeze(&self.current()).await?,
                 Side::New => old.check_settled(&self.current()).await?,
             }
-            Replay::begin(self).await?.catch_up().await?;
+            let mut replay = Replay::begin(self).await?;
+            replay.catch_up().await?;
+            // The last revisions may have needed leases that have ended since.
+            replay.catch_up().await?;
             // Clients count from their last renewal at the source.
-            Renewals::default().renew(target).await?;
-            if self.compare().await? != source.revision().await?
-                || old.is_open().await?
-                || old.freezes().await?.len() > 1
-            {
-                return Err(transient!(
-                    "somebody else has changed the alarms of {old}; try again"
-                ));
+            Renewals::default().renew(old).await?;
+            // In etcd 3.5, a second alarm replaces the first.
+            let is_frozen = !old.is_open().await? && old.alarms().await?.len() <= 1;
+            if !is_frozen || self.compare().await? != source.revision().await? {
+                return Err(transient!("the writes have not stopped: was an alarm changed?"));
             }
             match Some(source.users().await?) == *source.known_users.borrow() {
                 true => Ok(()),
@@ -88,6 +97,12 @@ impl Follower<'_> {
             sleep(HEARTBEAT).await;
         }
         self.note("fence", Ok(()))
+    }
+
+    /// Applies commands that make no revision to the target.
+    pub(super) async fn apply(&self, commands: &[Command]) -> Result<()> {
+        let (_, target) = self.source_and_target();
+        target.apply(self.epoch(), None, commands).await.map(drop)
     }
 
     async fn replay(&self) -> Problem {
@@ -118,29 +133,24 @@ impl Follower<'_> {
 
     /// Proves that the clusters are equal at the target's revision, and returns it.
     async fn compare(&self) -> Result<i64> {
-        let _turn = self.comparing.lock().await;
-        let by_history = match self.current().equal_revision {
-            Some(equal) => self.pair.compare_history(self.source(), equal).await?,
-            None => None,
-        };
-        let equal = match by_history {
-            Some(equal) => equal,
-            None => self.pair.compare_keys(self.source()).await?.0,
+        let (kept, known) = (&mut *self.comparing.lock().await, self.current());
+        let by_history = self
+            .pair
+            .compare_history(self.source(), known.equal_revision, kept);
+        let (equal, since) = match by_history.await?.zip(known.equal_since) {
+            Some(unbroken) => unbroken,
+            None => (self.pair.compare_keys(self.source()).await?.0, unix_time()),
         };
         let mut pairing = self.pairing.borrow_mut();
-        pairing.equal_since.get_or_insert_with(unix_time);
-        Ok(*pairing.equal_revision.insert(equal))
+        (pairing.equal_revision, pairing.equal_since) = (equal, Some(since));
+        Ok(equal)
     }
 
     async fn compare_and_compact(&self) -> Result<()> {
         let (source, target) = self.source_and_target();
         let revision = Revision(self.compare().await?.min(source.oldest_revision().await?));
         match revision.0 > target.oldest_revision().await? {
-            true => {
-                target
-                    .apply(self.epoch(), vec![Command::Compact { revision }])
-                    .await
-            }
+            true => self.apply(&[Command::Compact { revision }]).await,
             false => Ok(()),
         }
     }
@@ -163,10 +173,10 @@ impl Follower<'_> {
         let found = target.users_with_passwords(self.pair.hashes).await?;
         // The target may have been opened by force while the snapshots were read.
         self.pair.old.check_settled(&self.current()).await?;
-        let mut goal = if target.is_etcd().await? {
-            wanted.closed()
-        } else {
-            wanted.opened()
+        wanted.check_names()?;
+        let mut goal = match target.is_etcd().await? {
+            true => wanted.closed(),
+            false => wanted.clone(),
         };
         if found.revision.is_none() {
             if wanted.is_enabled && !found.opened().is_enabled {
@@ -193,7 +203,7 @@ impl Follower<'_> {
             "the users and roles of {target} get {} changes",
             changes.len()
         ));
-        target.apply(self.epoch(), changes).await?;
+        self.apply(&changes).await?;
         match target
             .users_with_passwords(self.pair.hashes)
             .await?

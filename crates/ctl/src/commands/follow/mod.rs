@@ -109,16 +109,6 @@ pub(crate) struct Old {
 
 impl Follow {
     pub(super) async fn run<P: Program>(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
-        self.run_with(flags, printer, |stream| Box::pin(P::password_hashes(stream)))
-            .await
-    }
-
-    async fn run_with(
-        self,
-        flags: &Global,
-        printer: Printer,
-        hashes: users::ReadHashes<'_>,
-    ) -> Result<(), Failure> {
         let login = flags.credentials()?;
         let new = || Cluster::new(Side::New, flags.clone(), login.clone());
         let pair = |old: Old| {
@@ -126,7 +116,7 @@ impl Follow {
             Ok::<_, Failure>(Pair {
                 old,
                 new: new()?,
-                hashes,
+                hashes: |stream| Box::pin(P::password_hashes(stream)),
             })
         };
         let outcome = match self {
@@ -138,16 +128,8 @@ impl Follow {
             Follow::Compare(old) => operator::compare(&pair(old)?).await,
             Follow::Relay { old, listen } => relay::run(&pair(old)?, listen).await,
             Follow::Switch { old, to } => operator::switch(&pair(old)?, to).await,
-            Follow::End {
-                old,
-                keep,
-                force: false,
-            } => operator::end(&pair(old)?, keep).await,
-            Follow::End {
-                old,
-                keep,
-                force: true,
-            } => operator::force(&pair(old)?, keep).await,
+            Follow::End { old, keep, force } if force => operator::force(&pair(old)?, keep).await,
+            Follow::End { old, keep, .. } => operator::end(&pair(old)?, keep).await,
         };
         Ok(crate::output::print(&format!("{}\n", outcome?))?)
     }

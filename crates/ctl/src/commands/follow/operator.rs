@@ -30,7 +30,7 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
         true => format!("A switch is under way. So far the {source} cluster is the source."),
         false => format!("The {source} cluster accepts writes. The {target} one lags by {lag} revisions."),
     }];
-    if let (Some(since), Some(revision)) = (now.equal_since.map(date), now.equal_revision) {
+    if let (Some(since), revision) = (now.equal_since.map(date), now.equal_revision) {
         lines.push(format!(
             "They have been equal since {since}, up to revision {revision}."
         ));
@@ -62,7 +62,14 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
 }
 
 pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
-    let (revision, keys) = pair.compare_keys(pair.pairing().await?.source()).await?;
+    let compared = pair.compare_keys(pair.pairing().await?.source()).await;
+    let mut now = pair.pairing().await?;
+    if now.phase() == Phase::Following && compared.as_ref().is_err_and(|problem| problem.is_fatal) {
+        // The follower must compare all keys before it calls them equal again, or switches.
+        (now.epoch, now.equal_since) = (now.epoch + 1, None);
+        pair.new.store(now.epoch - 1, now).await?;
+    }
+    let (revision, keys) = compared?;
     pair.compare_leases().await?;
     Ok(format!("All {keys} keys are equal at revision {revision}."))
 }
@@ -112,29 +119,22 @@ async fn request_switch(substitute: &Follower<'_>, first: Pairing, to: Side) -> 
             Ok(()) => is_requested = true,
             Err(problem) if is_stale(&problem) => {}
             Err(problem) => {
-                return Err(fatal!(
-                    "{}; the switch may have begun, so run this again",
-                    problem.text
-                ));
+                return Err(fatal!("{problem}; the switch may have begun, so run this again"));
             }
         }
     }
 }
 
 pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
-    let stored = pair.pairing().await?;
-    if stored.source() != keep || !matches!(stored.phase(), Phase::Following | Phase::Ended) {
+    let stored = active(pair.pairing().await?)?;
+    if stored.source() != keep || stored.phase() != Phase::Following {
         return Err(fatal!(
             "the {keep} cluster may lack writes: switch to it first, or add --force if the other one is lost"
         ));
     }
-    pair.old.expect_id(stored.old_id)?;
     pair.new.store(stored.epoch, ended(&stored, keep)).await?;
     if let Err(problem) = pair.old.unfreeze(&ended(&stored, keep)).await {
-        log(&format!(
-            "the old cluster was not told, which matters only for a Quorate: {}",
-            problem.text
-        ));
+        log(&format!("the old cluster does not know of the end: {problem}"));
     }
     Ok(format!(
         "The {keep} cluster goes on alone. The {} one stays closed.",
@@ -145,42 +145,31 @@ pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
 /// Opens one cluster, after an attempt to close the other.
 pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
     let stored = match pair.pairing().await {
-        Err(problem) if problem.is_fatal || keep == Side::New => return Err(problem),
-        stored => stored,
+        Err(problem) if problem.is_fatal || problem.is_of_login() || keep == Side::New => {
+            return Err(problem);
+        }
+        stored => stored.unwrap_or_default(),
     };
-    let (kept, other) = pair.source_and_target(keep);
+    let ((kept, other), end) = (pair.source_and_target(keep), ended(&stored, keep));
+    let has_partner = stored.old_id != stored.new_id;
+    if has_partner {
+        pair.new.expect_id(stored.new_id)?;
+        pair.old.expect_id(stored.old_id)?;
+    }
     let revision = kept.revision().await?;
-    let end = ended(stored.as_ref().unwrap_or(&Pairing::default()), keep);
-    let store = async || pair.new.store(end.epoch - 1, end.clone()).await;
     let closed = match keep {
-        Side::Old => {
-            async {
-                stored?;
-                store().await
-            }
-            .await
-        }
-        // Without a pairing, nothing says that --old names a cluster that may be closed.
-        Side::New if end.old_id == 0 => Err(fatal!("they were never paired")),
-        Side::New => {
-            async {
-                pair.old.expect_id(end.old_id)?;
-                pair.old.freeze(&end).await
-            }
-            .await
-        }
+        _ if !has_partner => Err(fatal!("it does not answer, or was never paired")),
+        Side::Old => pair.new.store(stored.epoch, end.clone()).await,
+        Side::New => pair.old.freeze(&end).await,
     };
     match closed {
         Err(problem) if is_stale(&problem) => return Err(fatal!("the follower has just acted; try again")),
-        Err(problem) => log(&format!(
-            "{other} is not closed, so keep it stopped: {}",
-            problem.text
-        )),
+        Err(problem) => log(&format!("{other} is not closed, so keep it stopped: {problem}")),
         Ok(()) => {}
     }
     match keep {
         Side::Old => pair.old.settle(&end).await?,
-        Side::New => store().await?,
+        Side::New => pair.new.store(stored.epoch, end).await?,
     }
     Ok(format!(
         "The {keep} cluster goes on alone, from revision {revision}."
@@ -193,6 +182,7 @@ fn ended(stored: &Pairing, keep: Side) -> Pairing {
         is_closed: keep == Side::Old,
         source: keep.into(),
         phase: Phase::Ended.into(),
+        refusal: None,
         ..stored.clone()
     }
 }

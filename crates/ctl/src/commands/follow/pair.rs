@@ -2,14 +2,14 @@
 
 use super::cluster::Cluster;
 use super::problem::{Result, fatal, log, unix_time};
+use super::replay::resumable_revision;
 use super::users::ReadHashes;
-use crate::commands::datascale::metric;
-use crate::endpoint::{page, staggered};
+use crate::commands::datascale::read_metric;
+use crate::endpoint::staggered;
 use crate::output::size;
 use futures::StreamExt;
 use quorate_etcd_api::etcdserverpb::StatusResponse;
 use quorate_kv::follow::{Pairing, Phase, Side};
-use tokio::time::timeout;
 
 pub(super) struct Pair<'a> {
     pub(super) old: Cluster,
@@ -60,7 +60,7 @@ impl Pair<'_> {
         }
         self.check_roles(&stored, source).await?;
         self.check_quota(source, source.other()).await?;
-        let revision = self.check_copy(source).await?;
+        let (revision, _) = self.compare_keys(source).await?;
         let pairing = Pairing {
             epoch: stored.epoch.max(of_old.epoch) + 1,
             is_closed: source == Side::Old,
@@ -68,7 +68,7 @@ impl Pair<'_> {
             new_id,
             source: source.into(),
             phase: Phase::Settling.into(),
-            equal_revision: Some(revision),
+            equal_revision: revision,
             equal_since: Some(unix_time()),
             compared_at: unix_time(),
             ..Pairing::default()
@@ -81,7 +81,7 @@ impl Pair<'_> {
 
     /// Refuses to copy a closed cluster, or to close one that clients may use.
     async fn check_roles(&self, stored: &Pairing, source: Side) -> Result<()> {
-        let (from, _) = self.source_and_target(source);
+        let (from, target) = self.source_and_target(source);
         if source == Side::Old && stored.phase() == Phase::Ended {
             return Err(fatal!(
                 "following was ended: docs/3-run/migrating.md#when-something-fails says how to begin again"
@@ -92,9 +92,10 @@ impl Pair<'_> {
                 "{from} refuses writes, so it cannot be followed: check --old, --endpoints and --reverse"
             ));
         }
+        from.users().await?.check_names()?;
         let is_empty = self.new.revision().await? == 1 && self.new.users().await?.revision == Some(1);
         match source == Side::New || stored.is_closed || is_empty {
-            true => Ok(()),
+            true => resumable_revision(from, target).await.map(drop),
             false => Err(fatal!(
                 "the new cluster has data of its own: make it from a backup of the old one, with `quorate snapshot restore --follow`"
             )),
@@ -113,7 +114,7 @@ impl Pair<'_> {
                 ));
             }
             Some(_) => {}
-            None => log(&format!("{cluster} tells no quota, so that is not checked")),
+            None => log(&format!("the quota of {cluster} is unknown, and not checked")),
         }
         Ok(())
     }
@@ -130,13 +131,9 @@ impl Cluster {
             return Ok(Some(quota));
         }
         // Before version 3.6, etcd has it only in its metrics.
-        let read = async |endpoint: String| {
-            let page = page(&endpoint, self.flags.web_connector(&endpoint).ok()?, "/metrics");
-            let page = timeout(self.flags.command_timeout, page).await.ok()?.ok()?;
-            metric(&page, "etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)
-        };
-        let mut quotas =
-            staggered(self.logins[0].endpoints().into_iter().map(read)).filter_map(std::future::ready);
+        let read = |endpoint| read_metric(&self.flags, endpoint, "etcd_server_quota_backend_bytes");
+        let reads = self.flags.endpoints.iter().map(String::as_str).map(read);
+        let mut quotas = staggered(reads).filter_map(std::future::ready);
         Ok(quotas.next().await.map(|quota| quota as u64))
     }
 }

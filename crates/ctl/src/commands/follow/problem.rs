@@ -8,7 +8,8 @@ use std::time::UNIX_EPOCH;
 pub(super) type Result<T, E = Problem> = std::result::Result<T, E>;
 
 /// An error, as one sentence.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{text}")]
 pub(super) struct Problem {
     pub(super) text: String,
     /// True if trying again cannot help, so the follower ends.

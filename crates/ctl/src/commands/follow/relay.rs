@@ -60,12 +60,11 @@ async fn next_route(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Sid
                     logged = problem.text;
                     log(&logged);
                 }
-                sleep(10 * POLL).await;
-                // The clients of the old cluster must not depend on the new one.
+                sleep(RETRY_PAUSE).await;
+                // The old cluster's clients must not depend on the new one. But only the pairing leads back from that.
                 match pair.old.is_open().await {
-                    Ok(true) => Some(Side::Old),
-                    Ok(false) => current.filter(|side| *side == Side::New),
-                    Err(_) => current,
+                    Ok(is_open) if current != Some(Side::New) => is_open.then_some(Side::Old),
+                    Ok(_) | Err(_) => current,
                 }
             }
         };
@@ -81,14 +80,13 @@ async fn route_by_pairing(pair: &Pair<'_>, current: Option<Side>) -> Result<Opti
     Ok(match (pairing.phase(), pairing.source()) {
         (Phase::Draining, _) => None,
         (_, source) if current == Some(source) => current,
+        (Phase::Unpaired, _) if !pairing.is_closed => current,
         (_, Side::Old) => pair.old.is_open().await?.then_some(Side::Old),
-        (Phase::Ended, Side::New) => Some(Side::New),
         // The old cluster may have been opened by force, while the new one was taken for lost.
-        (_, Side::New) => match timeout(10 * POLL, pair.old.is_open()).await {
-            Ok(Ok(true)) => Some(Side::Old),
-            Ok(Ok(false)) => Some(Side::New),
-            Ok(Err(_)) | Err(_) => current.or(Some(Side::New)),
-        },
+        (phase, Side::New) if phase != Phase::Ended && current.is_some() && pair.old.is_open().await? => {
+            current
+        }
+        (_, Side::New) => Some(Side::New),
     })
 }
 
@@ -106,7 +104,7 @@ async fn serve(pair: &Pair<'_>, route: Option<Side>, listener: &TcpListener) {
             }
             Err(error) => {
                 log(&format!("cannot accept a client: {error}"));
-                sleep(10 * POLL).await;
+                sleep(RETRY_PAUSE).await;
             }
         }
         while connections.try_join_next().is_some() {}
@@ -127,5 +125,6 @@ async fn forward(mut client: TcpStream, members: Arc<[Target]>, dial_timeout: Du
 
 /// The pause between two reads of the pairing.
 pub(super) const POLL: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The most connections that the kernel keeps waiting.
 const MAX_WAITING: u32 = 4096;

@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) struct Replay<'a> {
-    follower: &'a Follower<'a>,
+pub(super) struct Replay<'a, 'p> {
+    follower: &'a Follower<'p>,
     source: &'a Cluster,
     target: &'a Cluster,
     events: Events<'a>,
@@ -34,8 +34,8 @@ struct Batch {
     bytes: usize,
 }
 
-impl<'a> Replay<'a> {
-    pub(super) async fn begin(follower: &'a Follower<'a>) -> Result<Replay<'a>> {
+impl<'a, 'p> Replay<'a, 'p> {
+    pub(super) async fn begin(follower: &'a Follower<'p>) -> Result<Replay<'a, 'p>> {
         let (source, target) = follower.source_and_target();
         let revision = resumable_revision(source, target).await?;
         Ok(Replay {
@@ -61,8 +61,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Brings the target to the revision and the leases that the source has now. Returns the target's revision.
-    pub(super) async fn catch_up(&mut self) -> Result<i64> {
+    /// Brings the target to the revision and the leases that the source has now.
+    pub(super) async fn catch_up(&mut self) -> Result<()> {
         // Leases without keys make no events. Those that are gone have lost their keys by the revision that is read next.
         self.leases = self.target.leases().await?;
         let living = self.source.leases().await?;
@@ -83,8 +83,7 @@ impl<'a> Replay<'a> {
                 self.leases.remove(&id);
             }
         }
-        self.target.apply(self.follower.epoch(), revocations).await?;
-        Ok(self.revision)
+        self.follower.apply(&revocations).await
     }
 
     /// Sends this revision, and with it those that have arrived already.
@@ -130,7 +129,7 @@ impl<'a> Replay<'a> {
         self.grant(&leases).await?;
         let (target, expected) = (self.target, self.revision + commands.len() as i64);
         let after = Some(Revision(self.revision));
-        let found = target.apply_after(self.follower.epoch(), after, commands).await?;
+        let found = target.apply(self.follower.epoch(), after, &commands).await?;
         if found != expected {
             // The comparison before the next attempt names the key.
             return Err(transient!(
@@ -147,7 +146,7 @@ impl<'a> Replay<'a> {
         let lacking = leases - &self.leases;
         let grants = self.source.grants(&lacking).await?;
         self.leases.extend(lacking);
-        self.target.apply(self.follower.epoch(), grants).await
+        self.follower.apply(&grants).await
     }
 
     fn report(&self, source_revision: i64) {

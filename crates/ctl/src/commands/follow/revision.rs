@@ -6,9 +6,9 @@ use crate::args::Keys;
 use bytes::Bytes;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_kv::Relation::{Equal, Greater, Less};
 use quorate_kv::{
-    Assign, Command, Compare, DeleteRange, KeyRange, LeaseId, Op, Operand, Put, Relation, Revision,
-    RevokeCause, Txn,
+    Assign, Command, Compare, DeleteRange, KeyRange, LeaseId, Op, Operand, Put, Revision, RevokeCause, Txn,
 };
 use std::collections::BTreeSet;
 
@@ -62,19 +62,13 @@ pub(super) async fn command(target: &Cluster, changes: &[KeyValue]) -> Result<Co
 
 /// The conditions that hold before a change and not after it. So a request that has timed out is not applied twice.
 fn guard(change: &KeyValue) -> Vec<Compare> {
-    let compare = |relation, operand| Compare {
+    let changed = |relation, revision| Compare {
         keys: KeyRange::Single(change.key.clone()),
         relation,
-        operand,
+        operand: Operand::Mod(Revision(revision)),
     };
-    let version = match is_deletion(change) {
-        true => compare(Relation::Greater, Operand::Version(0)),
-        false => compare(Relation::Equal, Operand::Version(change.version - 1)),
-    };
-    vec![
-        version,
-        compare(Relation::Less, Operand::Mod(Revision(change.mod_revision))),
-    ]
+    let existed = if change.version == 1 { Equal } else { Greater };
+    vec![changed(existed, 0), changed(Less, change.mod_revision)]
 }
 
 /// The lease whose end deletes these keys in this order, and no others.

@@ -8,7 +8,6 @@ use crate::connection::maintenance;
 use futures::future::LocalBoxFuture;
 use prost::Message;
 use quorate_etcd_api::EtcdError;
-use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_kv::{Access, AuthCommand, Command, KeyRange, PasswordHash, Permission, RoleName, UserName};
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,9 +69,20 @@ impl Users {
             *roles = roles
                 .iter()
                 .map(|role| role.trim_start_matches(SUSPENDED).to_owned())
+                .filter(|role| !role.is_empty())
                 .collect();
         }
         opened
+    }
+
+    /// Refuses a source with a name that [`Self::opened`] would remove.
+    pub(super) fn check_names(&self) -> Result<()> {
+        match *self == self.opened() {
+            true => Ok(()),
+            false => Err(transient!(
+                "the names {FOLLOWER} and {SUSPENDED}* are reserved: delete such users and roles"
+            )),
+        }
     }
 
     /// The commands that turn these users into `goal`. All is added before anything is removed.
@@ -240,23 +250,12 @@ impl Cluster {
 
     async fn permissions(&self, role: String) -> Result<BTreeMap<KeyRange, Access>> {
         let listed: AuthRoleGetResponse = self.call("Auth/RoleGet", &role).await?;
-        // Versions of etcd differ in what they list for root, which may do everything.
-        let permissions = listed
-            .perm
-            .into_iter()
-            .filter(|_| role != ROOT)
-            .map(|permission| {
-                let access = match permission.perm_type() {
-                    Type::Read => Access::Read,
-                    Type::Write => Access::Write,
-                    Type::Readwrite => Access::ReadWrite,
-                };
-                (
-                    KeyRange::parse_watch(permission.key, permission.range_end),
-                    access,
-                )
-            });
-        Ok(permissions.filter(|(keys, _)| !keys.is_empty()).collect())
+        let permissions = listed.perm.into_iter().filter_map(|permission| {
+            let keys = KeyRange::parse_watch(permission.key, permission.range_end);
+            // Versions of etcd differ in what they list for root, which may do everything.
+            (role != ROOT && !keys.is_empty()).then_some((keys, Access::from_wire(permission.perm_type)?))
+        });
+        Ok(permissions.collect())
     }
 
     async fn auth_status(&self) -> Result<(bool, Option<u64>)> {
