@@ -66,9 +66,12 @@ class Clients:
             thread.join()
 
     def write(self, way: str, nodes: list[Node]) -> None:
+        began = time.monotonic()
         for number, node in enumerate(itertools.cycle(nodes)):
-            if self.stopped.wait(0.03):
+            # etcd follows at the rate of one client, so all together must stay below that on a slow machine too.
+            if self.stopped.wait(min(0.03 + 6 * (time.monotonic() - began), 1)):
                 return
+            began = time.monotonic()
             key, newest = f"written/{way}/{number}", max((write.revision for write in self.writes[-9:]), default=0)
             with suppress(Unanswered):
                 answer = node.call("kv/put", {"key": encode(key), "value": encode(key), "lease": self.lease}, timeout=2)

@@ -141,6 +141,21 @@ def users(pair: Pair) -> None:
     same(pair)
 
 
+def late_login(pair: Pair) -> None:
+    """Authentication that is turned on later follows, and a relay that it locks out sends no write to the copy."""
+    pair.start("old")
+    pair.begin()
+    for command in ("user add root:secret", "user grant-role root root", "auth enable"):
+        pair.ctl("old", *command.split())
+    pair.follower.kill()
+    pair.login = ["--user", "root:secret"]
+    pair.follow()
+    pair.tools.wait("the relay to let go", lambda: "clients wait\n" in pair.relay.log())
+    pair.switch()
+    pair.refused("deadline exceeded", "ctl", "--endpoints", pair.relay.client_url, *pair.login, "put", "a", "b")
+    same(pair)
+
+
 def stops(pair: Pair, reason: str) -> None:
     expect("the follower ends with an error", pair.follower.wait_for_exit() == 1)
     expect(f"it says {reason}", reason in pair.follower.log())
@@ -165,13 +180,14 @@ def differences(pair: Pair) -> None:
 
 
 def stray_write(pair: Pair) -> None:
-    """A write that root makes at a closed etcd is found though the revisions match, and a restored copy follows again."""
+    """A write that root makes at a closed etcd is named, and a restored copy follows again."""
     pair.start("old")
     pair.begin()
     pair.switch()
     if pair.is_etcd:
         pair.follower.kill()
         pair.ctl("old", "put", "stray", "v")
+        pair.ctl("old", "put", "second", "v")
         pair.ctl("new", "put", "proper", "v")
         pair.follow()
         stops(pair, 'the old one has "stray"')
@@ -210,6 +226,7 @@ def mistakes(pair: Pair) -> None:
     pair.follower.kill()
     pair.ctl("old", "del", "a")
     pair.ctl("old", "put", "b", "1")
+    pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
     pair.ctl("old", "compaction", "4")
     pair.follow()
     stops(pair, "compacted up to revision 4")
@@ -246,4 +263,6 @@ def lost_new(pair: Pair) -> None:
     lose(pair, "new")
 
 
-SITUATIONS: list[Callable[[Pair], None]] = [shapes, leases, users, differences, stray_write, mistakes, lost_old, lost_new]
+SITUATIONS: list[Callable[[Pair], None]] = [
+    shapes, leases, users, late_login, differences, stray_write, mistakes, lost_old, lost_new,
+]

@@ -112,7 +112,13 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         output::print_error(warning);
     }
     let restored = interruptible(move |stop| Ok(checked.write(stop)?)).await?;
-    output::print(&shown(&restored, &member, output))
+    output::print(&shown(&restored, &member, output))?;
+    if follows {
+        output::print_error(
+            "this is a read-only copy: give it a free client port, then start `quorate ctl follow run`",
+        );
+    }
+    Ok(())
 }
 
 /// Runs a restore, which gives up once its flag is set. A signal ends the process only after what was written has been

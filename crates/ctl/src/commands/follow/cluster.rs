@@ -254,7 +254,7 @@ impl Cluster {
             }
             Err(problem) if problem.is_unimplemented() => {
                 return Err(fatal!(
-                    "{self} is not Quorate 0.2.1 or later: upgrade a Quorate first, and name an etcd with --old"
+                    "{self} is not Quorate 0.2.1 or later: name an etcd with --old, or upgrade a Quorate first"
                 ));
             }
             Err(problem) => return Err(problem),

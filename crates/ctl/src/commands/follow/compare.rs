@@ -24,6 +24,11 @@ impl Pair<'_> {
             limit: PAGE_KEYS,
             ..Keys::prefixed("").request()
         };
+        if revision < source.oldest_revision().await? {
+            return Err(transient!(
+                "{target} lags so far that {source} has compacted its revision: write or compact less"
+            ));
+        }
         let mut count = 0;
         loop {
             let new = self.new.range(request.clone()).await?;
@@ -49,7 +54,7 @@ impl Pair<'_> {
     }
 
     /// Compares the changes since a revision at which the clusters were equal. Returns the last revision that it has
-    /// compared, or `None` if that history is gone. `kept` has the watches of the last call, if that has succeeded.
+    /// compared, or `None` if that history is gone or the target is ahead. `kept` has the watches of the last call.
     pub(super) async fn compare_history<'a>(
         &'a self,
         source: Side,
@@ -57,7 +62,8 @@ impl Pair<'_> {
         kept: &mut Option<(Events<'a>, Events<'a>)>,
     ) -> Result<Option<i64>> {
         let (source, target) = self.source_and_target(source);
-        let last = common_revision(source, target).await?;
+        let (copied, newest) = (target.revision().await?, source.revision().await?);
+        let last = copied.min(newest);
         let (mut old, mut new) = match kept.take() {
             _ if last < equal => return Ok(None),
             Some(watches) => watches,
@@ -78,7 +84,7 @@ impl Pair<'_> {
             check_equal(revision, &old.next().await?, &new.next().await?)?;
         }
         *kept = Some((old, new));
-        Ok(Some(last))
+        Ok((copied <= newest).then_some(last))
     }
 
     /// Compares the times to live of the leases that both have. The replay sees to it that they have the same ones.

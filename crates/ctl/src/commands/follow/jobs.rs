@@ -14,7 +14,7 @@ impl Follower<'_> {
     /// `Following`: keeps the target equal, and proves it.
     pub(super) async fn follow(&self) -> Result<()> {
         let (source, target) = self.source_and_target();
-        log(&format!("{source} accepts writes, and {target} follows it"));
+        log(&format!("this process copies {source} to {target}"));
         let fence = async || self.pair.old.check_settled(&self.current()).await;
         let mut failures = 0;
         let users = async || {

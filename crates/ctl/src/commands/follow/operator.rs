@@ -27,7 +27,10 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
     let (source, target, lag) = (now.source(), now.source().other(), now.lag());
     let is_switching = now.phase() != Phase::Following;
     let mut lines = vec![match is_switching {
-        true => format!("A switch is under way. So far the {source} cluster is the source."),
+        true => format!("A switch is under way, and clients may wait. The {source} cluster is the source."),
+        false if !now.problems.is_empty() => {
+            format!("The {source} cluster accepts writes. The lag is unknown.")
+        }
         false => format!("The {source} cluster accepts writes. The {target} one lags by {lag} revisions."),
     }];
     if let (Some(since), revision) = (now.equal_since.map(date), now.equal_revision) {
@@ -62,7 +65,8 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
 }
 
 pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
-    let compared = pair.compare_keys(pair.pairing().await?.source()).await;
+    let (source, _) = pair.source_and_target(pair.pairing().await?.source());
+    let compared = pair.compare_keys(source.side).await;
     let mut now = pair.pairing().await?;
     if now.phase() == Phase::Following && compared.as_ref().is_err_and(|problem| problem.is_fatal) {
         // The follower must compare all keys before it calls them equal again, or switches.
@@ -71,7 +75,10 @@ pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
     }
     let (revision, keys) = compared?;
     pair.compare_leases().await?;
-    Ok(format!("All {keys} keys are equal at revision {revision}."))
+    let newest = source.revision().await?;
+    Ok(format!(
+        "All {keys} keys are equal at revision {revision}, and {source} is at {newest}."
+    ))
 }
 
 pub(super) async fn switch(pair: &Pair<'_>, to: Side) -> Result<String> {
@@ -157,6 +164,11 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         pair.old.expect_id(stored.old_id)?;
     }
     let revision = kept.revision().await?;
+    if has_partner && other.revision().await.is_ok_and(|newest| newest > revision) {
+        return Err(fatal!(
+            "{other} runs and has later writes: switch instead, or stop its members to give those up"
+        ));
+    }
     let closed = match keep {
         _ if !has_partner => Err(fatal!("it does not answer, or was never paired")),
         Side::Old => pair.new.store(stored.epoch, end.clone()).await,

@@ -2,7 +2,7 @@
 //!
 //! - It passes bytes on and reads none, so TLS and logins stay between the client and the member.
 //! - During a switch it closes its connections and lets new ones wait. Clients take that for the restart of a member.
-//! - No write depends on it for safety, because the other cluster refuses writes by itself.
+//! - If it lags, the other cluster refuses the writes by itself, except those of root at an etcd.
 
 use super::pair::Pair;
 use super::problem::{Result, fatal, log};
@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> {
     let listener =
         listen(address).map_err(|error| fatal!("cannot listen on {address}: {error}; change --listen"))?;
+    log("clients wait until the new cluster is a copy of the old one, and one of them accepts writes");
     let mut route = None;
     loop {
         route = select! {
@@ -64,6 +65,8 @@ async fn next_route(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Sid
                 // The old cluster's clients must not depend on the new one. But only the pairing leads back from that.
                 match pair.old.is_open().await {
                     Ok(is_open) if current != Some(Side::New) => is_open.then_some(Side::Old),
+                    // A closed etcd accepts the writes of root, so a relay that is locked out must not stay there.
+                    Err(problem) if problem.is_of_login() && current == Some(Side::Old) => None,
                     Ok(_) | Err(_) => current,
                 }
             }
