@@ -66,10 +66,8 @@ class Clients:
             thread.join()
 
     def write(self, way: str, nodes: list[Node]) -> None:
-        began = time.monotonic()
         for number, node in enumerate(itertools.cycle(nodes)):
-            # etcd follows at the rate of one client, so all together must stay below that on a slow machine too.
-            if self.stopped.wait(min(0.03 + 6 * (time.monotonic() - began), 1)):
+            if self.stopped.wait(0.03):
                 return
             began = time.monotonic()
             key, newest = f"written/{way}/{number}", max((write.revision for write in self.writes[-9:]), default=0)
@@ -81,6 +79,8 @@ class Clients:
                 if way == "relay":
                     # A late request of the follower must not bring a deleted key back.
                     node.call("kv/deleterange" if number % 2 else "kv/put", {"key": encode("flicker")}, timeout=2)
+                # etcd follows at the rate of one client, so all together must stay below that on a slow machine too.
+                self.stopped.wait(min(4 * (time.monotonic() - began), 1))
 
     def progress(self) -> None:
         start, ways = len(self.writes), {"relay", self.pair.source}
