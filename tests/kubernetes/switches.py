@@ -109,6 +109,9 @@ class Load:
 def start_stores(pair: Pair) -> None:
     for node in pair.old.listed + pair.new.listed:
         node.flags.append(PROGRESS_FLAG)
+    for node in pair.old.listed:
+        # A compaction stalls etcd for longer than the lease lasts, if it must read 1 GB that the kernel has dropped from its cache.
+        node.flags.append("--experimental-memory-mlock")
     pair.start("old")
     pair.restore(pair.save())
     pair.follow()
