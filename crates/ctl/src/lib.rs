@@ -5,7 +5,7 @@
 //! - Errors are a line `Error: ...` on standard error. Wrong arguments are exit code 128, an unknown flag is 1.
 //! - The beginning of a command's name is enough, if no other command begins so: `mem li`.
 //! - Keys and values are bytes: arguments need not be text.
-//! - It talks to any server of etcd's API, and knows no more of Quorate's than etcdctl does. The [`Program`] around it
+//! - It talks to any server of etcd's API, and knows nothing of a snapshot's contents. The [`Program`] around it
 //!   does what needs such knowledge: it restores snapshots and sums them up (docs/internals/adr/0018-ctl.md).
 //!
 //! Unix sockets with TLS are not supported, nor is `migrate`, which turned etcd's v2 data into v3's.
