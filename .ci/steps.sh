@@ -197,7 +197,7 @@ step_backups() {
 
 # Quorate follows an etcd and another Quorate, finds differences, and switches under faults.
 step_follow() {
-    needs etcdctl:etcd-client etcd:etcd-server && build_release || return
+    needs etcdctl:etcd-client etcd:etcd-server faketime && build_release || return
     check "following etcd" timeout 900 tests/follow/follow_trials.py "$quorate" "$(command -v etcd)"
     check "following Quorate" timeout 900 tests/follow/follow_trials.py "$quorate" "$quorate"
 }

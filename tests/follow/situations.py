@@ -1,9 +1,11 @@
 """What following must carry, find and refuse. Each function gets two clusters of one member that do not run yet."""
 
 import json
+import os
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 
 from launcher import Failure, Json, Node, encode
 from pairs import OTHER, Pair
@@ -98,6 +100,26 @@ def leases(pair: Pair) -> None:
     client.kill()
     pair.tools.wait("the lease to expire", lambda: not pair.ctl("new", "get", "held"))
     same(pair)
+
+
+def regranted_lease(pair: Pair) -> None:
+    """A lease with two times to live is reported until it ends, and the keys are still compared when that is due."""
+    library = os.environ.get("LIBFAKETIME") or next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    expect("libfaketime is installed", library)
+    pair.start("old")
+    pair.old.listed[0].call("lease/grant", {"ID": 7, "TTL": 700})
+    pair.begin()
+    pair.follower.kill()
+    pair.ctl("old", "lease", "revoke", "7")
+    pair.old.listed[0].call("lease/grant", {"ID": 7, "TTL": 800})
+    later = {"LD_PRELOAD": str(library), "FAKETIME": "+1h", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_DISABLE_SHM": "1"}
+    pair.follower.spawn([str(pair.quorate), *pair.words("run")], pair.new.variables() | later)
+    pair.tools.wait("the report", lambda: "lease 7 lasts 800 s" in pair.run(*pair.words("status")).stdout)
+    expect("the keys were compared", "keys are equal" in pair.follower.log())
+    pair.refused("still accepts the writes: lease 7", *pair.words("switch", "--to", "new"))
+    pair.ctl("old", "lease", "revoke", "7")
+    same(pair)
+    pair.switch()
 
 
 def users(pair: Pair) -> None:
@@ -234,6 +256,26 @@ def mistakes(pair: Pair) -> None:
     expect("health knows", "has a problem" in pair.ctl("new", "endpoint", "health"))
 
 
+def second_pair(pair: Pair) -> None:
+    """The end of one pair does not open an old cluster that another pair has closed."""
+    pair.start("old")
+    pair.begin()
+    pair.follower.kill()
+    pair.new.kill_all()
+    pair.succeed(*pair.words("end", "--keep", "old", "--force"))
+    with closing(Pair(pair.quorate, pair.old.binary, pair.folder / "other", 1)) as other:
+        other.sides["old"] = pair.old
+        other.begin()
+        if pair.is_etcd:
+            # This leaves the alarm that etcd has during a switch.
+            other.succeed(*other.words("end", "--keep", "new", "--force"))
+        else:
+            other.switch()
+    pair.start("new")
+    pair.succeed(*pair.words("end", "--keep", "old"))
+    pair.refused("corrupt cluster" if pair.is_etcd else "read-only copy", *pair.at("old"), "put", "a", "b")
+
+
 def lose(pair: Pair, lost: str) -> None:
     pair.start("old")
     pair.begin()
@@ -264,5 +306,5 @@ def lost_new(pair: Pair) -> None:
 
 
 SITUATIONS: list[Callable[[Pair], None]] = [
-    shapes, leases, users, late_login, differences, stray_write, mistakes, lost_old, lost_new,
+    shapes, leases, regranted_lease, users, late_login, differences, stray_write, mistakes, second_pair, lost_old, lost_new,
 ]

@@ -36,7 +36,7 @@ impl Cluster {
         }
         let own = alarm_id(pairing) & !EPOCH_BITS..=alarm_id(pairing);
         for id in self.freezes().await? {
-            if own.contains(&id) || !pairing.is_active() {
+            if own.contains(&id) || !has_partner(pairing) {
                 self.alarm(AlarmAction::Deactivate, id).await?;
             }
         }
@@ -106,16 +106,22 @@ impl Cluster {
     async fn copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {
         let (stored, mut copy) = (self.pairing().await?, pairing.clone());
         copy.is_closed = writable == Side::New;
-        if !pairing.is_active() {
+        let is_of_another = stored.is_active() && has_partner(pairing) && stored.new_id != pairing.new_id;
+        if !pairing.is_active() && !is_of_another {
             // The end overrules every follower, even one whose epoch the operator could not read.
             copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
-        } else if stored.epoch > pairing.epoch || (stored.is_active() && stored.new_id != pairing.new_id) {
+        } else if stored.epoch > pairing.epoch || is_of_another {
             return Err(transient!(
                 "{self} has a later follower, or following was ended there"
             ));
         }
         self.store(stored.epoch, copy).await
     }
+}
+
+/// False after a forced end that could not read the pairing. Only such an end overrules the followers of all pairs.
+pub(super) fn has_partner(pairing: &Pairing) -> bool {
+    pairing.old_id != pairing.new_id
 }
 
 fn alarm_id(pairing: &Pairing) -> u64 {

@@ -24,12 +24,14 @@ impl Follower<'_> {
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
             outcome
         };
+        let mut are_leases_due = false;
+        let keys = async || self.compare_all_if_due(&mut are_leases_due).await;
         Err(select! {
             problem = self.replay() => problem,
             problem = self.repeat("fence", OFTEN, fence) => problem,
             problem = self.repeat("history", OFTEN, async || self.compare_and_compact().await) => problem,
             problem = self.repeat("users", SELDOM, users) => problem,
-            problem = self.repeat("keys", SELDOM, async || self.compare_all_if_due().await) => problem,
+            problem = self.repeat("keys", SELDOM, keys) => problem,
         })
     }
 
@@ -155,14 +157,18 @@ impl Follower<'_> {
         }
     }
 
-    /// Finds what has changed without a revision, as by a damaged disk.
-    async fn compare_all_if_due(&self) -> Result<()> {
+    /// Finds what has changed without a revision, as by a damaged disk. The leases stay due while they differ.
+    async fn compare_all_if_due(&self, are_leases_due: &mut bool) -> Result<()> {
         if unix_time().abs_diff(self.current().compared_at) >= COMPARE_EVERY_SECS {
-            self.pair.compare_leases().await?;
             let (revision, keys) = self.pair.compare_keys(self.source()).await?;
             log(&format!("all {keys} keys are equal at revision {revision}"));
             self.pairing.borrow_mut().compared_at = unix_time();
             self.source_and_target().0.forget_passwords();
+            *are_leases_due = true;
+        }
+        if *are_leases_due {
+            self.pair.compare_leases().await?;
+            *are_leases_due = false;
         }
         Ok(())
     }

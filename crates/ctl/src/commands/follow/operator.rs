@@ -158,7 +158,7 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         stored => stored.unwrap_or_default(),
     };
     let ((kept, other), end) = (pair.source_and_target(keep), ended(&stored, keep));
-    let has_partner = stored.old_id != stored.new_id;
+    let has_partner = super::fence::has_partner(&stored);
     if has_partner {
         pair.new.expect_id(stored.new_id)?;
         pair.old.expect_id(stored.old_id)?;
