@@ -205,7 +205,7 @@ def main(quorate: str, etcd: str, logs: str, megabytes: str, rounds: str, rate: 
             large_secrets.create(secrets, f"s{number}")
         hold_lease(pair)
         results = switch_under_load(pair, int(rounds), int(rate))
-        results.append(check("all Secrets are unchanged", count - large_secrets.unchanged(secrets, {"limit": "500"})))
+        results.append(check("all Secrets are unchanged", count - large_secrets.unchanged(secrets, {"limit": "50"})))
         for cluster in pair.sides.values():
             cluster.check()
     return int(not all(results))

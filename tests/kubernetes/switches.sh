@@ -29,7 +29,8 @@ until "$program" ctl get any >/dev/null 2>&1; do
     sleep 1
 done
 # No event may expire during the run. The lag, and a comparison of all keys, must fit between two compactions.
-start_api_server "the API server is ready" --event-ttl=24h --etcd-compaction-interval=$((30 + megabytes / 20))s
+# Go would let the API server grow to twice its caches, for which the six members leave no room.
+GOMEMLIMIT=8GiB start_api_server "the API server is ready" --event-ttl=24h --etcd-compaction-interval=$((30 + megabytes / 20))s
 daemon controllers kube-controller-manager --kubeconfig="$KUBECONFIG" --secure-port=0 --root-ca-file=/etc/kubernetes/pki/ca.crt
 controllers=$!
 start_kubelet --kubeconfig="$KUBECONFIG" </dev/null
