@@ -267,7 +267,8 @@ await visit(
 await visit("a bad command and a bad link are explained", LED, {}, async () => {
   await type("kill n9");
   await see("#toast", "there is no node n9");
-  await page.goto(`${server.address}#do=5:fly`);
+  // The page rewrites its address meanwhile, and in Firefox `goto` can then wait forever.
+  await page.evaluate(() => (location.hash = "do=5:fly"));
   await see("dialog", 'command 1: there is no command "fly"');
 });
 
