@@ -267,7 +267,7 @@ await visit(
 await visit("a bad command and a bad link are explained", LED, {}, async () => {
   await type("kill n9");
   await see("#toast", "there is no node n9");
-  // The page rewrites its address meanwhile, and in Firefox `goto` can then wait forever.
+  // In Firefox, `goto` can wait forever if only the fragment changes.
   await page.evaluate(() => (location.hash = "do=5:fly"));
   await see("dialog", 'command 1: there is no command "fly"');
 });
