@@ -9,6 +9,9 @@ tally=$scratch/tally
 background=()
 touch "$tally"
 
+# With huge pages in its allocator, rustc takes almost a tenth less time. Quorate's allocator ignores this variable.
+[ ! -d /sys/kernel/mm/transparent_hugepage ] || export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
+
 cleanup() {
     local job
     for job in "${background[@]}"; do { kill -- "-$job" 2>/dev/null && wait "$job"; } || true; done
