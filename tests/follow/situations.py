@@ -256,24 +256,57 @@ def mistakes(pair: Pair) -> None:
     expect("health knows", "has a problem" in pair.ctl("new", "endpoint", "health"))
 
 
-def second_pair(pair: Pair) -> None:
-    """The end of one pair does not open an old cluster that another pair has closed."""
-    pair.start("old")
-    pair.begin()
+def replace_partner(pair: Pair, *closing_words: str) -> None:
+    """While the new cluster is down, a second one is paired with the old cluster, and closes it."""
     pair.follower.kill()
     pair.new.kill_all()
     pair.succeed(*pair.words("end", "--keep", "old", "--force"))
     with closing(Pair(pair.quorate, pair.old.binary, pair.folder / "other", 1)) as other:
         other.sides["old"] = pair.old
         other.begin()
-        if pair.is_etcd:
-            # This leaves the alarm that etcd has during a switch.
-            other.succeed(*other.words("end", "--keep", "new", "--force"))
-        else:
-            other.switch()
+        other.succeed(*other.words(*closing_words))
     pair.start("new")
+
+
+def opens_only_alone(pair: Pair, etcd_refusal: str) -> None:
+    force, put = pair.words("end", "--keep", "old", "--force"), [*pair.at("old"), "put", "a", "b"]
+    pair.refused("has another partner", *force)
+    pair.refused(etcd_refusal if pair.is_etcd else "read-only copy", *put)
+    pair.new.kill_all()
+    pair.succeed(*force)
+    pair.succeed(*put)
+
+
+def second_pair(pair: Pair) -> None:
+    """A pair that had closed the old cluster does not open it after another pair has switched."""
+    pair.start("old")
+    pair.begin()
+    pair.switch()
+    replace_partner(pair, "switch", "--to", "new")
+    opens_only_alone(pair, "user name is empty")
+
+
+def ended_second_pair(pair: Pair) -> None:
+    """The end of one pair does not open an old cluster that the end of another has left closed."""
+    pair.start("old")
+    pair.begin()
+    # This leaves the alarm that etcd has during a switch.
+    replace_partner(pair, "end", "--keep", "new", "--force")
     pair.succeed(*pair.words("end", "--keep", "old"))
-    pair.refused("corrupt cluster" if pair.is_etcd else "read-only copy", *pair.at("old"), "put", "a", "b")
+    opens_only_alone(pair, "corrupt cluster")
+
+
+def forced_return(pair: Pair) -> None:
+    """A forced end opens the old cluster that its own pair has closed, and can be repeated."""
+    pair.start("old")
+    pair.begin()
+    pair.switch()
+    pair.follower.kill()
+    for _ in range(2):
+        pair.succeed(*pair.words("end", "--keep", "old", "--force"))
+        pair.succeed(*pair.at("old"), "put", "a", "b")
+        pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+    expect("no role is left", "quorate" not in pair.succeed(*pair.at("old"), "role", "list"))
 
 
 def lose(pair: Pair, lost: str) -> None:
@@ -306,5 +339,6 @@ def lost_new(pair: Pair) -> None:
 
 
 SITUATIONS: list[Callable[[Pair], None]] = [
-    shapes, leases, regranted_lease, users, late_login, differences, stray_write, mistakes, second_pair, lost_old, lost_new,
+    shapes, leases, regranted_lease, users, late_login, differences, stray_write, mistakes, second_pair, ended_second_pair,
+    forced_return, lost_old, lost_new,
 ]

@@ -49,10 +49,13 @@ impl Cluster {
         // A switch that was refused has changed no users. They may be closed for a third cluster.
         if pairing.refusal.is_none() && self.is_etcd().await? {
             let users = self.users().await?;
-            let goal = if pairing.source() == Side::Old {
-                users.opened()
-            } else {
-                users.closed()
+            let is_foreign = |id: &u64| id & !EPOCH_BITS != alarm_id(pairing) & !EPOCH_BITS;
+            let is_taken =
+                users.is_closed_for_another(pairing.new_id) || self.freezes().await?.iter().any(is_foreign);
+            let goal = match pairing.source() {
+                Side::Old if is_taken && has_partner(pairing) => return Err(transient!("{self} {TAKEN}")),
+                Side::Old => users.opened(),
+                Side::New => users.closed(pairing.new_id),
             };
             self.apply(pairing.epoch, None, &users.changes(&goal)).await?;
         }
@@ -106,13 +109,16 @@ impl Cluster {
     async fn copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {
         let (stored, mut copy) = (self.pairing().await?, pairing.clone());
         copy.is_closed = writable == Side::New;
-        let is_of_another = stored.is_active() && has_partner(pairing) && stored.new_id != pairing.new_id;
-        if !pairing.is_active() && !is_of_another {
+        // A cluster that another pair has left closed may follow again, but an end must not open it.
+        let is_taken = stored.is_active() || (stored.is_closed && !pairing.is_active());
+        if is_taken && has_partner(pairing) && stored.new_id != pairing.new_id {
+            return Err(transient!("{self} {TAKEN}"));
+        } else if !pairing.is_active() {
             // The end overrules every follower, even one whose epoch the operator could not read.
             copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
-        } else if stored.epoch > pairing.epoch || is_of_another {
+        } else if stored.epoch > pairing.epoch {
             return Err(transient!(
-                "{self} has a later follower, or following was ended there"
+                "{self} has a later follower, or following was ended there: if this lasts, run `quorate ctl follow end`"
             ));
         }
         self.store(stored.epoch, copy).await
@@ -128,6 +134,7 @@ fn alarm_id(pairing: &Pairing) -> u64 {
     ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & EPOCH_BITS
 }
 
+const TAKEN: &str = "has another partner: see docs/3-run/migrating.md#when-something-fails";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;
 /// More epochs than a follower goes through before it finds the cluster open.

@@ -181,7 +181,7 @@ impl Follower<'_> {
         self.pair.old.check_settled(&self.current()).await?;
         wanted.check_names()?;
         let mut goal = match target.is_etcd().await? {
-            true => wanted.closed(),
+            true => wanted.closed(self.current().new_id),
             false => wanted.clone(),
         };
         if found.revision.is_none() {

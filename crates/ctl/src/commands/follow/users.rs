@@ -34,9 +34,10 @@ pub(super) struct Users {
 
 impl Users {
     /// The same users in an etcd that only those with the role root can use. Each other role of a user is replaced by
-    /// an empty one that has its name, so that [`Self::opened`] needs nothing else.
-    pub(super) fn closed(&self) -> Users {
+    /// an empty one that has its name, so that [`Self::opened`] needs nothing else. One more role names the partner.
+    pub(super) fn closed(&self, partner_id: u64) -> Users {
         let mut closed = self.opened();
+        closed.roles.entry(partner_role(partner_id)).or_default();
         closed.roles.entry(FOLLOWER.to_owned()).or_default();
         for roles in closed.users.values_mut().filter(|roles| !roles.contains(ROOT)) {
             *roles = roles.iter().map(|role| format!("{SUSPENDED}{role}")).collect();
@@ -57,6 +58,11 @@ impl Users {
         closed
     }
 
+    pub(super) fn is_closed_for_another(&self, partner_id: u64) -> bool {
+        let is_other = |role: &String| role.starts_with(FOLLOWER) && *role != partner_role(partner_id);
+        self.roles.keys().filter(|role| *role != FOLLOWER).any(is_other)
+    }
+
     /// Undoes [`Self::closed`], also where it or its undoing was interrupted.
     pub(super) fn opened(&self) -> Users {
         let mut opened = self.clone();
@@ -64,7 +70,7 @@ impl Users {
         opened.users.retain(|_, roles| !roles.contains(FOLLOWER));
         opened
             .roles
-            .retain(|role, _| role != FOLLOWER && !role.starts_with(SUSPENDED));
+            .retain(|role, _| !role.starts_with(FOLLOWER) && !role.starts_with(SUSPENDED));
         for roles in opened.users.values_mut() {
             *roles = roles
                 .iter()
@@ -80,7 +86,7 @@ impl Users {
         match *self == self.opened() {
             true => Ok(()),
             false => Err(transient!(
-                "the names {FOLLOWER} and {SUSPENDED}* are reserved: delete such users and roles"
+                "the names {FOLLOWER}* and {SUSPENDED}* are reserved: delete such users and roles"
             )),
         }
     }
@@ -166,6 +172,10 @@ impl Users {
     fn access(&self, role: &str, keys: &KeyRange) -> Option<Access> {
         self.roles.get(role)?.get(keys).copied()
     }
+}
+
+fn partner_role(id: u64) -> String {
+    format!("{FOLLOWER}:{id:x}")
 }
 
 fn only_in<'a, T>(
