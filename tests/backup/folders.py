@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import signal
 import subprocess
 from contextlib import suppress
 from functools import partial
@@ -98,7 +99,7 @@ def no_hard_links(trial: Trial) -> None:
         store.delete("file")
         cluster = trial.cluster(store)
         cluster.begin("abc", "--backup-retention", "6s")
-        each_leads(cluster)
+        each_leads(cluster, written_in_place=store.path)
         other = trial.cluster(store)
         other.enlist("a")
         is_refused(other, "a folder of its own")
@@ -154,7 +155,21 @@ def several_users(trial: Trial) -> None:
     succeed([*as_user(operator), *restore], {})
 
 
-def each_leads(cluster: BackedCluster) -> None:
+def freeze_between_objects(cluster: BackedCluster, folder: Path) -> bool:
+    """Freezes all members, unless one has a file of the folder open."""
+    pids = [node.process.pid for node in cluster.listed if node.process]
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+    files = [link.readlink() for pid in pids for link in Path(f"/proc/{pid}/fd").iterdir()]
+    if not any(file.is_relative_to(folder.resolve()) for file in files):
+        return True
+    for pid in pids:
+        os.kill(pid, signal.SIGCONT)
+    return False
+
+
+def each_leads(cluster: BackedCluster, written_in_place: Path | None = None) -> None:
     """Lets each member lead until it has deleted the full copies of the one before, and restores the last state."""
     for node in cluster.listed:
         cluster.move_leader(node)
@@ -168,6 +183,9 @@ def each_leads(cluster: BackedCluster) -> None:
     last = cluster.wait_until_safe()
     cluster.wait_for_no_finding()
     state = read_state(cluster, cluster.leader(), last)
+    if written_in_place:
+        # A kill in the middle of an object would cut it short, which `verify` rightly reports.
+        cluster.wait("a pause between objects", partial(freeze_between_objects, cluster, written_in_place))
     cluster.kill_all()
     cluster.backup("verify")
     Restorer(cluster).check(Way.DIRECTORY, last, state)
