@@ -117,6 +117,8 @@ def regranted_lease(pair: Pair) -> None:
     pair.tools.wait("the report", lambda: "lease 7 lasts 800 s" in pair.run(*pair.words("status")).stdout)
     expect("the keys were compared", "keys are equal" in pair.follower.log())
     pair.refused("still accepts the writes: lease 7", *pair.words("switch", "--to", "new"))
+    for _ in range(3):
+        pair.refused("lease 7 lasts 800 s", *pair.words("status"))
     pair.ctl("old", "lease", "revoke", "7")
     same(pair)
     pair.switch()
@@ -309,6 +311,40 @@ def forced_return(pair: Pair) -> None:
     expect("no role is left", "quorate" not in pair.succeed(*pair.at("old"), "role", "list"))
 
 
+def early_force(pair: Pair) -> None:
+    """A copy that has never followed is not opened beside an old cluster with later writes."""
+    pair.start("old")
+    pair.restore(pair.save())
+    pair.ctl("old", "put", "a", "b")
+    pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
+    pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+
+
+def taken_copy(pair: Pair) -> None:
+    """A second new cluster does not take the copy of the first for its own."""
+    pair.start("old")
+    pair.begin()
+    pair.switch()
+    with closing(Pair(pair.quorate, pair.old.binary, pair.folder / "other", 1)) as other:
+        other.sides["old"] = pair.old
+        other.restore(pair.save("new"), flags=[])
+        other.refused("has another partner", *other.words("run", "--reverse"))
+    pair.switch()
+
+
+def lost_copy(pair: Pair) -> None:
+    """After a forced end, a new copy follows in place of one that is lost."""
+    pair.start("old")
+    pair.begin()
+    pair.follower.kill()
+    pair.relay.kill()
+    pair.new.kill_all()
+    pair.succeed(*pair.words("end", "--keep", "old", "--force"))
+    pair.ctl("old", "put", "a", "b")
+    pair.begin()
+    pair.switch()
+
+
 def lose(pair: Pair, lost: str) -> None:
     pair.start("old")
     pair.begin()
@@ -334,11 +370,16 @@ def lost_old(pair: Pair) -> None:
 
 
 def lost_new(pair: Pair) -> None:
-    """The old cluster is opened by force, without the new one."""
+    """The old cluster is opened by force, without the new one. When that returns, no end chooses its outdated data."""
     lose(pair, "new")
+    pair.refused("opened by force", *pair.words("end", "--keep", "new"))
+    pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
+    pair.succeed(*pair.words("end", "--keep", "old", "--force"))
+    pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+    pair.succeed(*pair.at("old"), "put", "a", "b")
 
 
 SITUATIONS: list[Callable[[Pair], None]] = [
     shapes, leases, regranted_lease, users, late_login, differences, stray_write, mistakes, second_pair, ended_second_pair,
-    forced_return, lost_old, lost_new,
+    forced_return, early_force, taken_copy, lost_copy, lost_old, lost_new,
 ]

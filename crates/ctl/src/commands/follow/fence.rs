@@ -76,9 +76,7 @@ impl Cluster {
 
     async fn check_not_forced_open(&self, pairing: &Pairing) -> Result<()> {
         match pairing.source() == Side::New && self.is_open().await? {
-            true => Err(fatal!(
-                "{self} was opened by force, so both accept writes: choose one with `quorate ctl follow end --force`"
-            )),
+            true => Err(fatal!("{self} {FORCED_OPEN}")),
             false => Ok(()),
         }
     }
@@ -110,22 +108,23 @@ impl Cluster {
         let (stored, mut copy) = (self.pairing().await?, pairing.clone());
         copy.is_closed = writable == Side::New;
         // A cluster that another pair has left closed may follow again, but an end must not open it.
-        let is_taken = stored.is_active() || (stored.is_closed && !pairing.is_active());
-        if is_taken && has_partner(pairing) && stored.new_id != pairing.new_id {
+        let is_bound = stored.is_active() || (stored.is_closed && !pairing.is_active());
+        if is_bound && has_partner(pairing) && stored.new_id != pairing.new_id {
             return Err(transient!("{self} {TAKEN}"));
         } else if !pairing.is_active() {
             // The end overrules every follower, even one whose epoch the operator could not read.
             copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
         } else if stored.epoch > pairing.epoch {
             return Err(transient!(
-                "{self} has a later follower, or following was ended there: if this lasts, run `quorate ctl follow end`"
+                "{self} has a later follower, or following was ended there: if this lasts, run `quorate ctl follow end --force`"
             ));
         }
         self.store(stored.epoch, copy).await
     }
 }
 
-/// False after a forced end that could not read the pairing. Only such an end overrules the followers of all pairs.
+/// True if the pairing names two clusters. That of a forced end names none if the new cluster does not answer or was
+/// never paired. Only such an end overrules the followers of all pairs.
 pub(super) fn has_partner(pairing: &Pairing) -> bool {
     pairing.old_id != pairing.new_id
 }
@@ -134,7 +133,9 @@ fn alarm_id(pairing: &Pairing) -> u64 {
     ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & EPOCH_BITS
 }
 
-const TAKEN: &str = "has another partner: see docs/3-run/migrating.md#when-something-fails";
+pub(super) const FORCED_OPEN: &str =
+    "was opened by force, so both accept writes: choose one with `quorate ctl follow end --force`";
+pub(super) const TAKEN: &str = "has another partner: see docs/3-run/migrating.md#when-something-fails";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;
 /// More epochs than a follower goes through before it finds the cluster open.

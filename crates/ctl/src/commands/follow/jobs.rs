@@ -24,7 +24,8 @@ impl Follower<'_> {
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
             outcome
         };
-        let mut are_leases_due = false;
+        // They may have differed before this phase began.
+        let mut are_leases_due = true;
         let keys = async || self.compare_all_if_due(&mut are_leases_due).await;
         Err(select! {
             problem = self.replay() => problem,

@@ -1,6 +1,7 @@
 //! The commands that an operator runs beside the follower. Each returns the sentence that it prints.
 
 use super::cluster::Cluster;
+use super::fence::{FORCED_OPEN, has_partner};
 use super::follower::{Follower, TAKEOVER_TIMEOUT, is_stale};
 use super::pair::Pair;
 use super::problem::{Result, date, fatal, log};
@@ -139,6 +140,10 @@ pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
             "the {keep} cluster may lack writes: switch to it first, or add --force if the other one is lost"
         ));
     }
+    // A lost copy does not prevent the end.
+    if keep == Side::New && pair.old.is_open().await.unwrap_or(false) {
+        return Err(fatal!("{} {FORCED_OPEN}", pair.old));
+    }
     pair.new.store(stored.epoch, ended(&stored, keep)).await?;
     if let Err(problem) = pair.old.unfreeze(&ended(&stored, keep)).await {
         log(&format!("the old cluster does not know of the end: {problem}"));
@@ -158,19 +163,18 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         stored => stored.unwrap_or_default(),
     };
     let ((kept, other), end) = (pair.source_and_target(keep), ended(&stored, keep));
-    let has_partner = super::fence::has_partner(&stored);
-    if has_partner {
+    if has_partner(&stored) {
         pair.new.expect_id(stored.new_id)?;
         pair.old.expect_id(stored.old_id)?;
     }
     let revision = kept.revision().await?;
-    if has_partner && other.revision().await.is_ok_and(|newest| newest > revision) {
+    if other.revision().await.is_ok_and(|newest| newest > revision) {
         return Err(fatal!(
             "{other} runs and has later writes: switch instead, or stop its members to give those up"
         ));
     }
     let closed = match keep {
-        _ if !has_partner => Err(fatal!("it does not answer, or was never paired")),
+        _ if !has_partner(&stored) => Err(fatal!("it does not answer, or was never paired")),
         Side::Old => pair.new.store(stored.epoch, end.clone()).await,
         Side::New => pair.old.freeze(&end).await,
     };

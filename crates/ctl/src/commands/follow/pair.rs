@@ -1,6 +1,7 @@
 //! The two clusters, and the checks before one begins to follow the other.
 
 use super::cluster::Cluster;
+use super::fence::TAKEN;
 use super::problem::{Result, fatal, log, unix_time};
 use super::replay::resumable_revision;
 use super::users::ReadHashes;
@@ -53,10 +54,9 @@ impl Pair<'_> {
         if old_id == new_id {
             return Err(fatal!("--old and --endpoints name the same cluster"));
         }
-        if of_old.is_active() && of_old.new_id != new_id {
-            return Err(fatal!(
-                "the old cluster has another partner: end that with `quorate ctl follow end`"
-            ));
+        let is_taken = of_old.is_active() && of_old.new_id != new_id;
+        if is_taken || self.old.users().await?.is_closed_for_another(new_id) {
+            return Err(fatal!("{} {TAKEN}", self.old));
         }
         self.check_roles(&stored, source).await?;
         self.check_quota(source, source.other()).await?;

@@ -86,7 +86,7 @@ impl Users {
         match *self == self.opened() {
             true => Ok(()),
             false => Err(transient!(
-                "the names {FOLLOWER}* and {SUSPENDED}* are reserved: delete such users and roles"
+                "the user {FOLLOWER} and the roles {FOLLOWER}* and {SUSPENDED}* are reserved: delete them"
             )),
         }
     }
