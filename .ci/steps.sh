@@ -204,12 +204,14 @@ step_follow() {
 
 # A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
 step_continuous_backup() {
-    needs_s3 && build_release && check "continuous backup" timeout 900 tests/backup/backup_trials.py "$quorate"
+    needs etcdctl:etcd-client etcd:etcd-server && needs_s3 && build_release || return
+    check "continuous backup" timeout 900 tests/backup/backup_trials.py "$quorate"
 }
 
 # All trials of the continuous backup with a folder, S3 and Azure's emulator, and beside release 0.2.0.
 step_backup_stores() {
-    needs npm:nodejs,npm faketime rclone fusermount3:fuse3 openssl ssh-keygen:openssh-client && needs_s3 || return
+    needs etcdctl:etcd-client etcd:etcd-server npm:nodejs,npm faketime rclone fusermount3:fuse3 || return
+    needs openssl ssh-keygen:openssh-client && needs_s3 || return
     local azurite=$target/programs/azurite
     [ -d "$azurite" ] || check "npm installs Azurite" npm install --silent --prefix "$azurite" --ignore-scripts azurite@3.35.0
     step_build_releases && build_release || return
