@@ -117,9 +117,12 @@ class Pair:
     def follow(self, *flags: str) -> None:
         self.spawn(self.follower, self.words("run", *flags))
 
-    def start_relay(self) -> None:
+    def spawn_relay(self) -> None:
         """Clients find it at `relay.client_url`."""
         self.spawn(self.relay, self.words("relay", "--listen", f"{self.relay.host}:{CLIENT_PORT}", port=CLIENT_PORT))
+
+    def start_relay(self) -> None:
+        self.spawn_relay()
         self.tools.wait("the relay", lambda: "clients go to" in self.relay.log())
 
     def begin(self) -> None:

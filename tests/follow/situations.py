@@ -372,14 +372,43 @@ def lost_old(pair: Pair) -> None:
 def lost_new(pair: Pair) -> None:
     """The old cluster is opened by force, without the new one. When that returns, no end chooses its outdated data."""
     lose(pair, "new")
+    pair.relay.kill()
+    pair.spawn_relay()
+    pair.tools.pause(2)
+    expect("a relay that starts lets its clients wait", "clients go to" not in pair.relay.log())
     pair.refused("opened by force", *pair.words("end", "--keep", "new"))
-    pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
     pair.succeed(*pair.words("end", "--keep", "old", "--force"))
     pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
-    pair.succeed(*pair.at("old"), "put", "a", "b")
+    expect("clients go on with their data", "kvs" not in pair.tools.call(pair.relay, "kv/range", {"key": encode("before")}))
+
+
+def both_written(pair: Pair) -> None:
+    """If both clusters have accepted writes, an end gives up those of one only once it is stopped."""
+    lose(pair, "new")
+    for key in "abc":
+        pair.ctl("new", "put", key, "")
+    for keep in OTHER:
+        pair.refused("stop its members", *pair.words("end", "--keep", keep, "--force"))
+    pair.old.kill_all()
+    pair.succeed(*pair.words("end", "--keep", "new", "--force"))
+    pair.start("old")
+    pair.succeed(*pair.words("end", "--keep", "new", "--force"))
+    pair.refused("corrupt cluster" if pair.is_etcd else "read-only copy", *pair.at("old"), "put", "a", "b")
+
+
+def restarted_relay(pair: Pair) -> None:
+    """A relay starts while the old cluster, which is the copy, is down."""
+    pair.start("old")
+    pair.begin()
+    pair.switch()
+    pair.old.kill_all()
+    pair.relay.kill()
+    pair.start_relay()
+    pair.tools.call(pair.relay, "kv/put", {"key": encode("a")})
+    pair.succeed(*pair.words("end", "--keep", "new"))
 
 
 SITUATIONS: list[Callable[[Pair], None]] = [
     shapes, leases, regranted_lease, users, late_login, differences, stray_write, mistakes, second_pair, ended_second_pair,
-    forced_return, early_force, taken_copy, lost_copy, lost_old, lost_new,
+    forced_return, early_force, taken_copy, lost_copy, lost_old, lost_new, both_written, restarted_relay,
 ]

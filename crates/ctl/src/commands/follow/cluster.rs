@@ -262,11 +262,8 @@ impl Cluster {
         let answer = self
             .send(&connection, "KV/Range", probe(0).encode_to_vec())
             .await?;
-        connection.id = self
-            .decode::<RangeResponse>(answer)?
-            .header
-            .unwrap_or_default()
-            .cluster_id;
+        let answer: RangeResponse = self.decode(answer)?;
+        connection.id = answer.header.unwrap_or_default().cluster_id;
         self.expect_id(connection.id).map(|()| connection)
     }
 

@@ -93,15 +93,12 @@ impl Cluster {
 
     async fn alarm(&self, action: AlarmAction, member_id: u64) -> Result<()> {
         let (action, alarm) = (action.into(), AlarmType::Corrupt.into());
-        self.call(
-            "Maintenance/Alarm",
-            &AlarmRequest {
-                action,
-                member_id,
-                alarm,
-            },
-        )
-        .await
+        let request = AlarmRequest {
+            action,
+            member_id,
+            alarm,
+        };
+        self.call("Maintenance/Alarm", &request).await
     }
 
     async fn copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {

@@ -211,12 +211,8 @@ impl Follower<'_> {
             changes.len()
         ));
         self.apply(&changes).await?;
-        match target
-            .users_with_passwords(self.pair.hashes)
-            .await?
-            .changes(&goal)
-            .first()
-        {
+        let changed = target.users_with_passwords(self.pair.hashes).await?;
+        match changed.changes(&goal).first() {
             Some(change) => Err(transient!(
                 "{target} ignores {change:?}: delete that user or role there"
             )),

@@ -168,9 +168,12 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         pair.old.expect_id(stored.old_id)?;
     }
     let revision = kept.revision().await?;
-    if other.revision().await.is_ok_and(|newest| newest > revision) {
+    // A copy that was opened counts other writes, so its revision proves nothing.
+    if let Ok(newest) = other.revision().await
+        && (newest > revision || (stored.is_active() && stored.source() == keep && other.is_open().await?))
+    {
         return Err(fatal!(
-            "{other} runs and has later writes: switch instead, or stop its members to give those up"
+            "{other} runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up"
         ));
     }
     let closed = match keep {
@@ -180,7 +183,9 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
     };
     match closed {
         Err(problem) if is_stale(&problem) => return Err(fatal!("the follower has just acted; try again")),
-        Err(problem) => log(&format!("{other} is not closed, so keep it stopped: {problem}")),
+        Err(problem) => log(&format!(
+            "{other} is not closed, so keep it stopped, and repeat this if it returns: {problem}"
+        )),
         Ok(()) => {}
     }
     match keep {
@@ -188,7 +193,7 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         Side::New => pair.new.store(stored.epoch, end).await?,
     }
     Ok(format!(
-        "The {keep} cluster goes on alone, from revision {revision}."
+        "The {keep} cluster goes on alone, from revision {revision}. Restart the relays."
     ))
 }
 

@@ -21,11 +21,12 @@ use tokio::time::{sleep, timeout};
 pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> {
     let listener =
         listen(address).map_err(|error| fatal!("cannot listen on {address}: {error}; change --listen"))?;
-    log("clients wait until the new cluster is a copy of the old one, and one of them accepts writes");
-    let mut route = None;
+    log("clients wait until the new cluster is a copy of the old one, and only one of them accepts writes");
+    let (mut route, mut last) = (None, None);
     loop {
+        last = route.or(last);
         route = select! {
-            next = next_route(pair, route) => next?,
+            next = next_route(pair, route, last) => next?,
             () = serve(pair, route, &listener) => route,
         };
         log(&route.map_or("clients wait".to_owned(), |side| {
@@ -48,11 +49,11 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(MAX_WAITING)
 }
 
-/// Waits until clients must go elsewhere. `None` means that they must wait.
-async fn next_route(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Side>> {
+/// Waits until clients must go elsewhere. `None` means that they must wait. `last` is where they went last.
+async fn next_route(pair: &Pair<'_>, current: Option<Side>, last: Option<Side>) -> Result<Option<Side>> {
     let mut logged = String::new();
     loop {
-        let route = match route_by_pairing(pair, current).await {
+        let route = match route_by_pairing(pair, current, last).await {
             Ok(route) => route,
             // A relay that has clients outlives every error.
             Err(problem) if problem.is_fatal && current.is_none() => return Err(problem),
@@ -78,18 +79,26 @@ async fn next_route(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Sid
     }
 }
 
-async fn route_by_pairing(pair: &Pair<'_>, current: Option<Side>) -> Result<Option<Side>> {
+async fn route_by_pairing(
+    pair: &Pair<'_>,
+    current: Option<Side>,
+    last: Option<Side>,
+) -> Result<Option<Side>> {
     let pairing = pair.pairing().await?;
     Ok(match (pairing.phase(), pairing.source()) {
         (Phase::Draining, _) => None,
         (_, source) if current == Some(source) => current,
         (Phase::Unpaired, _) if !pairing.is_closed => current,
         (_, Side::Old) => pair.old.is_open().await?.then_some(Side::Old),
+        (Phase::Ended, Side::New) => Some(Side::New),
+        // Clients that wait for a switch must not wait for the old cluster too.
+        (_, Side::New) if current != last => Some(Side::New),
         // The old cluster may have been opened by force, while the new one was taken for lost.
-        (phase, Side::New) if phase != Phase::Ended && current.is_some() && pair.old.is_open().await? => {
-            current
-        }
-        (_, Side::New) => Some(Side::New),
+        (_, Side::New) => match pair.old.is_open().await {
+            Ok(true) => current,
+            Err(problem) if current.is_some() => return Err(problem),
+            Ok(false) | Err(_) => Some(Side::New),
+        },
     })
 }
 

@@ -252,10 +252,8 @@ impl Cluster {
     }
 
     async fn roles(&self) -> Result<Vec<String>> {
-        Ok(self
-            .call::<AuthRoleListResponse>("Auth/RoleList", &())
-            .await?
-            .roles)
+        let listed: AuthRoleListResponse = self.call("Auth/RoleList", &()).await?;
+        Ok(listed.roles)
     }
 
     async fn permissions(&self, role: String) -> Result<BTreeMap<KeyRange, Access>> {
