@@ -397,9 +397,15 @@ def both_written(pair: Pair) -> None:
 
 
 def restarted_relay(pair: Pair) -> None:
-    """A relay starts while the old cluster, which is the copy, is down."""
+    """A relay that starts after a switch finds the way back. It also starts while the copy is down."""
     pair.start("old")
     pair.begin()
+    pair.switch()
+    # It logs in to the closed etcd, and the switch back makes that token invalid.
+    pair.relay.kill()
+    pair.start_relay()
+    pair.switch()
+    pair.tools.wait("the relay", lambda: "clients go to the old cluster" in pair.relay.log())
     pair.switch()
     pair.old.kill_all()
     pair.relay.kill()

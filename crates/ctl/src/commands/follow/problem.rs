@@ -38,7 +38,8 @@ impl Problem {
             UserEmpty,
             UserNotFound,
         ];
-        errors.into_iter().any(|error| self.is(error))
+        // etcd 3.4 answers a call for alarms with its internal errors.
+        errors.into_iter().any(|error| self.is(error)) || self.text.contains("desc = auth: ")
     }
 }
 
