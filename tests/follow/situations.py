@@ -312,9 +312,10 @@ def forced_return(pair: Pair) -> None:
 
 
 def early_force(pair: Pair) -> None:
-    """A copy that has never followed is not opened beside an old cluster with later writes."""
+    """A copy that has never followed is not opened beside an old cluster that runs."""
     pair.start("old")
     pair.restore(pair.save())
+    pair.refused("stop its members", *pair.words("end", "--keep", "new", "--force"))
     pair.ctl("old", "put", "a", "b")
     pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
     pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
@@ -345,13 +346,35 @@ def lost_copy(pair: Pair) -> None:
     pair.switch()
 
 
-def lose(pair: Pair, lost: str) -> None:
+def interrupt_switch(pair: Pair) -> None:
+    """Kills the follower after a switch has stopped the clients, and before it is decided."""
+    command = pair.tools.add("switch")
+
+    def attempt() -> bool:
+        pair.relay.kill()
+        pair.start_relay()
+        pair.spawn(command, pair.words("switch", "--to", OTHER[pair.source]))
+        pair.tools.wait("the switch", lambda: "clients wait\n" in pair.relay.log() or command.has_exited(), every=0.005)
+        pair.follower.kill()
+        command.kill()
+        status = json.loads(pair.run(*pair.words("status", "-w", "json")).stdout)
+        if status["switching"] and status["source"] == pair.source:
+            return True
+        pair.follow()
+        pair.succeed(*pair.words("switch", "--to", pair.source))
+        return False
+
+    pair.tools.wait("an interrupted switch", attempt)
+
+
+def lose(pair: Pair, lost: str, before_loss: Callable[[Pair], None] = lambda _: None) -> None:
     pair.start("old")
     pair.begin()
     if lost == "new":
         pair.switch()
     pair.tools.call(pair.relay, "kv/put", {"key": encode("before")})
     pair.proven()
+    before_loss(pair)
     pair.sides[lost].kill_all()
     pair.succeed(*pair.words("end", "--keep", OTHER[lost], "--force"))
     pair.relay.kill()
@@ -359,14 +382,26 @@ def lose(pair: Pair, lost: str) -> None:
     answer = pair.tools.call(pair.relay, "kv/deleterange", {"key": encode("before")})
     expect("clients go on with their data", answer["deleted"] == "1")
     pair.start(lost)
+    if not pair.follower.process:
+        pair.follow()
     pair.follower.wait_for_exit()
     pair.tools.pause(2)
     expect("the lost cluster gets no clients back", "kvs" not in pair.tools.call(pair.relay, "kv/range", {"key": encode("before")}))
 
 
 def lost_old(pair: Pair) -> None:
-    """The new cluster is opened by force."""
+    """The new cluster is opened by force. When the old one returns, the same revision does not make it current."""
     lose(pair, "old")
+    pair.ctl("old", "put", "stray", "write")
+    expect("both count the same revision", pair.revision("old") == pair.revision("new"))
+    pair.refused("stop its members", *pair.words("end", "--keep", "old", "--force"))
+    expect("the end warns", "may have writes" in pair.succeed(*pair.words("end", "--keep", "new", "--force")))
+    expect("the stray write can be saved", "write" in pair.ctl("old", "get", "stray"))
+
+
+def lost_in_switch(pair: Pair) -> None:
+    """The new cluster is lost during a switch back. When it returns, the undoing of that switch moves no clients."""
+    lose(pair, "new", interrupt_switch)
 
 
 def lost_new(pair: Pair) -> None:
@@ -374,6 +409,7 @@ def lost_new(pair: Pair) -> None:
     lose(pair, "new")
     pair.relay.kill()
     pair.spawn_relay()
+    pair.tools.wait("the relay", pair.relay.log)
     pair.tools.pause(2)
     expect("a relay that starts lets its clients wait", "clients go to" not in pair.relay.log())
     pair.refused("opened by force", *pair.words("end", "--keep", "new"))
@@ -383,7 +419,7 @@ def lost_new(pair: Pair) -> None:
 
 
 def both_written(pair: Pair) -> None:
-    """If both clusters have accepted writes, an end gives up those of one only once it is stopped."""
+    """If the lost cluster has overtaken the kept one, an end gives up either only once it is stopped."""
     lose(pair, "new")
     for key in "abc":
         pair.ctl("new", "put", key, "")
@@ -416,5 +452,5 @@ def restarted_relay(pair: Pair) -> None:
 
 SITUATIONS: list[Callable[[Pair], None]] = [
     shapes, leases, regranted_lease, users, late_login, differences, stray_write, mistakes, second_pair, ended_second_pair,
-    forced_return, early_force, taken_copy, lost_copy, lost_old, lost_new, both_written, restarted_relay,
+    forced_return, early_force, taken_copy, lost_copy, lost_old, lost_in_switch, lost_new, both_written, restarted_relay,
 ]

@@ -168,13 +168,17 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         pair.old.expect_id(stored.old_id)?;
     }
     let revision = kept.revision().await?;
-    // A copy that was opened counts other writes, so its revision proves nothing.
-    if let Ok(newest) = other.revision().await
-        && (newest > revision || (stored.is_active() && stored.source() == keep && other.is_open().await?))
-    {
-        return Err(fatal!(
-            "{other} runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up"
-        ));
+    if let Ok(newest) = other.revision().await {
+        // A copy that is open, or a source that nobody follows, has a history of its own whatever its revision is.
+        let is_copy = stored.source() == keep;
+        let is_alone = if stored.is_active() { is_copy } else { !is_copy };
+        if newest > revision || (is_alone && other.is_open().await?) {
+            return Err(fatal!(
+                "{other} runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up"
+            ));
+        } else if other.is_open().await? && kept.is_open().await? {
+            log(&format!("{other} is open too, and may have writes of its own"));
+        }
     }
     let closed = match keep {
         _ if !has_partner(&stored) => Err(fatal!("it does not answer, or was never paired")),

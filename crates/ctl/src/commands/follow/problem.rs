@@ -38,7 +38,7 @@ impl Problem {
             UserEmpty,
             UserNotFound,
         ];
-        // etcd 3.4 answers a call for alarms with its internal errors.
+        // In a call for alarms, etcd 3.4 begins these errors with `auth:` instead of `etcdserver:`.
         errors.into_iter().any(|error| self.is(error)) || self.text.contains("desc = auth: ")
     }
 }

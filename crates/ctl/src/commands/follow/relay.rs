@@ -85,14 +85,17 @@ async fn route_by_pairing(
     last: Option<Side>,
 ) -> Result<Option<Side>> {
     let pairing = pair.pairing().await?;
+    let is_switching = current.is_none() && last.is_some();
     Ok(match (pairing.phase(), pairing.source()) {
+        // A cluster that was lost during a switch returns with it, after the old one was opened by force.
+        (Phase::Draining, Side::New) if current == Some(Side::Old) && pair.old.is_open().await? => current,
         (Phase::Draining, _) => None,
         (_, source) if current == Some(source) => current,
         (Phase::Unpaired, _) if !pairing.is_closed => current,
         (_, Side::Old) => pair.old.is_open().await?.then_some(Side::Old),
         (Phase::Ended, Side::New) => Some(Side::New),
         // Clients that wait for a switch must not wait for the old cluster too.
-        (_, Side::New) if current != last => Some(Side::New),
+        (_, Side::New) if is_switching => Some(Side::New),
         // The old cluster may have been opened by force, while the new one was taken for lost.
         (_, Side::New) => match pair.old.is_open().await {
             Ok(true) => current,
