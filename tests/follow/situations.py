@@ -402,6 +402,7 @@ def lost_old(pair: Pair) -> None:
 def lost_in_switch(pair: Pair) -> None:
     """The new cluster is lost during a switch back. When it returns, the undoing of that switch moves no clients."""
     lose(pair, "new", interrupt_switch)
+    expect("the follower names the cause", "opened by force" in pair.follower.log())
 
 
 def lost_new(pair: Pair) -> None:

@@ -176,7 +176,7 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
             return Err(fatal!(
                 "{other} runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up"
             ));
-        } else if other.is_open().await? && kept.is_open().await? {
+        } else if let (Ok(true), Ok(true)) = (other.is_open().await, kept.is_open().await) {
             log(&format!("{other} is open too, and may have writes of its own"));
         }
     }
