@@ -220,7 +220,7 @@ spec:
               app.kubernetes.io/name: quorate
       containers:
         - name: quorate
-          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.0"
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.2"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -332,7 +332,7 @@ spec:
         - name: peer
           command: [quorate, kubernetes, certificates]
           args: ["quorate-peer-tls=*.quorate-members.quorate.svc.cluster.local"]
-          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.0"
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.2"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -380,7 +380,7 @@ spec:
           args:
             - --endpoints=http://quorate-0.quorate-members.quorate.svc.cluster.local:2379,http://quorate-1.quorate-members.quorate.svc.cluster.local:2379
             - --config-map=quorate-begun
-          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.0"
+          image: "localhost/quorate/etcd:3.7.1-quorate.0.2.2"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
