@@ -7,7 +7,7 @@
 mod ready;
 mod settings;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::candidate::silence_timeout::SilenceTimeout;
@@ -52,6 +52,8 @@ pub(crate) struct Core {
     pub(crate) promise: Promise,
     /// The wait before this node, if it leads, hands over to a voter of higher priority.
     pub(crate) transfer_backoff: TransferBackoff,
+    /// The members, possibly including this one, that should not lead because they are out of space.
+    pub(crate) without_space: BTreeSet<NodeId>,
     /// `None` if the node always waits for the election timeout.
     pub(crate) silence_timeout: Option<SilenceTimeout>,
     /// The leader that this node has lost, until that one or another leader is heard of. If this node is elected,
@@ -120,6 +122,7 @@ impl Core {
             hard_state,
             promise: Promise::new(config.leases, earlier),
             transfer_backoff: TransferBackoff::new(config.election_ticks),
+            without_space: BTreeSet::new(),
             silence_timeout: None,
             lost_leader: None,
             refused: None,
@@ -199,6 +202,11 @@ impl Core {
     /// True if the disk has owed an answer for an election timeout.
     pub(crate) fn disk_is_stalled(&self) -> bool {
         self.writes.silent_ticks >= self.config.election_ticks
+    }
+
+    /// True unless `node` is known to be out of space.
+    pub(crate) fn has_space(&self, node: NodeId) -> bool {
+        !self.without_space.contains(&node)
     }
 
     /// True if this node may campaign now without a leader's request.

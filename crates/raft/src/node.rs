@@ -139,6 +139,12 @@ impl Node {
         }
     }
 
+    /// Tells the node which members are out of space, until the next call. As a leader, it hands over if it is one of
+    /// them, and prefers other successors regardless of their priority. Safety does not depend on this information.
+    pub fn set_members_without_space(&mut self, members: impl IntoIterator<Item = NodeId>) {
+        self.core.without_space = members.into_iter().collect();
+    }
+
     /// Takes what the node wants done; `None` if there is nothing.
     pub fn ready(&mut self) -> Option<Ready> {
         self.has_ready().then(|| std::mem::take(self.core.gather_ready()))

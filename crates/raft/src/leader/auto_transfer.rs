@@ -1,9 +1,10 @@
-//! Decides when a leader hands over by itself: its disk is stalled, or a voter of higher priority can lead.
+//! Decides when a leader hands over by itself: its disk is stalled, or a voter of higher rank can lead.
 //!
+//! - A voter with space outranks one without, whose log will soon stall. Otherwise the priority decides.
 //! - It hands over only to a voter that can lead: one that is alive and acknowledges what it is sent.
 //! - Until then, a leader with a stalled disk still sends heartbeats and confirms reads, which need no disk.
 //!   If nobody else can lead it stays, since stepping down would gain nothing.
-//! - It hands over to a voter of higher priority after leading for an election timeout, and doubles the wait
+//! - It hands over to a voter of higher rank after leading for an election timeout, and doubles the wait
 //!   after each attempt. An attempt that fails can end the leadership, so the wait must outlive it.
 
 use std::cmp::Reverse;
@@ -11,11 +12,11 @@ use std::cmp::Reverse;
 use crate::core::Core;
 use crate::event::StepDown;
 use crate::leader::Leader;
-use crate::leader::leadership_transfer::{Cause, can_lead};
+use crate::leader::leadership_transfer::{Cause, can_lead, rank};
 use crate::node::Next;
 use crate::types::NodeId;
 
-/// The wait before this node, whenever it leads, hands over to a voter of higher priority again.
+/// The wait before this node, whenever it leads, hands over to a voter of higher rank again.
 #[derive(Clone, Debug)]
 pub(crate) struct TransferBackoff {
     /// Ticks since the last attempt began or ended.
@@ -74,7 +75,7 @@ impl Leader {
             return self.transfer_from_stalled_disk(core);
         }
         if core.transfer_backoff.is_due()
-            && let Some(to) = self.higher_priority_successor(core)
+            && let Some(to) = self.higher_ranked_successor(core)
         {
             // Before the attempt, which may end this leadership.
             core.transfer_backoff.wait_longer();
@@ -90,7 +91,7 @@ impl Leader {
         let able = self.able_successors(core);
         let best = able.max_by_key(|node| {
             let reached = self.progress.get(node).map(|progress| progress.match_index());
-            (core.configuration().priority(*node), reached, Reverse(*node))
+            (rank(core, *node), reached, Reverse(*node))
         });
         match best {
             Some(to) => {
@@ -101,16 +102,15 @@ impl Leader {
         }
     }
 
-    /// The voter of the highest priority above this leader's that has all committed entries.
-    fn higher_priority_successor(&self, core: &Core) -> Option<NodeId> {
-        let priority = |node: NodeId| core.configuration().priority(node);
+    /// The voter of the highest rank above this leader's that has all committed entries.
+    fn higher_ranked_successor(&self, core: &Core) -> Option<NodeId> {
         let has_committed = |node: &NodeId| {
             let reached = self.progress.get(node).map(|progress| progress.match_index());
             reached >= Some(core.log.commit_index())
         };
         self.able_successors(core)
-            .filter(|node| priority(*node) > priority(core.id()) && has_committed(node))
-            .max_by_key(|node| (priority(*node), Reverse(*node)))
+            .filter(|node| rank(core, *node) > rank(core, core.id()) && has_committed(node))
+            .max_by_key(|node| (rank(core, *node), Reverse(*node)))
     }
 
     /// The voters that can lead and whose disks work.

@@ -119,7 +119,7 @@ impl Leader {
     }
 
     /// The voter that can take over soonest, among those that are alive and have the data. The order: one
-    /// that acknowledges what it is sent before one whose disk may be stalled, then the higher priority, then
+    /// that acknowledges what it is sent before one whose disk may be stalled, then the higher [`rank`], then
     /// the longer log.
     pub(crate) fn successor(&self, core: &Core) -> Option<NodeId> {
         let election_ticks = core.config.election_ticks;
@@ -128,9 +128,13 @@ impl Leader {
             .filter(|(node, progress)| can_lead(core, **node) && progress.is_there(election_ticks))
             .max_by_key(|(node, progress)| {
                 let first_of_equals = std::cmp::Reverse(**node);
-                let priority = core.configuration().priority(**node);
                 let keeps_up = progress.keeps_up(election_ticks);
-                (keeps_up, priority, progress.match_index(), first_of_equals)
+                (
+                    keeps_up,
+                    rank(core, **node),
+                    progress.match_index(),
+                    first_of_equals,
+                )
             })
             .map(|(node, _)| *node)
     }
@@ -156,4 +160,10 @@ pub(crate) fn can_lead(core: &Core, node: NodeId) -> bool {
     configuration.voters().contains(&node)
         && configuration.kind(node) == MemberKind::Full
         && node != core.id()
+}
+
+/// How much `node` is preferred as the leader. Space counts before priority: otherwise a full member with a high
+/// priority would get the leadership back each time it had handed over.
+pub(crate) fn rank(core: &Core, node: NodeId) -> impl Ord + use<> {
+    (core.has_space(node), core.configuration().priority(node))
 }

@@ -255,6 +255,17 @@ impl Cluster {
         node.unwrap_or_else(|| panic!("{id} is down")).peer_is_busy(peer);
     }
 
+    /// Tells all running nodes which members are out of space.
+    pub(crate) fn set_members_without_space(&mut self, full: &[NodeId]) {
+        for node in self
+            .members
+            .values_mut()
+            .filter_map(|member| member.node.as_mut())
+        {
+            node.set_members_without_space(full.iter().copied());
+        }
+    }
+
     pub(crate) fn propose(&mut self, id: NodeId, commands: &[String]) -> Vec<Ticket> {
         let mut proposals = Vec::new();
         for command in commands {

@@ -200,6 +200,7 @@ fn run(cluster: &mut Cluster, name: &str, args: &Args) -> Result<Vec<String>, Fa
         "reconfigure" => reconfigure(cluster, args)?,
         "gone" => gone(cluster, args)?,
         "busy" => cluster.busy(args.node()?, *args.nodes.get(1).ok_or("which peer?")?),
+        "nospace" => cluster.set_members_without_space(&args.nodes),
         "ended" => ended(cluster, args)?,
         "stabilize" => cluster.stabilize_among(&args.nodes_or(cluster.ids())),
         "crash" => cluster.crash(args.node()?, args.value("writes", 0)?),
