@@ -41,7 +41,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/train.py)
+    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/train.py)
     local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{clients,events,reports,space}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
@@ -288,6 +288,13 @@ step_torture() {
     local cuts=3
     needs_namespaces && needs ip:iproute2 iptables || cuts=0
     check "kills and network cuts" timeout 600 "$rig" torture --kills 4 --cuts "$cuts"
+}
+
+# Writes continue while the disk of each member in turn is filled and freed.
+step_full_disks() {
+    needs_namespaces && needs etcdctl:etcd-client && build_release || return
+    check "full disks" timeout 600 tests/space/full_disks.py "$quorate"
+    check "full disks of managed members" timeout 600 tests/space/full_disks.py "$quorate" --managed
 }
 
 # Watchers miss no event while a member is killed.

@@ -52,8 +52,10 @@ export function withNotices(health, notices) {
 
 const folderAbove = ({ prefixBase64 }) => folderOf(atob(prefixBase64).slice(0, -1));
 
+const healthOf = (member, status) => status.health.members.find(({ id }) => id === member);
+
 function describe(member, status, reports) {
-  const { state = "unknown", sync, diskWait, uptime } = status.health.members.find(({ id }) => id === member.id) ?? {};
+  const { state = "unknown", sync, diskWait, uptime, disk } = healthOf(member.id, status) ?? {};
   const findings = status.health.findings.filter((finding) => finding.member === member.id);
   const report = reports.find(({ id }) => id === member.id);
   const leads = member.id === status.leader;
@@ -69,6 +71,7 @@ function describe(member, status, reports) {
     stores: !findings.some(({ effect }) => effect === "not_storing"),
     syncMillis: 1000 * (findings.some(({ cause }) => cause === "disk_hung") ? diskWait : sync),
     uptime,
+    disk,
   };
 }
 
@@ -120,16 +123,22 @@ function advise({ member: id, cause, text, advice }, status, lacksMajority) {
   return lacksMajority ? { ...finding, advice: "Start it." } : { ...finding, commands: [replacement(member)] };
 }
 
-function aboutAlarm([{ kind, member, source }, ...same], view) {
+function aboutAlarm(alarms, view) {
+  const [{ kind, member, source, isForDisk }, ...same] = alarms;
   const cause = (text) => text.slice(text.lastIndexOf(": "));
   const others = same.map((alarm) => {
     const name = view.members.find(({ id }) => id === alarm.member)?.name;
     return name && cause(alarm.source) === cause(source) ? name : alarm.source;
   });
   const text = `Alarm ${kind} for ${source}.${others.length > 0 ? ` Also for ${others.join(", ")}.` : ""}`;
+  if (alarms.every((alarm) => alarm.isForDisk && !doKeysFillDisk(alarm.member, view))) {
+    const advice =
+      "Remove other files from the disk, or enlarge it. The alarm ends automatically when a quorum has space again.";
+    return { text, advice };
+  }
   if (kind === "NOSPACE") {
     const advice =
-      `${/disk is almost full$/.test(source) ? "Free its disk, or make the keys smaller. " : ""}${freeing(view)} ` +
+      `${isForDisk ? "Free its disk, or make the keys smaller. " : ""}${freeing(view)} ` +
       "The alarm ends by itself when there is space again. Disarm it only if it was raised by hand.";
     // A compaction cannot be undone, so it is offered only when it helps.
     const first = isMostlyLive(view) ? "quorate ctl du" : compaction(view);
@@ -159,6 +168,9 @@ function freeing({ historyBytes = 0, bytes }) {
 
 /** A compaction does not help a member whose old data is in the way. */
 const isAboutKeys = ({ cause, text }) => cause === "space_low" && !text.includes("set-aside");
+
+/** False without the member's report, because advice to discard history needs evidence. */
+const doKeysFillDisk = (member, status) => healthOf(member, status)?.disk?.isDataNegligible === false;
 
 const isMostlyLive = ({ historyBytes = 0, bytes }) => historyBytes < bytes / 4;
 const compaction = (view) => `quorate ctl compaction ${view.revision}`;

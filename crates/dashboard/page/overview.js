@@ -66,11 +66,12 @@ function ClientFigures({ reports, current, missing }) {
 
 function Members({ members }) {
   const silent = members.filter((member) => member.up && cluster.silent.has(member.id));
-  const row = ({ name, id, up, level, role, lag, syncMillis, uptime, report, urls }) => html`<tr>
+  const row = ({ name, id, up, level, role, lag, syncMillis, disk, uptime, report, urls }) => html`<tr>
     <td><b class="dot ${level}" title=${id}>${name}</b></td>
     <td><span class="badge ${up ? role : "bad"}">${up ? role : "unreachable"}</span></td>
     <td>${lag === null || !up ? "–" : count(lag, "entry", "entries")}</td>
     <td>${syncMillis ? millis(syncMillis) : "–"}</td>
+    <td class="wide">${disk ? `${size(disk.freeBytes)} of ${size(disk.totalBytes)}` : "–"}</td>
     <td class="wide">${uptime ? duration(Math.round(uptime)) : "–"}</td>
     <td class="wide">${report?.version ?? "–"}</td>
     <td class="wide mono muted">${urls.join(" ")}</td>
@@ -79,7 +80,7 @@ function Members({ members }) {
     <table>
       <thead><tr>
         ${["Member", "Role", "Lag", "Disk sync"].map((name) => html`<th>${name}</th>`)}
-        ${["Up for", "Version", "Address"].map((name) => html`<th class="wide">${name}</th>`)}
+        ${["Free space", "Up for", "Version", "Address"].map((name) => html`<th class="wide">${name}</th>`)}
       </tr></thead>
       <tbody>${members.map(row)}</tbody>
     </table>

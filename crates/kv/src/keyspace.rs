@@ -30,8 +30,8 @@ pub struct Keyspace {
     /// The features of the members that have announced any.
     pub(crate) features: BTreeMap<MemberId, Features>,
     pub(crate) alarms: BTreeSet<Alarm>,
-    /// The resources that members with the alarm [`AlarmKind::NoSpace`] have reported. They explain the alarm and
-    /// decide nothing.
+    /// The resources that members with the alarm [`AlarmKind::NoSpace`] have reported. They do not affect the result
+    /// of any command.
     pub(crate) shortages: BTreeMap<MemberId, Resource>,
     pub(crate) auth: AuthStore,
     pub(crate) pairing: Option<Pairing>,

@@ -11,6 +11,7 @@
 //!
 //! Left out: deadlines and retries of requests (`quorate::Replica` has them).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -138,6 +139,8 @@ pub enum DriverInput<P, R, O> {
     /// Messages to or from a peer are arriving, but wait behind large ones. Repeated while that lasts. A follower then
     /// does not give up the requests that it has forwarded.
     PeerBusy(NodeId),
+    /// The members that are out of space, according to the latest health verdict. They should not lead.
+    MembersWithoutSpace(BTreeSet<NodeId>),
 }
 
 /// The input that a driver over `P` takes.
@@ -239,6 +242,7 @@ impl<P: Ports> Driver<P> {
             DriverInput::SnapshotSent(sent) => self.node.step(Input::SnapshotSent(sent)),
             DriverInput::PeerGone(peer) => self.node.step(Input::PeerGone(peer)),
             DriverInput::PeerBusy(peer) => self.node.peer_is_busy(peer),
+            DriverInput::MembersWithoutSpace(members) => self.node.set_members_without_space(members),
             DriverInput::Restored(id) => self.node.step(Input::Restored(id)),
         }
     }

@@ -522,6 +522,19 @@ impl<M: Machine> Replica<M> {
         self.shared.disk_room()
     }
 
+    /// The latest measurement of the disk space. This call does not wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn space_gauge(&self) -> Option<crate::health::SpaceGauge> {
+        *self.shared.health.space.lock()
+    }
+
+    /// Sets the bytes that the next snapshot is expected to write. The disk counts as full if they do not fit.
+    #[doc(hidden)]
+    pub fn set_next_snapshot_bytes(&self, bytes: u64) {
+        *self.shared.health.next_snapshot_bytes.lock() = Some(bytes);
+    }
+
     /// The load by which the background work of the segments is paced, for other work that should yield to the
     /// callers too. `None` if the machine has no segments.
     #[must_use]

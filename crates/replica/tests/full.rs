@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{Cluster, Node, TIMEOUT, until};
 use quorate::health::Cause;
-use quorate_wal::MemDisk;
+use quorate_wal::{Disk, MemDisk, OpenMode};
 use tokio::time::timeout;
 
 /// Proposes from `value` on until one finds no room; that one waits on.
@@ -90,4 +90,31 @@ async fn a_snapshot_that_was_asked_for_is_written_once_there_is_room() {
     let mut status = node.watch_status();
     let saved = status.wait_for(|status| status.snapshot.index >= id.index);
     timeout(TIMEOUT, saved).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_warns_before_the_disk_is_full() {
+    let mut cluster = Cluster::start(1);
+    let disk = MemDisk::new();
+    let node = cluster.move_to_disk(1, disk.clone()).await;
+    node.propose(0).await.unwrap();
+    let has_warning = || {
+        node.health()
+            .findings
+            .iter()
+            .any(|finding| finding.cause == Cause::DiskLow)
+    };
+
+    // Another program takes most of the disk.
+    let other = disk.open("other".as_ref(), OpenMode::CreateNew).unwrap();
+    other.allocate(64 << 20).unwrap();
+    let used = u64::MAX - disk.free().unwrap();
+    disk.set_capacity(used + used / 5);
+    until("health warns", async || has_warning()).await;
+    node.propose(1).await.unwrap();
+    let space = node.health().members[&node.node()].disk_space.unwrap();
+    assert_eq!(space.total_bytes, used + used / 5);
+
+    disk.clear_faults();
+    until("the warning ends", async || !has_warning()).await;
 }

@@ -133,6 +133,10 @@ impl Profile {
     fn limp(&mut self, rng: &mut Rng) {
         self.strike_every = Duration::from_secs(5);
         self.strike_lasts = Duration::from_secs(12);
+        if self.strikes.contains(&DiskFull) {
+            // A space alarm needs a full disk and a second fault at the same time.
+            self.strikes.extend([DiskFull; 2]);
+        }
         (self.witnesses, self.wanted) = (Chance::NEVER, Chance::NEVER);
         self.node.tick = Duration::from_millis(50);
         (self.node.heartbeat_ticks, self.node.election_ticks) = (2, 10);

@@ -38,6 +38,11 @@ pub trait Disk: Send + Sync + 'static {
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)
     }
+
+    /// The used bytes of the file system plus [`Self::free`]. `None` if the implementation does not know them.
+    fn capacity(&self) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
 }
 
 /// True if the error means that the disk is full, or that the user's quota on it is.

@@ -49,6 +49,10 @@ impl Disk for Folder {
         self.disk.free()
     }
 
+    fn capacity(&self) -> io::Result<Option<u64>> {
+        self.disk.capacity()
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.disk.sync_dir(&self.root.join(dir))
     }

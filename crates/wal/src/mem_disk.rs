@@ -231,6 +231,10 @@ impl Disk for MemDisk {
         let capacity = state.capacity.unwrap_or(u64::MAX);
         Ok(capacity.saturating_sub(state.room_of_others(None)))
     }
+
+    fn capacity(&self) -> io::Result<Option<u64>> {
+        Ok(self.state.lock().capacity.filter(|bytes| *bytes < u64::MAX))
+    }
 }
 
 struct MemFile {

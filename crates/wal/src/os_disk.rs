@@ -164,6 +164,13 @@ impl Disk for OsDisk {
         // `f_bavail` leaves out the blocks that only root may use.
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
+
+    fn capacity(&self) -> io::Result<Option<u64>> {
+        let system = retry_on_intr(|| rustix::fs::fstatvfs(&self.root.0))?;
+        let used_blocks = system.f_blocks.saturating_sub(system.f_bfree);
+        let blocks = used_blocks.saturating_add(system.f_bavail);
+        Ok((system.f_blocks > 0).then(|| blocks.saturating_mul(system.f_frsize)))
+    }
 }
 
 fn create_private(dir: &Path) -> io::Result<()> {

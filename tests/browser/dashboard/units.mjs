@@ -38,6 +38,26 @@ export async function checkUnits(page) {
     assert.equal(failing.headline, "Writes through n1 fail.");
   });
 
+  await check("a compaction is advised for a full disk only if the keys fill it", async () => {
+    const adviceFor = async (isDataNegligible) => {
+      const status = {
+        id: 1,
+        leader: 1,
+        revision: 9,
+        bytes: 100,
+        historyBytes: 90,
+        alarms: [{ kind: "NOSPACE", member: 1, source: "n1: its disk is almost full", isForDisk: true }],
+        members: [{ id: 1, name: "n1", voter: true }],
+        health: { state: "failing", findings: [], members: [{ id: 1, disk: { isDataNegligible } }] },
+      };
+      const shown = await page.evaluate(async (status) => (await import("./health.js")).present(status, []), status);
+      return JSON.stringify(shown.findings);
+    };
+    assert.match(await adviceFor(false), /quorate ctl compaction 9/);
+    assert.match(await adviceFor(true), /Remove other files/);
+    assert.doesNotMatch(await adviceFor(true), /compact/);
+  });
+
   await check("mangled Kubernetes objects are decoded or refused", async () => {
     const decoded = await page.evaluate(async (pod) => {
       const { kubernetesYaml } = await import("./kubernetes.js");

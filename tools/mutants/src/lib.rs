@@ -211,6 +211,11 @@ mutants! {
     M155 Backup "A restore by time applies the whole object that has the time.";
     M156 Backup "Each full copy but the newest expires.";
     M157 Backup "The backup goes by the member's own clock.";
+    M158 Limping "A member with a full disk raises the space alarm although the others are a quorum with space.";
+    M159 Limping "The space alarm is not raised when no quorum has space.";
+    M160 Limping "The leader does not clear the space alarm of a member that stores no entries.";
+    M161 Limping "A leader with a full disk does not hand over.";
+    M162 Limping "Health does not report a full disk until entries wait for it.";
 }
 
 impl fmt::Display for Mutant {

@@ -8,7 +8,9 @@ use crate::harness::client::Consistency;
 use crate::harness::cluster::Cluster;
 use crate::harness::noise::Noise;
 use crate::harness::{block_on, eventually, run};
-use crate::support::{TIMING, TURN, endpoints, patient_command, skip, started, write_until_snapshots};
+use crate::support::{
+    TIMING, TURN, assert_says, endpoints, http, patient_command, skip, started, until, write_until_snapshots,
+};
 use anyhow::{Context, ensure};
 use std::fs::File;
 use std::io::Write;
@@ -145,27 +147,93 @@ fn full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted() {
     });
 }
 
+/// The health verdict of a node, as the dashboard gets it.
+fn health(cluster: &Cluster, node: usize) -> anyhow::Result<serde_json::Value> {
+    let head = "POST /dashboard/api/status HTTP/1.0\r\nContent-Type: application/json\r\nHost: localhost\r\n";
+    let (_, response) = http(cluster.endpoint(node), head, "{}")?;
+    let (_, body) = response.split_once("\r\n\r\n").context("no body")?;
+    let mut status: serde_json::Value = serde_json::from_str(body).with_context(|| response.clone())?;
+    Ok(status["health"].take())
+}
+
+/// Waits until the findings of a node have exactly these causes.
+async fn until_findings(cluster: &Cluster, node: usize, expected: &[&str]) -> anyhow::Result<()> {
+    eventually("the expected findings", async || {
+        let health = health(cluster, node)?;
+        let findings = health["findings"].as_array().context("no findings")?;
+        let causes = Vec::from_iter(findings.iter().filter_map(|finding| finding["cause"].as_str()));
+        ensure!(causes == expected, "{health}");
+        Ok(())
+    })
+    .await
+}
+
+async fn until_refused(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
+    let client = cluster.client(node);
+    eventually("writes that are refused", async || {
+        let refused = client.put("during", "1").await.err().context("it was taken")?;
+        ensure!(format!("{refused:#}").contains(NO_SPACE), "{refused:#}");
+        Ok(())
+    })
+    .await
+}
+
 #[test]
-fn a_disk_that_others_fill_up_holds_nobody_up_for_longer_than_it_is_full() {
+fn writes_stop_only_while_no_quorum_has_disk_space() {
     where_disks_can_be_mounted(async {
-        let mut cluster = cluster_on_small_disks(3, &[0], 200).await?;
-        let leader = cluster.leader().await?;
-        cluster.client(leader).put_until_answered("before", "1").await?;
-        let others_file = cluster.data_dir(0).join("wal").join("not-of-the-log");
-        fill_up(&others_file)?;
-        let client = cluster.client(1);
-        eventually("writes that are refused", || async {
-            let refused = client.put("during", "1").await.err().context("it was taken")?;
-            ensure!(format!("{refused:#}").contains(NO_SPACE), "{refused:#}");
-            Ok(())
+        let mut cluster = cluster_on_small_disks(3, &[0, 1, 2], 200).await?;
+        let first = cluster.leader().await?;
+        let (second, healthy) = ((first + 1) % 3, (first + 2) % 3);
+        let [first_file, second_file] =
+            [first, second].map(|node| cluster.data_dir(node).join("wal").join("not-of-the-log"));
+        let client = cluster.client(healthy);
+
+        fill_up(&first_file)?;
+        until_findings(&cluster, healthy, &["disk_full"]).await?;
+        until("the full member hands over", async || {
+            let status = cluster.client(first).status().await?;
+            Ok(status.leader != status.header.context("no header")?.member_id)
         })
         .await?;
-        ensure!(client.get("before", Consistency::Linearizable).await?.is_some());
-        cluster.kill(0)?;
-        cluster.restart(0)?;
-        cluster.leader().await?;
-        std::fs::remove_file(others_file)?;
-        resumes(&mut cluster).await
+        client.put_until_answered("before", "1").await?;
+
+        fill_up(&second_file)?;
+        until_refused(&cluster, healthy).await?;
+        eventually("a read", || client.get("before", Consistency::Linearizable))
+            .await?
+            .context("the key is lost")?;
+        std::fs::remove_file(second_file)?;
+        resumes(&mut cluster).await?;
+
+        cluster.kill(second)?;
+        until_refused(&cluster, healthy).await?;
+        cluster.kill(first)?;
+        cluster.restart(first)?;
+        cluster.restart(second)?;
+        resumes(&mut cluster).await?;
+
+        std::fs::remove_file(first_file)?;
+        until_findings(&cluster, healthy, &[]).await
+    });
+}
+
+#[test]
+fn disk_filled_by_another_program_is_reported_early_without_blaming_the_keys() {
+    where_disks_can_be_mounted(async {
+        let cluster = cluster_on_small_disks(1, &[0], 400).await?;
+        cluster.client(0).put_until_answered("key", "1").await?;
+        until_findings(&cluster, 0, &[]).await?;
+
+        let file = cluster.data_dir(0).join("other");
+        run(Command::new("fallocate").args(["--length", "290M"]).arg(&file))?;
+        until_findings(&cluster, 0, &["disk_low"]).await?;
+        let health = health(&cluster, 0)?;
+        assert_eq!(health["members"][0]["disk"]["totalBytes"], 400 << 20);
+        assert_says(&health, &["its data takes only", "Remove other files"]);
+        cluster.client(0).put_until_answered("key", "2").await?;
+
+        std::fs::remove_file(file)?;
+        until_findings(&cluster, 0, &[]).await
     });
 }
 

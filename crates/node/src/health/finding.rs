@@ -90,8 +90,8 @@ causes! {
     DiskHung = "disk_hung", "Check the device and the file system of its data directory.";
     /// The disk works, but takes long.
     DiskSlow = "disk_slow", "Give it a faster disk, or one that nothing else writes to.";
-    /// The log has no room for new entries.
-    DiskFull = "disk_full", "Free space on its disk. It then goes on by itself.";
+    /// The disk has no space for the next snapshot or log file. The member stores entries until its reserve is used up.
+    DiskFull = "disk_full", "Remove other files from its disk, or enlarge the disk. The member then catches up automatically (docs/3-run/recovery.md#no-space-is-left).";
     /// The disk answers a write with an error.
     DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
     /// The path of the data directory no longer leads to the directory in use.
@@ -150,6 +150,10 @@ causes! {
     BackupShared = "backup_shared", "Both are kept, and a restore asks which is meant. Stop the cluster that does not belong there or give it another folder, and delete the folder of its lineage.";
     /// A library's member hashes, encodes or fetches a large state.
     Paused = "paused", "It goes on by itself, and another member serves meanwhile. Do not restart it.";
+    /// The disk will soon be full.
+    DiskLow = "disk_low", "Remove other files from its disk, or enlarge the disk (docs/3-run/recovery.md#no-space-is-left).";
+    /// The state has outgrown the member's memory.
+    MemoryFull = "memory_full", "Give the member more memory, or delete data that is not needed (docs/3-run/recovery.md#no-space-is-left).";
 }
 
 impl Finding {

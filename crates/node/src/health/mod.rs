@@ -11,7 +11,8 @@
 //!   longer [`State::Well`].
 //! - A member whose own process was suspended does not count that time as silence of its peers.
 //! - A member of a release without reports is [`State::Unknown`], and is never in anybody's way.
-//! - No rule of safety depends on a report. A wrong one can only make a verdict wrong, or move the leadership.
+//! - No rule of safety depends on a report. A wrong one can only make a verdict wrong, move the leadership, or raise
+//!   or clear a space alarm.
 //!
 //! # The contract
 //!
@@ -20,9 +21,12 @@
 //! 2. Give each report that arrives to [`Monitor::receive`].
 //! 3. Every [`TICK`], call [`Monitor::tick`] and send [`Monitor::report`] to all members.
 //! 4. If there is a [`Monitor::successor`] then, transfer the leadership to it.
+//! 5. Keep a [`SpaceGauge`] up to date for the samples, and pass [`space_alarm::members_without_space`] to the driver
+//!    whenever it changes.
 //!
 //! All times are durations since any one moment, by a clock that nobody sets.
 
+mod disk_space;
 mod disk_waits;
 mod finding;
 mod journal;
@@ -32,12 +36,14 @@ mod losses;
 mod monitor;
 mod own;
 mod report;
+pub mod space_alarm;
 #[cfg(test)]
 mod tests;
 mod verdict;
 
 use std::time::Duration;
 
+pub use disk_space::{DiskSpace, Size, SpaceGauge, SpaceNeeds};
 pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
 pub use finding::{Cause, Effect, Finding, Span};
 pub use journal::{Change, Journal};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_raft::{Index, NodeId, Status};
 
+use super::disk_space::SpaceGauge;
 use super::disk_waits::DiskFigures;
 use super::finding::{Cause, Effect, Finding, Span};
 use super::links::Reports;
@@ -41,6 +42,8 @@ pub struct Sample<'a> {
     pub disk: DiskFigures,
     /// True if the log has found no room for its reserve.
     pub is_disk_full: bool,
+    /// The latest measurement of the disk space.
+    pub space: Option<SpaceGauge>,
     /// The error with which the latest probe of the disk has failed.
     pub disk_error: Option<&'a str>,
     /// The time for which the state machine has had work and finished none.
@@ -71,6 +74,7 @@ impl<'a> Sample<'a> {
             time_of_day,
             disk: DiskFigures::default(),
             is_disk_full: false,
+            space: None,
             disk_error: None,
             apply_wait: Duration::ZERO,
             pause: None,
@@ -242,6 +246,7 @@ impl Monitor {
             applied_index: status.applied_index,
             disk_wait: sample.disk.log_wait.max(sample.disk.other_wait),
             sync: sample.disk.sync,
+            disk_space: sample.space.and_then(|gauge| gauge.space()),
             commit_wait: waits.uncommitted,
             is_in_doubt: was_paused || waits.raise_doubt(self.timeout / 2),
             findings,

@@ -123,8 +123,14 @@ impl Waits {
             (Cause::NoLeader, Effect::NotServing, detail)
         });
         let all = [disk, stuck, entries.flatten(), leader].into_iter().flatten();
-        all.map(|(cause, effect, detail)| Finding::new(sample.status.id, cause, effect, detail))
-            .collect()
+        let member = sample.status.id;
+        let mut findings: Vec<Finding> = all
+            .map(|(cause, effect, detail)| Finding::new(member, cause, effect, detail))
+            .collect();
+        if findings.iter().all(|finding| finding.cause != Cause::DiskFull) {
+            findings.extend(sample.space.and_then(|gauge| gauge.finding(member)));
+        }
+        findings
     }
 
     fn of_disk(&self, sample: &Sample<'_>, timeout: Duration) -> Option<Trouble> {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_raft::{Index, NodeId};
 
+use super::disk_space::DiskSpace;
 use super::finding::{Cause, Effect, Finding};
 use crate::clock::micros;
 use crate::codec::DecodeError;
@@ -33,6 +34,8 @@ pub struct Report {
     pub disk_wait: Duration,
     /// The time that a sync of its log usually takes at present.
     pub sync: Duration,
+    /// The usage of its disk. Releases before 0.2.2 do not report it.
+    pub disk_space: Option<DiskSpace>,
     /// The age of its oldest uncommitted entry.
     pub commit_wait: Duration,
     /// True if something has been waiting for long, though not long enough for a finding. Also true without a leader,
@@ -89,6 +92,7 @@ impl Report {
             applied_index: self.applied_index.0,
             disk_wait: micros(self.disk_wait),
             sync: micros(self.sync),
+            disk_space: self.disk_space.map(Into::into),
             commit_wait: micros(self.commit_wait),
             is_in_doubt: self.is_in_doubt,
             findings: self.findings.iter().take(MAX_FINDINGS).map(Into::into).collect(),
@@ -137,6 +141,7 @@ impl Report {
             applied_index: Index(wire.applied_index),
             disk_wait: Duration::from_micros(wire.disk_wait),
             sync: Duration::from_micros(wire.sync),
+            disk_space: wire.disk_space.map(Into::into),
             commit_wait: Duration::from_micros(wire.commit_wait),
             is_in_doubt: wire.is_in_doubt,
             findings: wire
@@ -214,6 +219,8 @@ struct WireReport {
     /// The id of the cluster, and the two numbers of its end if it has one.
     #[prost(uint64, repeated, tag = "20")]
     predecessor: Vec<u64>,
+    #[prost(message, optional, tag = "30")]
+    disk_space: Option<WireDiskSpace>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -261,6 +268,36 @@ impl From<WireFinding> for Finding {
             },
             detail: printable(&wire.detail),
             peer: wire.peer.map(NodeId),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct WireDiskSpace {
+    #[prost(uint64, tag = "1")]
+    free_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    total_bytes: u64,
+    #[prost(uint64, optional, tag = "3")]
+    data_bytes: Option<u64>,
+}
+
+impl From<DiskSpace> for WireDiskSpace {
+    fn from(space: DiskSpace) -> Self {
+        Self {
+            free_bytes: space.free_bytes,
+            total_bytes: space.total_bytes,
+            data_bytes: space.data_bytes,
+        }
+    }
+}
+
+impl From<WireDiskSpace> for DiskSpace {
+    fn from(space: WireDiskSpace) -> Self {
+        Self {
+            free_bytes: space.free_bytes,
+            total_bytes: space.total_bytes,
+            data_bytes: space.data_bytes,
         }
     }
 }

@@ -476,8 +476,58 @@ fn a_trouble_that_comes_and_goes_is_logged_once_a_minute() {
     assert_eq!(changes(&bad, 600), []);
 }
 
+#[test]
+fn space_alarm_is_raised_only_without_a_quorum_that_has_space() {
+    use space_alarm::AlarmDecision::{Clear, Keep, Raise};
+
+    let full = |id| {
+        vec![Finding::new(
+            NodeId(id),
+            Cause::DiskFull,
+            Effect::Warning,
+            "is full",
+        )]
+    };
+    let mut cluster = Cluster::of(3);
+    let members = cluster.at(1).status.configuration.clone();
+    let decisions =
+        |cluster: &Cluster| Vec::from_iter(cluster.verdicts().map(|it| space_alarm::decide(it, &members)));
+
+    cluster.at(2).given = full(2);
+    cluster.pass(1);
+    assert_eq!(decisions(&cluster), [Clear, Clear, Clear]);
+
+    cluster.at(3).given = full(3);
+    cluster.pass(1);
+    assert_eq!(decisions(&cluster), [Clear, Raise, Raise]);
+
+    // A restarted member has not heard of the other full disk yet.
+    cluster.at(2).monitor = Monitor::new(secs(1), cluster.now);
+    cluster.tick();
+    assert_eq!(decisions(&cluster), [Clear, Keep, Raise]);
+
+    cluster.at(3).is_frozen = true;
+    cluster.pass(5);
+    assert_eq!(decisions(&cluster)[1], Raise);
+    assert!(!space_alarm::should_clear_for(
+        &cluster.at(1).verdict,
+        &members,
+        NodeId(3)
+    ));
+
+    cluster.at(2).given.clear();
+    cluster.pass(1);
+    assert_eq!(decisions(&cluster)[1], Clear);
+    assert!(space_alarm::should_clear_for(
+        &cluster.at(1).verdict,
+        &members,
+        NodeId(3)
+    ));
+}
+
 fn example() -> Report {
     Report {
+        disk_space: None,
         time_of_day: secs(1_800_000_000),
         uptime: secs(61),
         commit_index: Index(300),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_raft::{Index, NodeId};
 
+use super::disk_space::DiskSpace;
 use super::finding::{Effect, Finding};
 use super::report::{BackupReport, Report};
 
@@ -60,6 +61,8 @@ pub struct MemberHealth {
     pub disk_wait: Duration,
     /// The time that a sync of its log usually takes at present.
     pub sync: Duration,
+    /// The usage of its disk. `None` if its file system or its release does not report it.
+    pub disk_space: Option<DiskSpace>,
     /// The age of its oldest uncommitted entry.
     pub commit_wait: Duration,
     /// The milliseconds by which its clock is ahead of this member's, less the time that its last report took. It is
@@ -141,6 +144,7 @@ impl MemberHealth {
             backup: figures.backup,
             disk_wait: figures.disk_wait,
             sync: figures.sync,
+            disk_space: figures.disk_space,
             commit_wait: figures.commit_wait,
             clock_offset_millis,
         }

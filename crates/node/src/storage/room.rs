@@ -9,7 +9,7 @@ use quorate_wal::OpenMode;
 
 use super::{Snapshots, Storage, StorageError};
 
-/// The room on a node's disk in bytes. The server raises its space alarm by these figures.
+/// The room on a node's disk in bytes. Health classifies the disk by these figures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskRoom {
@@ -95,6 +95,13 @@ impl Snapshots {
             Err(error) if !quorate_wal::is_full(&error) => Err(StorageError::io(RESERVE, error)),
             Ok(()) | Err(_) => Ok(()),
         }
+    }
+
+    /// The size of the file system, if it reports one.
+    pub(crate) fn disk_capacity(&self) -> Result<Option<u64>, StorageError> {
+        self.disk()
+            .capacity()
+            .map_err(|error| StorageError::io(".", error))
     }
 
     /// The room on the disk of the snapshots.

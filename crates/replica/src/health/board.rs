@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
-use quorate_node::health::{Finding, Verdict};
+use quorate_node::health::{Finding, SpaceGauge, Verdict};
 use quorate_raft::NodeId;
 
 /// The latest verdict, and the findings that the application and other parts of the node have set for the next one.
@@ -19,6 +19,10 @@ pub(crate) struct Board {
     /// The proposals of unknown outcome since the last one that succeeded.
     /// If the count keeps growing, the verdict reports this member as failing.
     pub(super) lost_proposals: AtomicU64,
+    /// The latest measurement of the disk space.
+    pub(crate) space: Mutex<Option<SpaceGauge>>,
+    /// The application's estimate of the bytes that the next snapshot will write.
+    pub(crate) next_snapshot_bytes: Mutex<Option<u64>>,
 }
 
 impl Board {
@@ -27,6 +31,8 @@ impl Board {
             verdict: RwLock::new((Arc::new(Verdict::unknown(node)), Instant::now())),
             given: Mutex::default(),
             lost_proposals: AtomicU64::new(0),
+            space: Mutex::default(),
+            next_snapshot_bytes: Mutex::default(),
         }
     }
 

@@ -15,12 +15,16 @@
 
 mod board;
 mod probe;
+mod space_meter;
 mod watched_disk;
 mod watcher;
 
-pub use quorate_node::health::{Cause, Effect, Finding, MemberHealth, State, Verdict};
+pub use quorate_node::health::{Cause, DiskSpace, Effect, Finding, MemberHealth, State, Verdict};
+#[doc(hidden)]
+pub use quorate_node::health::{Size, SpaceGauge, space_alarm};
 
 pub(crate) use board::Board;
 pub(crate) use probe::probe_disk;
+pub(crate) use space_meter::SpaceMeter;
 pub(crate) use watched_disk::{DiskActivity, WatchedDisk};
 pub(crate) use watcher::{Certificates, Peers, Sources, Watcher};

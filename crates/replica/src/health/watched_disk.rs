@@ -112,6 +112,10 @@ impl Disk for WatchedDisk {
     fn free(&self) -> io::Result<u64> {
         self.activity.during(Operation::Other, || self.disk.free())
     }
+
+    fn capacity(&self) -> io::Result<Option<u64>> {
+        self.activity.during(Operation::Other, || self.disk.capacity())
+    }
 }
 
 impl DiskFile for WatchedFile {

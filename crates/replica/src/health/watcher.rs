@@ -2,7 +2,7 @@
 //!
 //! It waits for no disk, no socket and no other thread, since any of them may be what hangs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_node::health::{
-    Cause, Change, Connection, Effect, Finding, Journal, Monitor, Sample, TICK, Verdict,
+    Cause, Change, Connection, Effect, Finding, Journal, Monitor, Sample, TICK, Verdict, space_alarm,
 };
 use quorate_node::supervisor::ClusterClock;
 use quorate_raft::{Index, NodeId, Status};
@@ -54,6 +54,8 @@ pub(crate) struct Sources<W> {
     /// Asks the main loop to transfer the leadership, and does not wait for it.
     /// A leader calls it when only the given member can commit.
     pub(crate) hand_over: Box<dyn Fn(NodeId) + Send>,
+    /// Tells the main loop which members are out of space, and does not wait for it.
+    pub(crate) set_without_space: Box<dyn Fn(BTreeSet<NodeId>) + Send>,
 }
 
 /// Follows the health of the cluster for one node.
@@ -68,6 +70,8 @@ pub(crate) struct Watcher<W> {
     /// The batch that the apply thread works on, and the index that it has reached.
     apply: Unchanged<Option<(u64, Index)>>,
     ticks: Unchanged<u64>,
+    /// The members that were last reported to the main loop as out of space.
+    without_space: BTreeSet<NodeId>,
     names: BTreeMap<NodeId, String>,
     observer: Option<Arc<dyn Observer>>,
 }
@@ -83,6 +87,7 @@ impl<W> Watcher<W> {
             journal: Journal::default(),
             apply: Unchanged::default(),
             ticks: Unchanged::default(),
+            without_space: BTreeSet::new(),
             names: config.names.clone(),
             observer: config.observer.clone(),
         }
@@ -126,6 +131,11 @@ impl<W> Watcher<W> {
             }
             if let Some(successor) = self.monitor.successor() {
                 (self.sources.hand_over)(successor);
+            }
+            let without_space = space_alarm::members_without_space(&verdict);
+            if without_space != self.without_space {
+                self.without_space.clone_from(&without_space);
+                (self.sources.set_without_space)(without_space);
             }
             let verdict = Arc::new(verdict);
             self.board.post(Arc::clone(&verdict));
@@ -177,9 +187,11 @@ impl<W> Watcher<W> {
             .as_ref()
             .map(|it| it.report())
             .unwrap_or_default();
+        let space = *self.board.space.lock();
         let sample = Sample {
             disk: self.sources.disk.figures(),
             is_disk_full: !self.sources.has_log_reserve.load(Ordering::Relaxed),
+            space,
             disk_error: disk_error.as_deref(),
             apply_wait: batch.map_or(Duration::ZERO, |_| apply_wait),
             pause: self
@@ -234,12 +246,19 @@ impl<W> Watcher<W> {
             .findings
             .iter()
             .any(|finding| finding.cause == Cause::Alarm);
+        let without_space = space_alarm::members_without_space(verdict);
+        let is_full = |finding: &Finding| {
+            finding
+                .member
+                .is_some_and(|member| without_space.contains(&member))
+        };
         for change in changes {
             match change {
                 // Whoever raises an alarm logs it.
                 Change::Began(finding) | Change::Ended(finding) if finding.cause == Cause::Alarm => {}
                 // Space that was low has run out.
                 Change::Ended(finding) if finding.cause == Cause::SpaceLow && has_alarm => {}
+                Change::Ended(finding) if finding.cause == Cause::DiskLow && is_full(&finding) => {}
                 Change::Began(finding) => {
                     let (text, cause) = (finding.describe(name), finding.cause.name());
                     tracing::warn!(name = %by, %health, %cause, "{text}. {}", finding.cause.advice());

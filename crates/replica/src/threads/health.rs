@@ -1,5 +1,5 @@
-//! The threads of health: one makes the verdict, one probes the disk, and one is the [`StatusPoller`].
-//! The threads of a continuous backup begin and end with them.
+//! The threads of health: one makes the verdict, one probes the disk, one measures its free space, and one is the
+//! [`StatusPoller`]. The threads of a continuous backup begin and end with them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::{StopSignal, spawn_guarded};
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
-use crate::health::{Board, Cause, Effect, Finding, Peers, Sources, Watcher, probe_disk};
+use crate::health::{Board, Cause, Effect, Finding, Peers, Sources, SpaceMeter, Watcher, probe_disk};
 use crate::machine::Machine;
 use crate::queue::Queue;
 use crate::storage;
@@ -67,6 +67,8 @@ impl HealthThreads {
             let probe = move |stop: &Queue<()>| probe_disk(disk.as_ref(), &activity, stop, check);
             threads.add(config, "probe", &node.stop_signal, probe)?;
         }
+        let meter = SpaceMeter::new(config, &sources, Arc::clone(&node.health));
+        threads.add(config, "space", &node.stop_signal, move |stop| meter.run(stop))?;
         let mut watcher = Watcher::new(config, sources, Arc::clone(&node.health));
         threads.add(config, "health", &node.stop_signal, move |stop| watcher.run(stop))?;
         if let Some(poller) = StatusPoller::of(node) {

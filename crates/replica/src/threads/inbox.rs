@@ -151,6 +151,7 @@ fn weight<M: Machine>(request: &Request<M>) -> u64 {
         | DriverInput::SnapshotSent { .. }
         | DriverInput::PeerGone(_)
         | DriverInput::PeerBusy(_)
+        | DriverInput::MembersWithoutSpace(_)
         | DriverInput::Restored(_) => 0,
     }
 }
@@ -172,6 +173,7 @@ fn fail<M: Machine>(request: Request<M>, failure: Failure) {
         | DriverInput::SnapshotSent(_)
         | DriverInput::PeerGone(_)
         | DriverInput::PeerBusy(_)
+        | DriverInput::MembersWithoutSpace(_)
         | DriverInput::Restored(_) => {}
     }
 }

@@ -157,7 +157,11 @@ impl<M: Machine> Running<M> {
         main: &MainLoop<M>,
     ) -> Sources<ApplyWork<M>> {
         let inbox = Arc::clone(&self.inbox);
+        let space_inbox = Arc::clone(&self.inbox);
         Sources {
+            set_without_space: Box::new(move |members| {
+                space_inbox.complete(crate::DriverInput::MembersWithoutSpace(members))
+            }),
             hand_over: Box::new(move |to| drop(inbox.transfer_leadership(Transferee::Node(to)))),
             status: self.status.clone(),
             peers,

@@ -4,6 +4,7 @@
 //! - An alarm must not outlast its member. The leader lifts all alarms of a member that was removed, and
 //!   NOSPACE of one that has been out of reach for a while: if it comes back and is still short of space, it
 //!   raises the alarm again.
+//! - The leader also lifts an alarm for disk space or memory if its member stores no entries, and a quorum has space.
 //! - An alarm that an operator raised for something that never was a member is left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate::NodeId;
+use quorate::health::space_alarm;
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource};
 use tonic::Status;
 
@@ -74,7 +76,7 @@ impl Alarms<'_> {
         let members = self.node.published_members().await?;
         let was_member = |alarm: &&Alarm| members.iter().any(|member| member.id == alarm.member);
         for alarm in active.iter().filter(was_member) {
-            if self.is_obsolete(alarm) {
+            if self.is_obsolete(alarm) || self.is_unnecessary(alarm).await? {
                 let command = Command::Alarm {
                     action: AlarmAction::Deactivate,
                     alarm: *alarm,
@@ -83,6 +85,15 @@ impl Alarms<'_> {
             }
         }
         Ok(())
+    }
+
+    /// True if the cluster has space without the alarm's member, which cannot lift the alarm itself.
+    async fn is_unnecessary(&self, alarm: &Alarm) -> Result<bool, Status> {
+        let resource = shortage(self.node, alarm).await?;
+        let verdict = self.node.replica().health();
+        let members = &self.node.raft().configuration;
+        Ok(matches!(resource, Some(Resource::Disk | Resource::Memory))
+            && space_alarm::should_clear_for(&verdict, members, NodeId(alarm.member.0)))
     }
 
     /// True if the alarm is to be lifted because its member is gone.
@@ -104,9 +115,14 @@ impl Alarms<'_> {
     }
 }
 
+/// The resource for which a member has raised NOSPACE. `None` for other alarms, and for those of an operator.
+pub(crate) async fn shortage(node: &Node, alarm: &Alarm) -> Result<Option<Resource>, Status> {
+    Ok(answer!(node.read_local(Query::Shortage(*alarm)).await?, Shortage))
+}
+
 /// The member that an alarm concerns, and the cause.
 pub(crate) async fn source(node: &Node, alarm: &Alarm) -> Result<String, Status> {
-    let shortage = answer!(node.read_local(Query::Shortage(*alarm)).await?, Shortage);
+    let shortage = shortage(node, alarm).await?;
     let cause = match (alarm.kind, shortage) {
         (AlarmKind::Corrupt, _) => "its data differ from those of the others",
         (AlarmKind::NoSpace, Some(Resource::Quota)) => "its keys take up its quota",
@@ -128,8 +144,7 @@ fn describe(node: &Node, member: MemberId) -> String {
 fn consequence(kind: AlarmKind) -> &'static str {
     match kind {
         AlarmKind::NoSpace => {
-            "All members refuse writes that need more space, until that member has space again, is removed, or has been down \
-             for 10 seconds"
+            "All members refuse writes that need more space, until the data is within the quota and a quorum has space"
         }
         AlarmKind::Corrupt => "All members refuse writes, until it is replaced",
     }

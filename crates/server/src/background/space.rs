@@ -1,30 +1,31 @@
 //! Space for the keyspace: its quota, the memory and the disk.
 //!
-//! - A member that runs short of space raises etcd's alarm NOSPACE for itself, through the log. While any
-//!   member has raised it, all members refuse requests that may grow the keyspace. Reads, deletions,
-//!   compaction and leases still work.
-//! - A learner raises no alarm, and a voter that has had no room since it joined raises one only if the others are no
-//!   majority without it. So repairing one member stops no writes. Health reports its shortage.
+//! - While any member has raised etcd's alarm NOSPACE, all members refuse requests that may grow the keyspace. Reads,
+//!   deletions, compaction and leases still work.
+//! - A voter that reaches its quota raises the alarm. One that is out of disk space or memory raises it only if the
+//!   other voters are not a quorum with space: see `quorate::health::space_alarm`.
+//! - That condition also applies to a voter that has been over its quota since it joined, so that adding a
+//!   misconfigured member stops no writes. A learner never raises the alarm.
 //! - The quota counts keys, values and history before they are packed. The memory only has to hold their index.
-//! - The alarm is raised while the disk still has room for another snapshot. Only a snapshot lets the log
-//!   delete old entries, so the member could not go on without that room.
-//! - Long before that, the replica gives up all that it can do without: see `quorate::storage::SpaceManager`.
 //! - The deletions at the compacted revision do not count, because only a later revision can be compacted to remove
 //!   them. If the memory is too small for them, the member compacts one revision further once there is one.
-//! - The member that raised the alarm lifts it once there is clearly more space. For a member that is gone,
+//! - The member that raised the alarm lifts it once there is clearly more space. For a member that cannot,
 //!   the leader lifts it: see [`crate::background::alarms`].
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-use quorate::health::Effect;
-use quorate::storage::{Allowance, DiskRoom};
-use quorate::tuning::{CHECK_SPACE_EVERY, LOG_FILE_BYTES, SEGMENTS_UNDER_WAY};
+use quorate::health::space_alarm::{self, AlarmDecision};
+use quorate::health::{Cause, Effect, Finding, Size, Verdict};
+use quorate::storage::DiskRoom;
+use quorate::tuning::{CHECK_SPACE_EVERY, SEGMENTS_UNDER_WAY};
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Caller, Command, MemberId, Resource, Revision};
 use tokio::sync::Notify;
 use tonic::Status;
 
+use crate::background::alarms;
 use crate::background::beat::next_beat;
 use crate::config::Limits;
 use crate::keyspace::machine::Shared;
@@ -39,8 +40,8 @@ pub(crate) struct Space {
     index: Quota,
     /// The size at which the disk would be short if nothing could be packed, as of the last look.
     by_disk: AtomicU64,
-    /// The free bytes of the disk, as of the last look.
-    free_disk: AtomicU64,
+    /// True while the log has used up its reserve, so that a write through this member would only time out.
+    is_log_full: AtomicBool,
     refused: Notify,
     /// True if this member raised the active alarm itself, or found it at its start. An alarm that an operator
     /// raises later is left alone.
@@ -53,20 +54,20 @@ impl Space {
             data: Quota::new(limits.quota_bytes.unwrap_or(u64::MAX)),
             index: Quota::new(Memory::of(limits).index_bytes()),
             by_disk: AtomicU64::new(u64::MAX),
-            free_disk: AtomicU64::new(u64::MAX),
+            is_log_full: AtomicBool::new(false),
             refused: Notify::new(),
             owns_alarm: AtomicBool::new(false),
         }
     }
 
-    /// True if a request that may grow the keyspace still fits. Otherwise the alarm is about to be raised.
+    /// True if a request that may grow the keyspace still fits on this member.
     pub(crate) fn admits(&self, request: usize, used: &Shared) -> bool {
         let fits = self.data.admits(request, used.bytes()) && self.index.admits(0, used.index_bytes());
         if !fits {
             // The alarm is raised at once, and not only at the next regular look.
             self.refused.notify_one();
         }
-        fits
+        fits && !self.is_log_full.load(Ordering::Relaxed)
     }
 
     /// The size at which the first of quota, memory and disk runs short, if the keyspace grows by more of the same.
@@ -75,18 +76,21 @@ impl Space {
         self.capacity_at(used.bytes(), used.index_bytes())
     }
 
-    /// The free bytes of the disk, if they are known.
-    pub(crate) fn free_disk_bytes(&self) -> Option<u64> {
-        Some(self.free_disk.load(Ordering::Relaxed)).filter(|bytes| *bytes < u64::MAX)
+    /// As [`Self::capacity`], but for the quota and the memory only.
+    pub(crate) fn capacity_without_disk(&self, used: &Shared) -> u64 {
+        self.capacity_without_disk_at(used.bytes(), used.index_bytes())
     }
 
     fn capacity_at(&self, bytes: u64, index_bytes: u64) -> u64 {
+        let by_disk = self.by_disk.load(Ordering::Relaxed);
+        self.capacity_without_disk_at(bytes, index_bytes).min(by_disk)
+    }
+
+    fn capacity_without_disk_at(&self, bytes: u64, index_bytes: u64) -> u64 {
         let scaled =
             u128::from(self.index.bytes()) * u128::from(bytes.max(1)) / u128::from(index_bytes.max(1));
         let by_memory = u64::try_from(scaled).unwrap_or(u64::MAX);
-        by_memory
-            .min(self.data.bytes())
-            .min(self.by_disk.load(Ordering::Relaxed))
+        by_memory.min(self.data.bytes())
     }
 }
 
@@ -154,20 +158,41 @@ fn own_alarm(node: &Node) -> Alarm {
     }
 }
 
+/// Exchanges the figures about the disk with the replica. This does not wait for the disk or the cluster.
+pub(crate) fn refresh_disk_figures(node: &Node) {
+    let replica = node.replica();
+    replica.set_next_snapshot_bytes(next_snapshot_bytes(node.shared()));
+    if let Some(gauge) = replica.space_gauge() {
+        let by_disk = node.shared().bytes().saturating_add(gauge.usable_bytes());
+        node.space.by_disk.store(by_disk, Ordering::Relaxed);
+    }
+    let is_log_full = replica
+        .health()
+        .obstacles()
+        .any(|finding| finding.cause == Cause::DiskFull);
+    node.space.is_log_full.store(is_log_full, Ordering::Relaxed);
+}
+
+fn next_snapshot_bytes(used: &Shared) -> u64 {
+    used.index_bytes() + used.bytes().min(SEGMENTS_UNDER_WAY)
+}
+
 /// Checks the free space regularly, and raises and lifts the alarm, until the server stops.
 pub(crate) async fn watch(node: Arc<Node>) {
     tracing::info!(
         "the index of keys and the leases may take up to {} of memory; values and history are on disk",
-        size(node.space.index.bytes())
+        Size(node.space.index.bytes())
     );
     let mut watch = Watch {
         own: own_alarm(&node),
         is_new: node.has_joined,
+        shortage: None,
+        next_look: Instant::now(),
         node: Arc::clone(&node),
     };
     loop {
         tokio::select! {
-            () = next_beat(CHECK_SPACE_EVERY) => {}
+            () = watch.until_due() => {}
             () = node.space.refused.notified() => {}
         }
         if node.is_witness() {
@@ -186,29 +211,52 @@ pub(crate) async fn watch(node: Arc<Node>) {
 struct Watch {
     node: Arc<Node>,
     own: Alarm,
-    /// True from its joining until it has had room for the whole state as a voter.
+    /// True from its joining until the whole state has been within its quota as a voter.
     is_new: bool,
+    /// The result of the previous look.
+    shortage: Option<Shortage>,
+    next_look: Instant,
 }
 
 impl Watch {
+    /// Waits for the next regular look. During a shortage the looks are more frequent, because the log's reserve may
+    /// be running out, or writes may be waiting for the alarm to end.
+    async fn until_due(&mut self) {
+        loop {
+            next_beat(LOOK_IN_SHORTAGE_EVERY).await;
+            let is_short = self.shortage.is_some() || has_full_disk(&self.node.replica().health());
+            if is_short || Instant::now() >= self.next_look {
+                self.next_look = Instant::now() + CHECK_SPACE_EVERY - LOOK_IN_SHORTAGE_EVERY / 2;
+                return;
+            }
+        }
+    }
+
     async fn look(&mut self) -> Result<(), Status> {
         let memory = self.node.shared().memory.index_bytes();
         self.node.space.index.bytes.store(memory, Ordering::Relaxed);
         self.remove_last_deletions().await;
+        self.replace_oversized_snapshot().await;
         // Asked first: the alarms must be at least as new.
         let is_current = self.node.is_current();
-        let alarms = self.node.alarms().await?;
-        let is_raised = alarms.contains(&self.own);
-        let is_voter = self
-            .node
-            .raft()
-            .configuration
-            .is_voter(self.node.replica().node());
-        let shortage = self.shortage(is_raised).await;
-        self.is_new = !is_voter || self.is_new && (shortage.is_some() || !is_current);
+        let is_raised = self.node.alarms().await?.contains(&self.own);
+        let verdict = self.node.replica().health();
+        self.shortage = self.find_shortage(&verdict, is_raised);
+        self.report_memory();
+
+        let members = &self.node.raft().configuration;
+        let is_over_quota = matches!(self.shortage, Some(Shortage::Quota(_)));
+        let has_fitted = is_current && !is_over_quota;
+        self.is_new = !members.is_voter(verdict.node) || (self.is_new && !has_fitted);
+        let decision = match self.shortage {
+            Some(Shortage::Quota(_)) if !self.is_new => AlarmDecision::Raise,
+            Some(_) => space_alarm::decide_in_shortage(&verdict, members),
+            None => space_alarm::decide(&verdict, members),
+        };
+
         let owns_alarm = &self.node.space.owns_alarm;
-        match shortage.filter(|_| is_voter && !(self.is_new && self.others_are_majority())) {
-            Some(shortage) if !is_raised => {
+        match (decision, self.shortage) {
+            (AlarmDecision::Raise, Some(shortage)) if !is_raised => {
                 self.propose(Command::ReportShortage {
                     member: self.own.member,
                     resource: shortage.resource(),
@@ -217,30 +265,44 @@ impl Watch {
                 owns_alarm.store(true, Ordering::Relaxed);
                 tracing::warn!("{shortage}");
             }
-            None if is_raised && owns_alarm.load(Ordering::Relaxed) => {
+            (AlarmDecision::Clear, _) if is_raised && self.is_automatic().await? => {
                 self.propose(Command::Alarm {
                     action: AlarmAction::Deactivate,
                     alarm: self.own,
                 })
                 .await?;
-                tracing::info!("there is enough space again: this member has lifted its alarm NOSPACE");
+                tracing::info!("a quorum has enough space again: this member has lifted its alarm NOSPACE");
             }
             // A later alarm is somebody else's.
-            None if !is_raised && is_current => owns_alarm.store(false, Ordering::Relaxed),
-            Some(_) | None => {}
+            (AlarmDecision::Clear, _) if !is_raised && is_current => {
+                owns_alarm.store(false, Ordering::Relaxed)
+            }
+            _ => {}
         }
         Ok(())
     }
 
-    /// True if a majority of the voters stores entries without this member.
-    fn others_are_majority(&self) -> bool {
-        let (raft, health) = (self.node.raft(), self.node.replica().health());
-        let troubles = health
-            .findings
-            .iter()
-            .filter(|it| it.effect == Effect::NotStoring);
-        let out = Vec::from_iter(troubles.filter_map(|it| it.member).chain([raft.id]));
-        raft.configuration.has_quorum(|node| !out.contains(&node))
+    /// True unless an operator has raised this member's alarm. Only a member records a cause, which identifies its
+    /// alarm even if the proposal was committed after it had timed out.
+    async fn is_automatic(&self) -> Result<bool, Status> {
+        let owns_alarm = self.node.space.owns_alarm.load(Ordering::Relaxed);
+        Ok(owns_alarm || alarms::shortage(&self.node, &self.own).await?.is_some())
+    }
+
+    /// Tells the other members whether this one is out of memory.
+    fn report_memory(&self) {
+        let replica = self.node.replica();
+        let mut findings = Vec::new();
+        if let Some(Shortage::Memory(bytes)) = self.shortage {
+            let detail = format!("has filled the {} of memory for its index of keys", Size(bytes));
+            findings.push(Finding::new(
+                replica.node(),
+                Cause::MemoryFull,
+                Effect::Warning,
+                detail,
+            ));
+        }
+        replica.set_findings("index memory", findings);
     }
 
     /// Compacts one revision further if the deletions at the compacted one take memory that the index needs.
@@ -266,57 +328,37 @@ impl Watch {
     }
 
     /// The resource that has run short; `None` if there is enough space.
-    async fn shortage(&self, is_raised: bool) -> Option<Shortage> {
+    fn find_shortage(&self, verdict: &Verdict, is_raised: bool) -> Option<Shortage> {
         let (space, used) = (&self.node.space, self.node.shared());
+        let was_out_of_memory = matches!(self.shortage, Some(Shortage::Memory(_)));
         if space.data.is_used_up(used.bytes(), is_raised) {
-            return Some(Shortage::Quota(space.data.bytes()));
+            Some(Shortage::Quota(space.data.bytes()))
+        } else if space
+            .index
+            .is_used_up(used.index_bytes(), is_raised || was_out_of_memory)
+        {
+            Some(Shortage::Memory(space.index.bytes()))
+        } else {
+            has_full_disk(verdict).then_some(Shortage::Disk)
         }
-        if space.index.is_used_up(used.index_bytes(), is_raised) {
-            return Some(Shortage::Memory(space.index.bytes()));
-        }
-        let needed = used.index_bytes() + used.bytes().min(SEGMENTS_UNDER_WAY);
+    }
+
+    /// Takes a snapshot if it would replace a much larger one. That also lets the log reuse the files before it.
+    async fn replace_oversized_snapshot(&self) {
         let node = Arc::clone(&self.node);
         let room = tokio::task::spawn_blocking(move || node.replica().disk_room()).await;
-        match room {
-            Ok(Ok(room)) => {
-                space.free_disk.store(room.free, Ordering::Relaxed);
-                let needed = needed.min(most_needed(&room));
-                let left = room.free.saturating_sub(needed + DISK_MARGIN);
-                space
-                    .by_disk
-                    .store(used.bytes().saturating_add(left), Ordering::Relaxed);
-                // The new snapshot replaces a much larger one, and lets the log reuse the files before it.
-                if is_worth_a_snapshot(&room, needed) {
-                    // Fails only if the replica has stopped, which is reported elsewhere.
-                    let _ = self.node.replica().trigger_snapshot().await;
-                }
-                is_short(&room, needed, is_raised).then_some(Shortage::Disk(room))
-            }
-            Ok(Err(error)) => {
-                tracing::debug!(%error, "the free space of the disk is unknown");
-                None
-            }
-            // The runtime is shutting down.
-            Err(_cancelled) => None,
+        if let Ok(Ok(room)) = room
+            && is_worth_a_snapshot(&room, next_snapshot_bytes(self.node.shared()))
+        {
+            // Fails only if the replica has stopped, which is reported elsewhere.
+            let _ = self.node.replica().trigger_snapshot().await;
         }
     }
 }
 
-/// True if the log has no reserve, or the disk has no room for a snapshot that writes this many bytes. Once
-/// the alarm is raised, a quarter more room is required before it is lifted.
-fn is_short(room: &DiskRoom, state: u64, is_raised: bool) -> bool {
-    let snapshot = state.saturating_add(DISK_MARGIN);
-    let needed = match is_raised {
-        true => snapshot.saturating_add(snapshot / 4),
-        false => snapshot,
-    };
-    !room.has_log_reserve || room.free.saturating_add(room.reclaimable) < needed
-}
-
-/// The bound on the room that a snapshot is expected to need. It keeps the alarm within what the replica takes for
-/// scarce, so an alarm never lasts while the replica still keeps something that it could give up.
-fn most_needed(room: &DiskRoom) -> u64 {
-    Allowance::of(LOG_FILE_BYTES).wanted_free(room.snapshot) / 10 * 7
+fn has_full_disk(verdict: &Verdict) -> bool {
+    let mut findings = verdict.findings.iter();
+    findings.any(|finding| finding.member == Some(verdict.node) && finding.cause == Cause::DiskFull)
 }
 
 /// True if a new snapshot would free scarce disk space, because the last one was taken of a much larger
@@ -327,10 +369,11 @@ fn is_worth_a_snapshot(room: &DiskRoom, state: u64) -> bool {
 }
 
 /// A resource that has run short. `Display` adds the remedy.
+#[derive(Clone, Copy)]
 enum Shortage {
     Quota(u64),
     Memory(u64),
-    Disk(DiskRoom),
+    Disk,
 }
 
 impl Shortage {
@@ -338,7 +381,7 @@ impl Shortage {
         match self {
             Shortage::Quota(_) => Resource::Quota,
             Shortage::Memory(_) => Resource::Memory,
-            Shortage::Disk(_) => Resource::Disk,
+            Shortage::Disk => Resource::Disk,
         }
     }
 }
@@ -349,34 +392,24 @@ impl fmt::Display for Shortage {
             Shortage::Quota(bytes) => write!(
                 f,
                 "the keys and their history take up the quota of {}: delete and compact until at most {} are in use ({HOW}), or raise --quota-backend-bytes",
-                size(*bytes),
-                size(bytes - bytes / 16)
+                Size(*bytes),
+                Size(bytes - bytes / 16)
             ),
             Shortage::Memory(bytes) => write!(
                 f,
                 "the index of keys and the leases take up the {} that fit into memory: delete and compact ({HOW}), or give this member more memory",
-                size(*bytes)
+                Size(*bytes)
             ),
-            Shortage::Disk(room) => write!(
-                f,
-                "the disk is almost full, with {} left: remove other files from it, or delete and compact ({HOW})",
-                size(room.free)
+            Shortage::Disk => f.write_str(
+                "the disk is almost full, and the other members are not a quorum with space: free disk space, or start the members that are down (docs/3-run/recovery.md#no-space-is-left)",
             ),
         }
     }
 }
 
-/// A number of bytes in KiB or MiB.
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..MANY_BYTES => format!("{} KiB", bytes >> 10),
-        _ => format!("{} MiB", bytes >> 20),
-    }
-}
-
 const HOW: &str =
     "`quorate ctl del`, then `quorate ctl compaction` to the present revision; the alarm then ends by itself";
-const MANY_BYTES: u64 = 10 << 20;
+const LOOK_IN_SHORTAGE_EVERY: Duration = Duration::from_millis(200);
 /// Disk space that must stay free in addition to the room for a snapshot.
 const DISK_MARGIN: u64 = 8 << 20;
 
@@ -421,26 +454,13 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_short_before_it_has_no_room_for_a_snapshot() {
-        let room = |free: u64, reclaimable: u64| {
-            let mut room = DiskRoom::default();
-            (room.free, room.reclaimable, room.has_log_reserve) = (free << 20, reclaimable << 20, true);
-            room
-        };
-        let state = 100 << 20;
-        assert!(!is_short(&room(200, 0), state, false));
-        assert!(!is_short(&room(8, 100), state, false));
-        assert!(is_short(&room(8, 99), state, false));
-        assert!(is_short(&room(120, 0), state, true), "it must be clearly more");
-        assert!(!is_short(&room(135, 0), state, true));
-        let mut emptied = room(50, 0);
+    fn oversized_snapshot_is_replaced_only_if_space_is_scarce() {
+        let mut emptied = DiskRoom::default();
+        emptied.free = 50 << 20;
         emptied.snapshot = 60 << 20;
         assert!(is_worth_a_snapshot(&emptied, 1 << 20));
         assert!(!is_worth_a_snapshot(&emptied, 40 << 20), "it would free little");
         emptied.free = 900 << 20;
         assert!(!is_worth_a_snapshot(&emptied, 0), "there is no need");
-        let mut without_reserve = room(900, 0);
-        without_reserve.has_log_reserve = false;
-        assert!(is_short(&without_reserve, state, false));
     }
 }

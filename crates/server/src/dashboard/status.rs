@@ -1,12 +1,12 @@
 //! The report of a member about itself and its view of the others. It needs no majority.
 
 use quorate::{MemberKind, NodeId, Status as RaftStatus};
-use quorate_kv::Member;
+use quorate_kv::{Member, Resource};
 use serde_json::{Value, json};
 use tonic::Status;
 
 use super::{Dashboard, compat};
-use crate::background::alarms::source;
+use crate::background::alarms::{shortage, source};
 use crate::node::Node;
 use crate::pages::verdict::{self, unless_stuck};
 use crate::translate::alarm_name;
@@ -19,7 +19,13 @@ pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Val
     let mut alarms = Vec::new();
     for alarm in &stats.alarms {
         let source = source(node, alarm).await?;
-        alarms.push(json!({"kind": alarm_name(alarm.kind), "member": hex(alarm.member.0), "source": source}));
+        let is_for_disk = shortage(node, alarm).await? == Some(Resource::Disk);
+        alarms.push(json!({
+            "kind": alarm_name(alarm.kind),
+            "member": hex(alarm.member.0),
+            "source": source,
+            "isForDisk": is_for_disk,
+        }));
     }
     let raft = node.raft();
     let members = raft

@@ -144,7 +144,17 @@ fn encode_gauges(
     Ok(())
 }
 
-const FIGURES: [(&str, &str, Figure); 3] = [
+const FIGURES: [(&str, &str, Figure); 5] = [
+    (
+        "quorate_health_disk_free_bytes",
+        "The free space on each member's disk.",
+        |member| Some(member.disk_space?.free_bytes as f64),
+    ),
+    (
+        "quorate_health_disk_size_bytes",
+        "The size of each member's disk.",
+        |member| Some(member.disk_space?.total_bytes as f64),
+    ),
     (
         "quorate_health_disk_wait_seconds",
         "The age of each member's oldest unfinished disk operation.",

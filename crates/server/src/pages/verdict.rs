@@ -166,6 +166,12 @@ pub(crate) fn json(node: &Node) -> Value {
             "uptime": seconds(member.uptime),
             "diskWait": seconds(member.disk_wait),
             "sync": seconds(member.sync),
+            "disk": member.disk_space.map(|disk| json!({
+                "freeBytes": disk.free_bytes,
+                "totalBytes": disk.total_bytes,
+                "dataBytes": disk.data_bytes,
+                "isDataNegligible": disk.is_data_negligible(),
+            })),
             "commitWait": seconds(member.commit_wait),
         })
     };

@@ -10,6 +10,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::background::beat::next_beat;
+use crate::background::space::refresh_disk_figures;
 use crate::connection::security::ClientTlsAcceptor;
 use crate::node::Node;
 use crate::pages::verdict;
@@ -56,6 +57,7 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
 pub(super) async fn follow_alarms(node: Arc<Node>) {
     let (mut alarms, mut read_at) = (Vec::new(), None);
     loop {
+        refresh_disk_figures(&node);
         // Only an entry changes the alarms, so an idle state machine is left asleep.
         let applied = node.raft().applied_index;
         if read_at.replace(applied) != Some(applied) {
@@ -78,8 +80,16 @@ fn of_alarm(alarm: &Alarm) -> Finding {
     Finding::new(member, Cause::Alarm, Effect::WritesStop, detail)
 }
 
+/// The warning that the keys are close to a limit. A disk that other files fill has its own finding, because deleting
+/// keys and history would not help there.
 fn low_space(node: &Node) -> Option<Finding> {
-    let percent = (u128::from(node.shared().bytes()) * 100).checked_div(node.quota_bytes().into())?;
+    let disk = node.replica().space_gauge().and_then(|gauge| gauge.space());
+    let limit = if disk.is_some_and(|disk| disk.is_data_negligible()) {
+        node.space.capacity_without_disk(node.shared())
+    } else {
+        node.quota_bytes()
+    };
+    let percent = (u128::from(node.shared().bytes()) * 100).checked_div(limit.into())?;
     (percent >= ALMOST_FULL_PERCENT).then(|| {
         let detail = format!("has keys and history that take {percent} % of its storage limit");
         Finding::new(node.replica().node(), Cause::SpaceLow, Effect::Warning, detail)

@@ -51,7 +51,9 @@ pub(super) async fn report(node: &Node) -> (Value, Value) {
             ("other", "reserve and other files", folders.other),
         ];
         let used: u64 = disk.iter().map(|(_, _, bytes)| bytes).sum();
-        json!({"usedBytes": used, "freeBytes": node.space.free_disk_bytes(), "uses": uses(&disk)})
+        let space = node.replica().space_gauge().and_then(|gauge| gauge.space());
+        let free = space.map(|space| space.free_bytes);
+        json!({"usedBytes": used, "freeBytes": free, "uses": uses(&disk)})
     });
     (memory, disk.into())
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::health::Cause;
+use quorate::health::{Cause, Verdict};
 use tokio::time::MissedTickBehavior;
 
 use super::events::Observer;
@@ -156,17 +156,10 @@ impl<'a> Sampler<'a> {
 
 /// Keeps the notice about the largest prefix up to date while a member is short of space. Never returns.
 async fn follow_space(node: &Node) {
-    let is_short = || {
-        let verdict = node.replica().health();
-        verdict.findings.iter().any(|finding| {
-            finding.cause == Cause::SpaceLow
-                || (finding.cause == Cause::Alarm && finding.detail.ends_with("NOSPACE"))
-        })
-    };
     let (notice, mut due) = (&node.usage.space_notice, Instant::now());
     loop {
         next_beat(SECOND).await;
-        if node.is_witness() || !is_short() {
+        if node.is_witness() || !would_fewer_keys_help(&node.replica().health()) {
             *notice.lock() = None;
         } else if Instant::now() >= due {
             let began = Instant::now();
@@ -175,6 +168,21 @@ async fn follow_space(node: &Node) {
             due = Instant::now() + (began.elapsed() * REST_FACTOR).max(3 * SECOND);
         }
     }
+}
+
+/// True if a member is short of space, and not just because other files have filled its disk.
+fn would_fewer_keys_help(verdict: &Verdict) -> bool {
+    let is_filled_by_others = |member| {
+        let mut findings = verdict.findings.iter();
+        let is_full =
+            findings.any(|finding| finding.member == Some(member) && finding.cause == Cause::DiskFull);
+        let disk = verdict.members.get(&member).and_then(|health| health.disk_space);
+        is_full && disk.is_some_and(|disk| disk.is_data_negligible())
+    };
+    verdict.findings.iter().any(|finding| {
+        let is_alarm = finding.cause == Cause::Alarm && finding.detail.ends_with("NOSPACE");
+        finding.cause == Cause::SpaceLow || (is_alarm && !finding.member.is_some_and(is_filled_by_others))
+    })
 }
 
 const SECOND: Duration = Duration::from_secs(1);

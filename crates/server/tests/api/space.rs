@@ -152,6 +152,35 @@ async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority
     wait_until_it_is_raised(&mut client).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn one_member_without_memory_stops_no_writes_on_the_others() {
+    let cluster = Cluster::start_with(3, |config| {
+        if config.name == "m3" {
+            config.limits.memory_bytes = Some(1 << 20);
+        }
+    })
+    .await;
+    let mut client = cluster.client(0);
+    // The leadership may move, so a put may need a retry.
+    let mut write = async |key: String| {
+        eventually("a put succeeds", async || {
+            client.kv.put(put(&key, "")).await.is_ok()
+        })
+        .await;
+    };
+    for number in 0..52 {
+        write(format!("{number:x<20000}")).await;
+    }
+    eventually("health names the member", async || {
+        let (_, metrics) = get(&cluster, 0, "/metrics").await;
+        metrics.contains(r#"member="m3",cause="memory_full""#)
+    })
+    .await;
+    write("b".to_owned()).await;
+    check_error(cluster.client(2).kv.put(put("b", "1")).await, EtcdError::NoSpace);
+    assert_eq!(client.alarms().await, []);
+}
+
 /// The alarm is in the part of the log that the member does not have yet when it begins to look for space.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_left_behind_lifts_its_alarm() {

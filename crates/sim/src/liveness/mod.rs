@@ -7,6 +7,7 @@
 //! - A narrow link adds the time that the large commands under way need on it, and nothing else.
 
 mod conditions;
+mod full_disks;
 mod rule;
 mod verdicts;
 
@@ -101,6 +102,7 @@ impl Liveness {
             service.owed_since = service.must_serve(*node, seen).then_some(since);
         }
         self.time_on_links = self.time_on_links(seen);
+        self.check_full_disks(seen)?;
         self.check_service(seen)
     }
 

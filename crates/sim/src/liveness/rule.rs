@@ -17,7 +17,7 @@ pub enum ServiceRule {
     StableLeader,
     /// V1: a member's verdict is "well", or says that it serves, only while writes through it go on.
     WellMeansWrites,
-    /// V2: a hung disk, a silent member and a cut link are named within five seconds.
+    /// V2: a hung or full disk, a silent member and a cut link are named within five seconds.
     TroubleNamed,
     /// V3: ten seconds after the last trouble, every verdict is "well".
     WellAgain,
@@ -57,6 +57,10 @@ pub enum ServiceRule {
     RestoresAreExact,
     /// B4: once faults end, the backup catches up and expires within thirty seconds, or health asks for a person.
     BackupCatchesUp,
+    /// L7: a leader with a full disk hands over within five seconds, if a healthy majority exists.
+    FullLeaderHandsOver,
+    /// L8: if no quorum has disk space, writes are refused within five seconds, which keeps the reserve for deletions.
+    ReserveIsKept,
 }
 
 impl ServiceRule {
@@ -81,7 +85,7 @@ impl fmt::Display for ServiceRule {
 }
 
 /// In the order of the declaration.
-const NAMES: [(ServiceRule, &str); 24] = [
+const NAMES: [(ServiceRule, &str); 26] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -106,6 +110,8 @@ const NAMES: [(ServiceRule, &str); 24] = [
     (ServiceRule::BackupHasOwner, "B2 a backup has an owner"),
     (ServiceRule::RestoresAreExact, "B3 restores are exact"),
     (ServiceRule::BackupCatchesUp, "B4 the backup catches up"),
+    (ServiceRule::FullLeaderHandsOver, "L7 a full leader hands over"),
+    (ServiceRule::ReserveIsKept, "L8 the reserve is kept"),
 ];
 
 const OF_SAFETY: [(ServiceRule, Invariant); 5] = [

@@ -80,7 +80,11 @@ impl Liveness {
         if !self.conditions.runs(node) || self.conditions.cuts.contains(&(node, verdict.node)) {
             return names(&[Cause::Silent, Cause::Down, Cause::LinkCut]);
         }
-        self.conditions.of(node) != Condition::DiskHangs || names(&[Cause::DiskHung])
+        match self.conditions.of(node) {
+            Condition::DiskHangs => names(&[Cause::DiskHung]),
+            Condition::DiskFull => names(&[Cause::DiskFull]),
+            Condition::Healthy | Condition::DiskCrawls | Condition::Frozen | Condition::Down => true,
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Small disks that large values fill, and the operator who then deletes and compacts everything (S3).
 //!
-//! The server's alarm NOSPACE does not run here. In its place, clients stop writing while any disk is nearly full.
+//! The space alarm runs in limping runs (`space_alarms`). Here, clients stop writing while any disk is nearly full.
 
 use std::time::Duration;
 

@@ -1,9 +1,13 @@
 //! The health of the members: production's monitor in each process, and its reports on the simulated network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_node::health::{DiskWaits, Monitor, Operation, Sample, Started, TICK};
+use quorate_node::driver::DriverInput;
+use quorate_node::health::{
+    Cause, DiskWaits, Effect, Finding, Monitor, Operation, Sample, SpaceGauge, SpaceNeeds, Started, TICK,
+    space_alarm,
+};
 use quorate_raft::{NodeId, Transferee};
 
 use super::links::Cargo;
@@ -18,6 +22,9 @@ use crate::server::Life;
 pub(crate) struct Health {
     monitor: Monitor,
     disk: DiskWaits,
+    space: SpaceGauge,
+    /// The members that were last reported to the driver as out of space.
+    without_space: BTreeSet<NodeId>,
     calls: BTreeMap<DiskCall, Started>,
 }
 
@@ -32,11 +39,14 @@ impl World {
     /// Gives a process that has started its monitor, if the run checks verdicts.
     pub(super) fn start_monitor(&mut self, node: NodeId, life: Life) {
         let timeout = self.profile.node.election_timeout();
+        let space = SpaceGauge::new(self.profile.node.segment_bytes);
         let (now, has_probes) = (self.elapsed(), self.probes.is_some());
         if let Some(process) = self.process(node, life).filter(|_| has_probes) {
             process.health = Some(Health {
                 monitor: Monitor::new(timeout, now),
                 disk: DiskWaits::default(),
+                space,
+                without_space: BTreeSet::new(),
                 calls: BTreeMap::new(),
             });
             self.schedule.after(TICK, ScheduledEvent::Verdict(node, life));
@@ -45,6 +55,8 @@ impl World {
 
     /// Makes and checks a verdict, and sends the report.
     pub(super) fn make_verdict(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+        let alarm = |member| Finding::new(member, Cause::Alarm, Effect::WritesStop, "has a space alarm");
+        let alarms: Vec<Finding> = self.space_alarms(node).into_iter().map(alarm).collect();
         let (time, server) = (self.now(), self.server(node));
         let now = time.since(Time::START);
         let (time_of_day, is_disk_full) = (server.clock.reading(time).real, server.is_full);
@@ -55,9 +67,21 @@ impl World {
         let Some(health) = &mut process.health else {
             return Ok(());
         };
+        // The simulated log reserves nothing ahead of time, so only the free space decides.
+        let needs = SpaceNeeds {
+            has_log_reserve: true,
+            next_snapshot_bytes: None,
+        };
+        // As in production, a failed measurement leaves the previous one in effect.
+        let _ = health.space.measure(&process.log.storage.snapshots(), needs);
         let mut sample = Sample::new(&status, time_of_day);
+        sample.space = Some(health.space);
+        sample.findings = &alarms;
         (sample.disk, sample.is_disk_full) = (health.disk.figures(now), is_disk_full);
         let verdict = health.monitor.tick(now, &sample);
+        let without_space = space_alarm::members_without_space(&verdict);
+        let has_space_changed = without_space != health.without_space;
+        health.without_space.clone_from(&without_space);
         let (report, successor) = (health.monitor.report().encode(), health.monitor.successor());
         if health.disk.next_probe() <= now && !health.calls.contains_key(&DiskCall::Probe) {
             self.begin_call(node, DiskCall::Probe);
@@ -73,6 +97,10 @@ impl World {
         if let Some(successor) = successor {
             self.transfer_leadership(node, Transferee::Node(successor))?;
         }
+        if has_space_changed {
+            self.give(node, life, DriverInput::MembersWithoutSpace(without_space))?;
+        }
+        self.update_space_alarms(&verdict, &status)?;
         let seen = self.observation();
         let Some(probes) = &mut self.probes else {
             return Ok(());

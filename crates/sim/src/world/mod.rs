@@ -34,6 +34,7 @@ mod saving;
 mod segments;
 mod service;
 mod settle;
+mod space_alarms;
 mod start;
 mod turns;
 

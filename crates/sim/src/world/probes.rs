@@ -119,13 +119,16 @@ impl World {
         Ok(())
     }
 
-    /// Returns none if the node is down.
+    /// Returns none if the node is down, or refuses a write because of a space alarm.
     fn send_probe(
         &mut self,
         node: NodeId,
         probe: Probe,
         padding: usize,
     ) -> Result<Option<RequestId>, Violation> {
+        if probe == Probe::Write && !self.space_alarms(node).is_empty() {
+            return Ok(None);
+        }
         let (life, now) = (self.servers[&node].life, self.now());
         let Some(outbox) = self.process(node, life).map(|process| process.outbox.clone()) else {
             return Ok(None);
