@@ -22,10 +22,12 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
-from launcher import Cluster, Failure, Node, temporary_folder
+from launcher import CLIENT_PORT, Cluster, Failure, Json, Node, encode, temporary_folder
 from writer import Write, Writer
 
 DISK_MIB = 1500
+# More than the space that the log has reserved.
+MEGABYTES_PER_TURN = 250
 IN_NAMESPACE = "QUORATE_TEST_MAY_MOUNT"
 
 
@@ -60,8 +62,15 @@ def fill_disk(node: Node) -> Path:
     raise Failure(f"the disk of {node.name!r} did not fill up")
 
 
-def fill_and_free(writer: Writer, victim: Node, megabytes: int) -> float:
-    """Keeps one disk full while the cluster stores this much data. Returns the longest write pause."""
+def sends_clients_away(node: Node) -> bool:
+    """Whether the member ends a watch and refuses a read, instead of letting them wait."""
+    calls: dict[str, Json] = {"kv/range": {"key": encode("a")}, "watch": {"create_request": {"key": encode("a")}}}
+    answers = (node.request(CLIENT_PORT, f"/v3/{method}", body, 10)[1] for method, body in calls.items())
+    return all(b"disk is full; use another member" in answer for answer in answers)
+
+
+def fill_and_free(writer: Writer, victim: Node) -> float:
+    """Keeps one disk full while the cluster stores more data. Returns the longest write pause."""
     cluster = writer.cluster
     healthy = [node for node in cluster.listed if node is not victim]
     chance = random.Random(victim.name)
@@ -71,11 +80,12 @@ def fill_and_free(writer: Writer, victim: Node, megabytes: int) -> float:
         try:
             writer.progress(10)
             filler = fill_disk(victim)
-            for number in range(megabytes * 10):
+            for number in range(MEGABYTES_PER_TURN * 10):
                 put = partial(writer.put, healthy[0], f"large/{victim.name}/{number}", chance.randbytes(100_000))
                 cluster.wait("a large write", put)
             cluster.wait("a report of the full disk", lambda: 'cause="disk_full"' in healthy[0].probe("/metrics")[1])
             cluster.wait("another leader", lambda: cluster.leader() is not victim)
+            cluster.wait("the full member to send clients away", partial(sends_clients_away, victim))
             writer.progress(200)
             filler.unlink()
             cluster.wait("the member to catch up", partial(writer.put, victim, f"small/back/{victim.name}", b"back"))
@@ -86,7 +96,7 @@ def fill_and_free(writer: Writer, victim: Node, megabytes: int) -> float:
     return max(pause.result() for pause in pauses)
 
 
-def run(cluster: Cluster, megabytes: int) -> None:
+def run(cluster: Cluster) -> None:
     cluster.start_all()
     cluster.settle()
     writer = Writer(cluster)
@@ -95,7 +105,7 @@ def run(cluster: Cluster, megabytes: int) -> None:
         leader = cluster.leader()
         victim = leader if leader in waiting else waiting[0]
         waiting.remove(victim)
-        pause = fill_and_free(writer, victim, megabytes)
+        pause = fill_and_free(writer, victim)
         role = "leader" if victim is leader else "follower"
         print(f"the disk of {role} {victim.name!r} was full: the longest write pause was {pause:.2f} s", flush=True)
     for node in cluster.listed:
@@ -108,9 +118,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("quorate", type=Path, help="the binary to test")
     parser.add_argument("--managed", action="store_true", help="start the members with a members file")
-    parser.add_argument(
-        "--megabytes", type=int, default=200, help="data to write per turn; the default exceeds the log's reserve"
-    )
     arguments = parser.parse_args()
     if IN_NAMESPACE not in os.environ:
         os.execvpe("unshare", ["unshare", "--mount", sys.executable, *sys.argv], {**os.environ, IN_NAMESPACE: "1"})
@@ -126,7 +133,7 @@ def main() -> None:
             subprocess.run(["mount", "-t", "tmpfs", "-o", options, "quorate-test", node.data], check=True)
             mounts.callback(subprocess.run, ["umount", node.data], check=True)
         try:
-            run(cluster, arguments.megabytes)
+            run(cluster)
         except Failure as failure:
             sys.exit(f"FAILED: {failure}\n{cluster.last_lines()}")
 

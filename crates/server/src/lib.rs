@@ -31,6 +31,7 @@ pub mod fuzzing;
 mod gateway;
 mod identity;
 mod keyspace;
+mod log_space;
 mod managed;
 mod member_names;
 mod metrics;

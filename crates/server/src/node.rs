@@ -145,6 +145,7 @@ impl Node {
         if bytes.len() - Proposal::NONCE_BYTES > self.config.limits.max_request_bytes {
             return Err(EtcdError::RequestTooLarge.into());
         }
+        self.space.log.check_available()?;
         // Commands that cannot grow the keyspace are always accepted: deletions and compactions free space.
         if may_grow && !self.space.admits(bytes.len(), &self.shared) {
             return Err(EtcdError::NoSpace.into());
@@ -171,6 +172,7 @@ impl Node {
 
     /// Reads the state linearizably: the answer reflects every write acknowledged before this call.
     pub(crate) async fn read(&self, query: Query) -> Result<Answer, Status> {
+        self.space.log.check_available()?;
         let begun = Instant::now();
         let answer = self.replica.read(query).await;
         if begun.elapsed() > SLOW_READ {

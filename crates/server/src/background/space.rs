@@ -30,6 +30,7 @@ use crate::background::beat::next_beat;
 use crate::config::Limits;
 use crate::keyspace::machine::Shared;
 use crate::keyspace::memory::Memory;
+use crate::log_space::LogSpace;
 use crate::node::Node;
 
 /// The limits on the size of the keyspace on this member.
@@ -40,8 +41,7 @@ pub(crate) struct Space {
     index: Quota,
     /// The size at which the disk would be short if nothing could be packed, as of the last look.
     by_disk: AtomicU64,
-    /// True while the log has used up its reserve, so that a write through this member would only time out.
-    is_log_full: AtomicBool,
+    pub(crate) log: LogSpace,
     refused: Notify,
     /// True if this member raised the active alarm itself, or found it at its start. An alarm that an operator
     /// raises later is left alone.
@@ -54,7 +54,7 @@ impl Space {
             data: Quota::new(limits.quota_bytes.unwrap_or(u64::MAX)),
             index: Quota::new(Memory::of(limits).index_bytes()),
             by_disk: AtomicU64::new(u64::MAX),
-            is_log_full: AtomicBool::new(false),
+            log: LogSpace::default(),
             refused: Notify::new(),
             owns_alarm: AtomicBool::new(false),
         }
@@ -67,7 +67,7 @@ impl Space {
             // The alarm is raised at once, and not only at the next regular look.
             self.refused.notify_one();
         }
-        fits && !self.is_log_full.load(Ordering::Relaxed)
+        fits && !self.log.is_full()
     }
 
     /// The size at which the first of quota, memory and disk runs short, if the keyspace grows by more of the same.
@@ -166,11 +166,7 @@ pub(crate) fn refresh_disk_figures(node: &Node) {
         let by_disk = node.shared().bytes().saturating_add(gauge.usable_bytes());
         node.space.by_disk.store(by_disk, Ordering::Relaxed);
     }
-    let is_log_full = replica
-        .health()
-        .obstacles()
-        .any(|finding| finding.cause == Cause::DiskFull);
-    node.space.is_log_full.store(is_log_full, Ordering::Relaxed);
+    node.space.log.update(&replica.health(), node.raft().leader);
 }
 
 fn next_snapshot_bytes(used: &Shared) -> u64 {

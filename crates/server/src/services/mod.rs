@@ -52,8 +52,8 @@ pub(crate) fn unexpected() -> Status {
     Status::internal("quorate: the answer belongs to another command")
 }
 
-/// The reason for which the server ends a stream: it stops, or there has been no leader for a long time and
-/// the client asked not to wait for one.
+/// The reason for which the server ends a stream: it stops, its full disk has left it behind, or there has been no
+/// leader for a long time and the client asked not to wait for one.
 struct StreamTermination(Pin<Box<dyn Future<Output = Status> + Send>>);
 
 impl StreamTermination {
@@ -61,6 +61,7 @@ impl StreamTermination {
     fn of(node: &Arc<Node>, metadata: &MetadataMap) -> StreamTermination {
         let requires_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
         let (mut stop, mut leaderless) = (node.stop(), node.leaderless());
+        let left_behind = node.space.log.until_unavailable();
         StreamTermination(Box::pin(async move {
             let no_leader = async {
                 match requires_leader {
@@ -72,6 +73,7 @@ impl StreamTermination {
                 // The stop comes first: clients reconnect after `Stopped`, but give up after `NoLeader`.
                 biased;
                 () = raised(&mut stop) => EtcdError::Stopped.into(),
+                status = left_behind => status,
                 told = no_leader => match told {
                     Ok(()) => EtcdError::NoLeader.into(),
                     Err(_closed) => EtcdError::Stopped.into(),
