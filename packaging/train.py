@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs a cluster's usual work, so that an instrumented program counts which of its code runs often (ADR 0070).
 
-Code that does not run here is optimized for size. A process writes its counts only if it ends in order.
+The compiler treats code that does not run here as cold. A process writes its counts only if it ends in order.
 """
 
 import argparse

@@ -11,10 +11,7 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/lib.sh
 packages=$(realpath "$1")
 program=$packages/quorate
-most_bytes=${MOST_BYTES:-25000000}
 
-bytes=$(stat -c %s "$program")
-check "the program has at most $most_bytes bytes, not $bytes" yes "$([ "$bytes" -le "$most_bytes" ] && echo yes)"
 check_like "the program needs no libraries" "not a dynamic executable|statically linked" "$(ldd "$program" 2>&1)"
 image=$(tar -xOf "$packages"/quorate_*_image.tar manifest.json | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["RepoTags"][0])')
 check "the pages name the image as it is called" "$image" \

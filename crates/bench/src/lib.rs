@@ -36,9 +36,7 @@ use std::sync::Arc;
 /// # Errors
 ///
 /// If an endpoint cannot be parsed or reached, or as in [`measure`].
-#[inline(never)]
 pub fn run(options: Options) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
-    // An `async fn` would be compiled in the caller's crate, which is optimized for size.
     Box::pin(async {
         let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
         measure(&load, workload).await
