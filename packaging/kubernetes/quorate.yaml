@@ -168,7 +168,7 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
   annotations:
-    quorate/pod-checksum: "29df5f388efd3518ed316268bcde426cba12bd2ee484b64bf81f3a546dc4ce21"
+    quorate/pod-checksum: "decc3d970f8663ded11d465531a9cfa92f918f8e0c085963ea23017ea0c36fc0"
 spec:
   replicas: 3
   serviceName: quorate-members
@@ -303,7 +303,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-tls-0dcd71f0
+  name: quorate-tls-140bfdd0
   namespace: quorate
 spec:
   backoffLimit: 1000000
@@ -340,8 +340,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 10m, memory: 64Mi}
-            limits: {memory: 64Mi}
+            limits:
+              cpu: 200m
+              memory: 64Mi
+            requests:
+              cpu: 10m
+              memory: 64Mi
 ---
 apiVersion: batch/v1
 kind: Job
@@ -349,7 +353,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-setup-90f2fa85
+  name: quorate-setup-f77213f0
   namespace: quorate
 spec:
   backoffLimit: 1000000
@@ -388,5 +392,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: 10m, memory: 64Mi}
-            limits: {memory: 64Mi}
+            limits:
+              cpu: 200m
+              memory: 64Mi
+            requests:
+              cpu: 10m
+              memory: 64Mi

@@ -93,6 +93,30 @@ check "an anti-affinity of one's own takes the place of the chart's" "1 0" \
 check "the values of a release from before these keys still render" "$(part statefulset.yaml size=3)" \
     "$(part statefulset.yaml fullnameOverride=null,commonLabels=null,extraEnv=null,service=null,affinity=null,image.digest=null,auth=null,setup=null)"
 
+check "both Jobs have a CPU limit, also with the values of an earlier release" "2 2" \
+    "$(for settings in size=3 setup=null; do render $settings | grep -A1 ' limits:$' | grep -c 'cpu: 200m'; done | xargs)"
+check "the Jobs' resources can be set" 2 "$(render setup.resources.limits.cpu=750m | grep -c 'cpu: 750m')"
+for key in podLabels podAnnotations; do
+    check "the members and both Jobs get $key" 3 "$(render $key.mesh=join | grep -c ' mesh: join$')"
+    check "setup.$key overrides $key for the Jobs only" "join skip skip" \
+        "$(render $key.mesh=join,setup.$key.mesh=skip | sed -n 's/^ *mesh: //p' | sort | xargs)"
+done
+check "no pod label makes a Job's pod a member" 2 \
+    "$(render 'podLabels.app\.kubernetes\.io/component=member' | grep -c 'component: setup')"
+
+# security_of_subchart VALUES: the pods' user settings when a parent chart has these values in its own values.yaml.
+security_of_subchart() {
+    local parent=$scratch/parent
+    mkdir -p "$parent/charts" && cp -r $chart "$parent/charts"
+    echo '{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{name: quorate, version: "*"}]}' >"$parent/Chart.yaml"
+    echo "quorate: $1" >"$parent/values.yaml"
+    helm template parent "$parent" | grep -oE '(runAs[A-Za-z]+|fsGroup): .*' | sort -u | xargs
+}
+check "a subchart keeps the default IDs" "fsGroup: 65532 runAsGroup: 65532 runAsNonRoot: true runAsUser: 65532" \
+    "$(security_of_subchart '{podSecurityContext: {}}')"
+check "a subchart can leave the IDs to the platform" "runAsNonRoot: true" "$(security_of_subchart '{platformAssignsIds: true}')"
+check "null still removes an ID" 0 "$(render podSecurityContext.runAsUser=null | grep -c runAsUser)"
+
 check "the dashboard is JSON with all panels" "$(grep -c '^- title' $chart/panels.yaml)" \
     "$(part dashboard.yaml "$monitoring" | sed '1,/\.json: |$/d' | python3 -c 'import json, sys; print(len(json.load(sys.stdin)["panels"]))')"
 while read -r metric; do

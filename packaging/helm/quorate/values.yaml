@@ -23,6 +23,17 @@ setup:
   jobs: false
   # Variables for the Jobs, such as KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT where cluster IPs do not work.
   env: {}
+  # The resources of each container of a Job, including the Job that Helm runs as a hook.
+  resources:
+    requests:
+      cpu: 10m
+      memory: 64Mi
+    limits:
+      cpu: 200m
+      memory: 64Mi
+  # These override entries of podLabels and podAnnotations for the Jobs, for example to turn off a sidecar that never exits.
+  podLabels: {}
+  podAnnotations: {}
 
 # Allows an upgrade that restarts the pods although a pod is not ready, so that the cluster loses its majority meanwhile.
 allowDowntime: false
@@ -122,10 +133,14 @@ affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# Labels and annotations for all pods, those of the members and those of the Jobs.
 podLabels: {}
 podAnnotations: {}
 
-# On a platform that assigns users itself, such as OpenShift, set the three ids to null.
+# Set this on a platform that assigns user and group IDs, such as OpenShift. It omits runAsUser, runAsGroup and fsGroup
+# from all pods. Unlike setting them to null, it also works in the values.yaml of a parent chart.
+platformAssignsIds: false
+
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

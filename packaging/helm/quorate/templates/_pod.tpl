@@ -3,13 +3,7 @@
 {{- $name := include "quorate.name" . -}}
 {{- $scheme := include "quorate.scheme" . -}}
 {{- $backup := include "quorate.backup" . | fromYaml -}}
-metadata:
-  labels:
-    {{- merge (include "quorate.memberLabels" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 4 }}
-  {{- with merge (dict) ($backup.annotations | default dict) .Values.podAnnotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{ include "quorate.podMetadata" (list . (include "quorate.memberLabels" . | fromYaml) $backup.annotations) }}
 spec:
   {{- include "quorate.podSettings" . | nindent 2 }}
   {{- include "quorate.spreading" . | nindent 2 }}
@@ -113,12 +107,28 @@ spec:
 {{ include "quorate.pod" . | fromYaml | toJson | sha256sum }}
 {{- end }}
 
+{{/* The metadata of any pod, from a list of the context and of the labels and annotations that take precedence. */}}
+{{- define "quorate.podMetadata" -}}
+{{- $values := (first .).Values -}}
+metadata:
+  labels:
+    {{- merge (dict) (index . 1) ($values.podLabels | default dict) ($values.commonLabels | default dict) | toYaml | nindent 4 }}
+  {{- with merge (dict) (index . 2 | default dict) ($values.podAnnotations | default dict) }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
+
 {{- define "quorate.podSettings" -}}
 automountServiceAccountToken: false
 # The variables for a Service named quorate would look like settings.
 enableServiceLinks: false
 securityContext:
+  {{- if .Values.platformAssignsIds }}
+  {{- omit (.Values.podSecurityContext | default dict) "runAsUser" "runAsGroup" "fsGroup" | toYaml | nindent 2 }}
+  {{- else }}
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
+  {{- end }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}

@@ -29,9 +29,8 @@ spec:
 {{- define "quorate.jobSettings" -}}
 backoffLimit: 1000000
 template:
-  metadata:
-    labels:
-      {{- merge (dict "app.kubernetes.io/component" "setup") (include "quorate.labels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 6 }}
+  {{- $labels := merge (dict "app.kubernetes.io/component" "setup") (include "quorate.labels" . | fromYaml) ((.Values.setup).podLabels | default dict) }}
+  {{- include "quorate.podMetadata" (list . $labels (.Values.setup).podAnnotations) | nindent 2 }}
   spec:
     restartPolicy: OnFailure
     terminationGracePeriodSeconds: 1
@@ -46,8 +45,9 @@ template:
 {{- define "quorate.jobContainerSettings" -}}
 {{ include "quorate.containerSettings" . }}
 resources:
-  requests: {cpu: 10m, memory: 64Mi}
-  limits: {memory: 64Mi}
+  {{- /* An upgrade with --reuse-values does not get the defaults that a newer values.yaml has added. */}}
+  {{- $defaults := dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "cpu" "200m" "memory" "64Mi") }}
+  {{- (.Values.setup).resources | default $defaults | toYaml | nindent 2 }}
 env:
   {{- range $variable, $value := (.Values.setup).env }}
   - {name: {{ quote $variable }}, value: {{ quote $value }}}

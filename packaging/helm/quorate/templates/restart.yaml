@@ -24,12 +24,13 @@ spec:
     matchLabels:
       {{- include "quorate.memberLabels" . | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "quorate.memberLabels" . | nindent 8 }}
+    {{- /* No pod is created, but admission policies check the labels and resources of a template too. */}}
+    {{- include "quorate.podMetadata" (list . (include "quorate.memberLabels" . | fromYaml) dict) | nindent 4 }}
     spec:
       {{- include "quorate.podSettings" . | nindent 6 }}
       containers:
         - name: none
           {{- include "quorate.containerSettings" . | nindent 10 }}
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
 {{- end }}
