@@ -39,7 +39,7 @@ jobs:
           # The test of upgrades builds an earlier release.
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -93,8 +93,9 @@ jobs:
         working-directory: target/packages
         run: |
           mv quorate quorate_linux_${{ matrix.architecture }}
+          mv quorate_licenses.txt quorate_licenses_${{ matrix.architecture }}.txt
           for image in *_image.tar; do mv "$image" "${image%_image.tar}_${{ matrix.architecture }}_image.tar"; done
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.architecture }}
           path: |
@@ -109,7 +110,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: packages-*
           merge-multiple: true

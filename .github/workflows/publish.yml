@@ -60,5 +60,6 @@ jobs:
           gh release download "$GITHUB_REF_NAME" --pattern quorate_linux_amd64 --output quorate
           chmod +x quorate
           ./quorate lab --export _site
-      - uses: actions/upload-pages-artifact@v4
-      - uses: actions/deploy-pages@v4
+          gh release download "$GITHUB_REF_NAME" --pattern quorate_licenses_amd64.txt --output _site/licenses.txt
+      - uses: actions/upload-pages-artifact@v5
+      - uses: actions/deploy-pages@v5

@@ -17,6 +17,14 @@ image=$(tar -xOf "$packages"/quorate_*_image.tar manifest.json | python3 -c 'imp
 check "the pages name the image as it is called" "$image" \
     "$(grep -ho 'localhost/quorate/etcd:[0-9a-z.-]*' docs/3-run/control-plane.md packaging/{README.md,Containerfile} | sort -u)"
 
+licenses=$packages/quorate_licenses.txt
+copyright=./usr/share/doc/quorate/copyright
+check "the binary comes with third-party notices" 1 "$(grep -cm1 '^tokio v' "$licenses")"
+check "the Debian package contains them" "" \
+    "$(dpkg-deb --fsys-tarfile "$packages"/quorate_*.deb | tar -xO $copyright | cmp - "$licenses" 2>&1)"
+check "the image contains them" "" \
+    "$(tar -xOf "$packages"/quorate_*_image.tar layer.tar | tar -xO $copyright | cmp - "$licenses" 2>&1)"
+
 # apart SCRIPT WORD...: runs it by bash as root of namespaces of its own. What it starts ends with it.
 apart() { unshare --mount --net --pid --uts --ipc --fork --kill-child --mount-proc bash -c "$@"; }
 

@@ -43,10 +43,13 @@ restarts() {
 
 backs_up() {
     install -d -o quorate -m 770 -g adm /srv/backup
+    adduser --quiet quorate adm
     echo QUORATE_BACKUP_URL=file:///srv/backup >>/etc/default/quorate
     systemctl restart quorate
     await yes sh -c 'quorate backup restore file:///srv/backup --revision 2 --file backup.db >/dev/null 2>&1 && echo yes'
     check "the unit's sandbox allows a backup" backup.db "$(ls backup.db)"
+    check "the backup's directories are shared with the group" "770 adm" \
+        "$(find /srv/backup -mindepth 1 -type d -printf '%m %g\n' | sort -u)"
     sed -i /BACKUP_URL/d /etc/default/quorate
 }
 
