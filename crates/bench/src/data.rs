@@ -73,6 +73,26 @@ impl Keys {
         first..first + width
     }
 
+    /// Tells the user which keys a run has left in the cluster, and how to delete them.
+    pub(crate) fn cleanup_note(&self) -> String {
+        let last_place = self.count - 1;
+        let first = String::from_utf8_lossy(&self.at(0)).into_owned();
+        let last = String::from_utf8_lossy(&self.at(last_place)).into_owned();
+        let note = format!(
+            "The keys that this run wrote remain in the cluster, in the range {first:?} to {last:?}."
+        );
+        let shared = &last[..last.len() - last_place.to_string().len()];
+        // Any other prefix, above all an empty one, is likely to match an application's keys too.
+        let is_distinctive = shared.starts_with("_qb/") || shared.ends_with("0000");
+        if !is_distinctive {
+            return note;
+        }
+        format!(
+            "{note}\nTo delete all keys with their prefix, add your connection flags to: quorate ctl del --prefix '{}'",
+            shared.replace('\'', r"'\''")
+        )
+    }
+
     /// The `key` and `range_end` that cover all keys. The end is empty for a single key.
     pub(crate) fn range(&self) -> (Bytes, Bytes) {
         match self.count {

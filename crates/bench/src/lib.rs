@@ -6,7 +6,7 @@
 //! - A failed request is counted and reported, never part of the latencies, never sent again; one is
 //!   enough for exit code 1. A wrong answer is a failed request.
 //! - A connection whose node is gone moves on to the next endpoint.
-//! - All keys begin with `--prefix`.
+//! - All keys begin with `--prefix`. They stay in the cluster, because `range` and `list` read the keys of an earlier run.
 //!
 //! The load loop and the report know no protocol: [`measure`] runs any [`Workload`]. There is no warm-up and no
 //! comparison of runs; `benches/compare` does both.
@@ -38,8 +38,10 @@ use std::sync::Arc;
 /// If an endpoint cannot be parsed or reached, or as in [`measure`].
 pub fn run(options: Options) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async {
-        let (load, workload) = workloads::prepare(options.command).await.context(NOT_RUN)?;
-        measure(&load, workload).await
+        let (load, workload, note) = workloads::prepare(options.command).await.context(NOT_RUN)?;
+        // With `--progress json`, a program parses standard error.
+        let note = note.filter(|_| load.progress == Format::Text);
+        measure_with_note(&load, workload, note).await
     })
 }
 
@@ -49,12 +51,26 @@ pub fn run(options: Options) -> futures::future::LocalBoxFuture<'static, anyhow:
 ///
 /// If a session cannot be opened, a request failed, or the workload's final check failed.
 pub async fn measure(load: &Load, workload: Arc<dyn Workload>) -> anyhow::Result<()> {
+    measure_with_note(load, workload, None).await
+}
+
+/// Like [`measure`], and prints `note` to standard error after the figures if any request succeeded.
+async fn measure_with_note(
+    load: &Load,
+    workload: Arc<dyn Workload>,
+    note: Option<String>,
+) -> anyhow::Result<()> {
     let name = workload.describe();
     let outcome = load::run(load, workload, "load").await.context(NOT_RUN)?;
     let printed = output::print(&match load.output {
         Format::Text => report::to_text(&name, load, &outcome),
         Format::Json => format!("{}\n", report::to_json(&name, load, &outcome)),
     });
+    if let Some(note) = note
+        && outcome.answered() > 0
+    {
+        output::print_to_stderr(&note);
+    }
     // A closed pipe must not hide that requests failed.
     outcome.check()?;
     printed

@@ -145,7 +145,7 @@ pub struct Load {
     /// Threads that share the connections [default: one for four cores]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
-    /// Beginning of all keys. A number follows it, and such keys are overwritten
+    /// Beginning of all keys. A number follows it, and such keys are overwritten. They are not deleted after the run
     #[arg(long, value_name = "TEXT", default_value = "_qb/")]
     pub(crate) prefix: String,
     /// Bytes in each key, or more if its prefix and number need more; at least 8

@@ -51,8 +51,9 @@ struct EtcdWorkload {
     small_reads: Arc<Mutex<Vec<Duration>>>,
 }
 
-/// Reaches the cluster, and writes the keys that the workload expects.
-pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn Workload>)> {
+/// Reaches the cluster, and writes the keys that the workload expects. Also returns a note for the user if the
+/// workload leaves keys in the cluster.
+pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn Workload>, Option<String>)> {
     let is_random = matches!(
         command,
         Command::Put { random: true, .. }
@@ -99,7 +100,12 @@ pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn W
             workload.watch(&load, watchers);
         }
     }
-    Ok((load, Arc::new(workload)))
+    let leaves_keys = !matches!(
+        operation,
+        Operation::Range { .. } | Operation::List(_) | Operation::Lease
+    );
+    let note = leaves_keys.then(|| workload.keys.cleanup_note());
+    Ok((load, Arc::new(workload), note))
 }
 
 /// The operation of a command, the folder of its keys, its flags, and the size of its values.

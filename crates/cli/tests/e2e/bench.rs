@@ -41,6 +41,40 @@ fn bench(cluster: &Cluster, line: &str) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn bench_reports_leftover_keys_and_how_to_delete_them() -> anyhow::Result<()> {
+    let cluster = started(1, "").await?;
+    let ctl = |words: &[&str]| {
+        let endpoints = format!("--endpoints={}", cluster.endpoint(0));
+        run(Command::new(binary()).args(["ctl", &endpoints]).args(words))
+    };
+    let note_of = |workload: &str| {
+        let output = bench(&cluster, &format!("{workload} --total 150")).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        anyhow::Ok(String::from_utf8(output.stderr)?)
+    };
+    ctl(&["put", "007", "an application's key"])?;
+    for workload in ["put", "txn", "node-leases"] {
+        let note = note_of(workload)?;
+        let prefix = note
+            .split('\'')
+            .nth(1)
+            .with_context(|| format!("no command in {note:?}"))?;
+        ctl(&["del", "--prefix", prefix])?;
+        let left = cluster.client(0).everything(0).await?;
+        ensure!(left.len() == 1 && left[0].key == "007", "{workload}: {left:?}");
+    }
+    let note = note_of("put --prefix app/ --key-size 8")?;
+    ensure!(
+        note.contains("remain in the cluster") && !note.contains("ctl del"),
+        "{note}"
+    );
+    for workload in ["range --prefix app/ --key-size 8", "lease", "put --progress json"] {
+        ensure!(!note_of(workload)?.contains("remain"), "{workload}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_workload_is_answered_and_keeps_to_its_prefix() -> anyhow::Result<()> {
     let cluster = started(1, "").await?;
     for (line, requests, events) in [
