@@ -7,9 +7,10 @@ use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use tonic::Status;
 
-use crate::Undo;
+use crate::changed_in::ChangedIn;
 use crate::kubernetes::Object;
 use crate::store::{Cursor, Store, get};
+use crate::{Selection, Undo};
 
 /// One key to write or delete.
 #[derive(Clone, Debug)]
@@ -111,6 +112,9 @@ pub(crate) struct Changes<'a, S: Store> {
     undo: &'a Undo,
     new: Cursor<S::Scan>,
     old: Cursor<S::Scan>,
+    changed_in: Option<ChangedIn<S::Scan>>,
+    /// True if the scans omit values, because most of the keys in their range are not selected.
+    keys_only: bool,
     is_alive: BTreeMap<i64, bool>,
     /// The number of keys so far whose lease has ended.
     pub(crate) lease_ended: usize,
@@ -118,9 +122,17 @@ pub(crate) struct Changes<'a, S: Store> {
 
 impl<'a, S: Store> Changes<'a, S> {
     pub(crate) async fn open(store: &'a S, undo: &'a Undo) -> Result<Self, Status> {
+        let changed_in = match undo.changed_in {
+            Some(revision) => Some(ChangedIn::open(store, &undo.selection, revision).await?),
+            None => None,
+        };
+        // Omitting values costs one read per change. That pays off for one revision among all keys, but not for a
+        // deleted folder, where every key is a change.
+        let is_whole_keyspace = undo.selection == Selection::Prefix(Bytes::new());
+        let keys_only = undo.selection.is_sparse() || (is_whole_keyspace && changed_in.is_some());
         let at = |revision| RangeRequest {
             revision,
-            keys_only: undo.selection.is_sparse(),
+            keys_only,
             ..undo.selection.range()
         };
         Ok(Changes {
@@ -131,6 +143,8 @@ impl<'a, S: Store> Changes<'a, S> {
                 Some(keys) => Cursor::over(keys),
                 None => Cursor::new(store.scan(at(undo.revisions.target)).await?),
             },
+            changed_in,
+            keys_only,
             is_alive: BTreeMap::new(),
             lease_ended: 0,
         })
@@ -150,6 +164,11 @@ impl<'a, S: Store> Changes<'a, S> {
             if is_unwritten || !self.undo.selection.contains(&key) || self.undo.except.contains(&key) {
                 continue;
             }
+            if let Some(changed_in) = &mut self.changed_in
+                && !changed_in.contains(&key).await?
+            {
+                continue;
+            }
             let now = self.with_value(now, self.undo.revisions.current).await?;
             let then = match self.undo.past {
                 Some(_) => then,
@@ -163,7 +182,7 @@ impl<'a, S: Store> Changes<'a, S> {
 
     async fn with_value(&mut self, kv: Option<KeyValue>, revision: i64) -> Result<Option<KeyValue>, Status> {
         match kv {
-            Some(kv) if self.undo.selection.is_sparse() => get(self.store, &kv.key, revision).await,
+            Some(kv) if self.keys_only => get(self.store, &kv.key, revision).await,
             kv => Ok(kv),
         }
     }

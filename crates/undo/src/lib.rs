@@ -9,6 +9,7 @@
 //!
 //! This crate is a part of `quorate-server` and `quorate-ctl`. What those do not re-export may change in any release.
 
+mod changed_in;
 mod changes;
 mod kubernetes;
 mod plan;
@@ -31,6 +32,8 @@ pub use write::{Conflicts, Outcome};
 pub struct Undo {
     /// The keys to bring back.
     pub selection: Selection,
+    /// Restricts the selection to the keys that this revision of the cluster wrote or deleted.
+    pub changed_in: Option<i64>,
     /// Keys among those that stay as they are.
     pub except: Exceptions,
     /// The two revisions that are compared.

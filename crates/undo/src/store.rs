@@ -62,6 +62,14 @@ impl<S: Scan> Cursor<S> {
         Ok(self.part.front().map(|kv| kv.key.clone()))
     }
 
+    /// Skips the keys before `key`, and takes `key` if the scan has it.
+    pub(crate) async fn seek(&mut self, key: &Bytes) -> Result<Option<KeyValue>, Status> {
+        while self.peek().await?.is_some_and(|next| next < *key) {
+            self.part.pop_front();
+        }
+        Ok(self.take(key))
+    }
+
     /// Takes `key` if it is the next one.
     pub(crate) fn take(&mut self, key: &Bytes) -> Option<KeyValue> {
         self.part.pop_front_if(|kv| kv.key == key)

@@ -78,6 +78,32 @@ fn check(test: impl AsyncFnOnce(&Member) -> Result<()>) {
 }
 
 #[test]
+fn changed_in_selects_only_the_keys_of_one_transaction() {
+    check(async |member| {
+        for key in ["a", "count", "index/ann", "users/7"] {
+            member.ok(&format!("put {key} old"))?;
+        }
+        let revision_6 = "\ndel users/7\ndel index/ann\nput count new\nput log new\n\n\n";
+        ensure!(member.run("txn", revision_6, None)?.0);
+        member.ok("del a")?;
+        member.ok("put orders/1 later")?;
+
+        let undo = "undo --prefix= --yes --changed-in";
+        member.refuses(&format!("{undo} 1 --to 5"), "revision 1 changed no keys")?;
+        member.refuses(&format!("{undo} 99 --to 5"), "revision 99 does not exist yet")?;
+        member.ok(&format!("{undo} 6 --to 5"))?;
+        let keys = member.ok("get --from-key a")?;
+        ensure!(
+            keys == "count\nold\nindex/ann\nold\norders/1\nlater\nusers/7\nold\n",
+            "{keys}"
+        );
+
+        member.ok("compaction 6")?;
+        member.refuses(&format!("{undo} 6 --to 8"), "revision 5 was compacted")
+    });
+}
+
+#[test]
 fn an_undo_restores_reverts_and_deletes_after_consent() {
     check(async |member| {
         for words in [

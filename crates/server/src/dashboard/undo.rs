@@ -100,6 +100,7 @@ impl Local {
         let limits = &self.node.config().limits;
         Ok(Undo {
             selection,
+            changed_in: changed_in(fields)?,
             except,
             revisions,
             past: None,
@@ -122,13 +123,22 @@ fn selection(fields: &Fields) -> Result<Selection, Status> {
     let keys = fields.bytes("keys")?;
     match fields.get("by").as_str() {
         Some("name") => Ok(Selection::Key(keys)),
-        Some("prefix") => Ok(Selection::Prefix(keys)),
+        Some("prefix" | "revision") => Ok(Selection::Prefix(keys)),
         Some("pattern") => Ok(Selection::pattern(&keys)),
         Some("namespace") => Selection::namespace(&keys),
         _ => Err(Status::invalid_argument(
-            "quorate: by must be name, prefix, pattern or namespace",
+            "quorate: by must be name, prefix, pattern, namespace or revision",
         )),
     }
+}
+
+/// With `by: "revision"`, the selection is the keys under a prefix that the revision `changedIn` wrote or deleted.
+/// This is a separate value of `by` so that an older member rejects the request, instead of undoing the whole prefix.
+fn changed_in(fields: &Fields) -> Result<Option<i64>, Status> {
+    if *fields.get("by") != "revision" {
+        return Ok(None);
+    }
+    fields.number("changedIn").map(Some)
 }
 
 /// The lease with which a change writes its key.

@@ -34,6 +34,9 @@ pub(crate) struct Undo {
     /// Bring back a namespace of Kubernetes, with all its objects
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<OsString>,
+    /// Undo only those of the selected keys that this revision wrote or deleted
+    #[arg(long, value_name = "REVISION", conflicts_with = "from")]
+    changed_in: Option<i64>,
     /// The revision to go back to, a time ago such as 90s, 5m or 1d, or a time such as 2026-01-31T12:00:00Z; for a deleted namespace, the default is just before its deletion
     #[arg(long, value_name = "REVISION|TIME", value_parser = Target::parse)]
     #[arg(required_unless_present_any = ["pattern", "namespace"])]
@@ -194,6 +197,7 @@ impl Undo {
             revisions,
             past,
             selection,
+            changed_in: self.changed_in,
             except,
             deleted_only: self.deleted_only,
             detach: self.ended_leases == EndedLeases::Detach,
