@@ -164,6 +164,7 @@ spec:
 await check("the data of a Secret are hidden until they are asked for", async () => {
   await open("watch?prefix=/registry/");
   await see("(Secret)", ".feed");
+  await page.getByText("Searching the history").waitFor({ state: "detached" });
   assert.equal(await showsSecret(), false);
   await open("key?name=/registry/secrets/shop/db");
   await see("password: (hidden, new)", ".history");

@@ -71,8 +71,9 @@ export async function transact(txn, conflict) {
 /**
  * Watches keys until `signal` aborts. After a broken connection it goes on with the next event.
  * A hidden tab holds no connection, because a browser allows only six to a server.
+ * `onState` gets "Live" or "Reconnecting". `onCaughtUp` is called when all past events have been delivered.
  */
-export async function watch(request, signal, onEvents, onState = () => {}) {
+export async function watch(request, signal, onEvents, { onState = () => {}, onCaughtUp } = {}) {
   const position = { revision: request.start_revision, delivered: 0 };
   let refusedLogin;
   while (!signal.aborted) {
@@ -82,31 +83,44 @@ export async function watch(request, signal, onEvents, onState = () => {}) {
     }
     try {
       if (!document.hidden && session.login !== refusedLogin)
-        await follow(request, position, AbortSignal.any([signal, attempt.signal]), onEvents, onState);
+        await follow(request, position, AbortSignal.any([signal, attempt.signal]), { onEvents, onState, onCaughtUp });
     } catch (error) {
       if (needsLogin(error)) refusedLogin = session.login;
       else if (error.isFinal) throw error;
     } finally {
       attempt.abort();
     }
-    if (!signal.aborted) onState("Reconnecting");
+    if (signal.aborted) return;
+    onState("Reconnecting");
     await sleep(1000);
   }
 }
 
-async function follow(request, position, signal, onEvents, onState) {
+/** Delivers the past events of a watch request, up to but not including the revision `end`, and then returns. */
+export function replay(request, end, signal, onEvents) {
+  const done = new AbortController();
+  function deliver(events) {
+    onEvents(events.filter(({ revision }) => revision < end));
+    if (events.at(-1).revision >= end) done.abort();
+  }
+  return watch(request, AbortSignal.any([signal, done.signal]), deliver, { onCaughtUp: () => done.abort() });
+}
+
+async function follow(request, position, signal, { onEvents, onState, onCaughtUp }) {
   const create_request = { ...request, start_revision: position.revision, fragment: true };
+  // The server answers a progress request only after it has sent all earlier events.
+  const messages = onCaughtUp ? [{ create_request }, { progress_request: {} }] : [{ create_request }];
   // A large revision arrives in fragments. If the connection broke between them, the first ones come again.
   let repeated = position.delivered;
-  for await (const { result } of lines(await post("v3/watch", { create_request }, { signal }))) {
+  for await (const { result } of lines(await post("v3/watch", messages, { signal }))) {
     if (!result) return;
     if (result.canceled) {
-      const reason = Number(result.compact_revision)
-        ? `The history before revision ${result.compact_revision} was compacted.`
-        : result.cancel_reason;
-      throw Object.assign(failure({ message: reason ?? "The watch was canceled." }), { isFinal: true });
+      const compacted = Number(result.compact_revision ?? 0);
+      const reason = compacted ? `The history before revision ${compacted} was compacted.` : result.cancel_reason;
+      throw Object.assign(failure({ message: reason ?? "The watch was canceled." }), { isFinal: true, compacted });
     }
     onState("Live");
+    if (!result.created && !result.events) onCaughtUp?.();
     const events = (result.events ?? [])
       .filter(() => repeated-- <= 0)
       .map(({ type, kv }) => ({ ...decodeKey(kv), deleted: type === "DELETE" }));
@@ -129,6 +143,7 @@ async function* lines(response) {
   }
 }
 
+/** `body` is one message, or an array of messages for a stream. */
 async function post(
   name,
   body,
@@ -140,7 +155,7 @@ async function post(
   const response = await fetch(`${base}api/${name}`, {
     method: "POST",
     headers,
-    body: JSON.stringify(body),
+    body: [body].flat().map((message) => JSON.stringify(message)).join("\n"),
     signal,
   }).catch(() => {
     const message = session.local ? "No answer has come through quorate dashboard" : `The member at ${origin} does not answer`;

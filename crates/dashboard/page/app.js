@@ -6,6 +6,7 @@ import { logIn, logOut, session } from "./api.js";
 import { fromText } from "./bytes.js";
 import { Clients } from "./clients.js";
 import { cluster, refresh, startPolling } from "./cluster.js";
+import { keepFocusIn } from "./focus.js";
 import { Folder } from "./folder.js";
 import { present } from "./health.js";
 import { Key } from "./key.js";
@@ -132,5 +133,6 @@ function draw() {
 
 for (const name of ["hashchange", "resize"]) addEventListener(name, draw);
 document.addEventListener("notice", (event) => show(event.detail));
+keepFocusIn(document.getElementById("app"));
 startPolling(draw);
 draw();

@@ -126,7 +126,7 @@ function DeleteFolder({ prefix }) {
   if (prefix.startsWith("/registry/")) return null;
   async function remove() {
     const revision = await transact({ success: [{ request_delete_range: prefixRange(prefix) }] });
-    notify(`Deleted ${printable(prefix)}.`, link("undo", { prefix, to: revision - 1 }));
+    notify(`Deleted ${printable(prefix)}.`, link("undo", { prefix, changedIn: revision, to: revision - 1 }));
     refresh();
   }
   return html`<${Ask} label="Delete folder" title="Delete ${printable(prefix)}" danger action=${remove}>

@@ -6,13 +6,19 @@ import { refresh } from "./cluster.js";
 import { leaseName, size } from "./format.js";
 import { History } from "./history.js";
 import { isSecret } from "./kubernetes.js";
-import { Ask, Breadcrumbs, Form, Pending, html, link, notify, useLive, useState } from "./ui.js";
+import { Ask, Breadcrumbs, Form, Pending, html, link, notify, useLayoutEffect, useLive, useRef, useState } from "./ui.js";
 import { Value, isJson } from "./value.js";
 
 export function Key({ query: { name = "" }, status }) {
   const current = useLive(() => getKey(name), [], status.revision);
   const [edited, setEdited] = useState(null);
   const kv = current.data;
+  const editButton = useRef();
+  const wasEditing = useRef(false);
+  useLayoutEffect(() => {
+    if (wasEditing.current) editButton.current?.focus();
+    wasEditing.current = Boolean(edited);
+  }, [edited]);
   function close() {
     setEdited(null);
     current.reload();
@@ -23,7 +29,7 @@ export function Key({ query: { name = "" }, status }) {
         status.mayEdit &&
         kv &&
         !edited &&
-        html`<button onClick=${() => setEdited(kv)}>${isSecret(kv.value) ? "Show and edit" : "Edit"}</button>
+        html`<button ref=${editButton} onClick=${() => setEdited(kv)}>${isSecret(kv.value) ? "Show and edit" : "Edit"}</button>
         <${Ask} label="Delete" title="Delete ${printable(name)}" danger action=${() => writeKey(kv, null).then(close)}>
           <p>You can undo this until the history is compacted.</p>
         <//>`

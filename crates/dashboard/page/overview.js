@@ -52,16 +52,32 @@ function ClientFigures({ reports, current, missing }) {
   const { watchers, lagging } = watcherCounts(current);
   const latest = (list) => Math.max(...current.flatMap((top) => top[list].map(({ time }) => time + top.skew)));
   const ago = (time) => (time > 0 ? `${duration(now - time)} ago` : "none");
-  const backup = Math.max(...reports.map(({ lastBackup, skew }) => (lastBackup ? lastBackup.time + skew : 0)));
-  const unasked = missing.filter((name) => !reports.some(({ member }) => member.name === name));
-  return html`<${Figure} name="Last backup" value=${ago(backup)}
-      note=${unasked.length > 0 ? `not counting ${unasked.join(", ")}` : "sent to a client"} />
+  return html`<${LastBackup} reports=${reports} current=${current} missing=${missing} />
     <${Figure} name="Busiest client" view="clients" value=${busiest ? perSecond(busiest.calls) : "none"}
       note=${busiest && callerName(busiest.caller)} />
     <${Figure} name="Watchers" view="clients" value=${number(watchers)} level=${lagging > 0 ? "warn" : ""}
       note=${lagging > 0 ? count(lagging, "stream lags", "streams lag") : watchers > 0 && "all keep up"} />
     <${Figure} name="Last failed request" view="clients" value=${ago(latest("failed"))}
       level=${now - latest("failed") < 60 ? "warn" : ""} note="slow: ${ago(latest("slow"))}" />`;
+}
+
+function LastBackup({ reports, current, missing }) {
+  const hasProblem = current.some(({ backupProblem }) => backupProblem);
+  // A member that has not heard of the problem yet still reports the continuous backup.
+  const [newest] = reports
+    .filter(({ lastBackup }) => lastBackup && !(hasProblem && lastBackup.continuous))
+    .map(({ lastBackup, skew }) => ({ ...lastBackup, age: Date.now() / 1000 - lastBackup.time - skew }))
+    .sort((a, b) => a.age - b.age);
+  const unasked = missing.filter((name) => !reports.some(({ member }) => member.name === name));
+  function note() {
+    if (hasProblem) return "the continuous backup has a problem";
+    if (newest?.continuous) return "continuous backup";
+    if (unasked.length > 0) return `not counting ${unasked.join(", ")}`;
+    return newest && "sent to a client";
+  }
+  const absent = hasProblem ? "unknown" : "none";
+  return html`<${Figure} name="Last backup" value=${newest ? `${duration(newest.age)} ago` : absent}
+    level=${hasProblem ? "warn" : ""} note=${note()} />`;
 }
 
 function Members({ members }) {

@@ -90,11 +90,11 @@ function Plot({ title, data, format }) {
     .map((line) => (cursor === null ? line.slice(-5).findLast((value) => value !== null) : line[cursor]) ?? null);
   return html`<div class="row readout">
       <h3 class="grow">${title}</h3>
-      ${values.map((value, place) => value !== null && html`<span style=${{ color: colorOf(place) }}>
+      ${values.map((value, place) => value !== null && html`<span class="dot" style=${{ "--tone": colorOf(place) }}>
         ${format(value)}
       </span>`)}
     </div>
-    <div ref=${box} role="img" aria-label=${title}></div>`;
+    <div ref=${box} class="muted" role="img" aria-label=${title}></div>`;
 }
 
 function textWidth(text) {
@@ -104,7 +104,8 @@ function textWidth(text) {
 
 function options(lines, format, width, onCursor) {
   const axis = {
-    stroke: "#7d8696",
+    // A canvas cannot use CSS variables, so the labels take the color that the plot inherits.
+    stroke: (plot) => getComputedStyle(plot.root).color,
     font: FONT,
     grid: { stroke: "#8882", width: 1 },
     ticks: { show: false },

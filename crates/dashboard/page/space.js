@@ -18,7 +18,7 @@ export function Space({ query: { prefix = "" }, status }) {
   return html`<div class="row">
       <h1 class="crumbs grow"><a href=${link("space")}>Space</a>${folders}</h1>
       <a class="button" href=${link("keys", { prefix })}>Show keys</a>
-      <button onClick=${sizes.reload} disabled=${sizes.loading}>Count again</button>
+      <button onClick=${sizes.loading ? null : sizes.reload} aria-disabled=${sizes.loading}>Count again</button>
     </div>
     ${sizes.error?.code === CODE.denied
       ? html`<p class="card empty">Only users who may read all these keys see their sizes.</p>`

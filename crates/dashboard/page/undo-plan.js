@@ -22,7 +22,8 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
   const obstacle = tooLarge
     ? "These changes are too many for the page. Choose fewer keys, or undo in parts from a terminal."
     : !status.mayEdit && "This dashboard is read-only. Undo from a terminal.";
-  const manner = changes.some(({ kind }) => kind)
+  const hasObjects = changes.some(({ kind }) => kind);
+  const manner = hasObjects
     ? `The keys go back to revision ${target}. Each object is written alone, as Kubernetes expects: owners first, a deleted namespace last.`
     : `One transaction brings these keys back to revision ${target}.`;
   const command = commandOf(plan, asked, request, except);
@@ -34,7 +35,7 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
   function apply() {
     const leases = [...new Set(ticked.flatMap(({ needsLease }) => needsLease ?? []))];
     onWrite();
-    return write({ ...request, target, current, leases, except: [...except] }, asked, onStale);
+    return write({ ...request, target, current, leases, except: [...except] }, { ...asked, hasObjects }, onStale);
   }
   return html`<${Form} class="card stack plan" action=${apply}>
       <h2>${tooLarge && "At least "}${counts.join(", ")}</h2>
@@ -49,16 +50,18 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
       html`<${Group} key=${kind} kind=${kind} changes=${changes} plan=${plan} except=${except} onTick=${tick} />`)}`;
 }
 
-async function write(request, { by, keys }, onStale) {
+async function write(request, { by, keys, hasObjects }, onStale) {
   const signal = AbortSignal.timeout(WRITE_MILLIS);
   const { written, before, left } = await call("undo/write", request, { signal }).catch((error) => {
     if (error.code === CODE.unavailable) error.message += " Changes may have been written: press Preview to see the rest.";
     throw error;
   });
   const rest = left.length > 0 ? ` ${count(left.length, "object")} had changed since the preview: this is the new one.` : "";
+  // Ordinary keys were written in one revision, so taking this undo back need not touch any other key.
+  const changedIn = by === "prefix" && !hasObjects ? before + 1 : request.changedIn;
   notify(
     `Brought ${count(written, "key")} back to revision ${request.target}.${rest}`,
-    before && link("undo", { [by]: keys, to: before }),
+    before && link("undo", { [by]: keys, changedIn, to: before }),
   );
   refresh();
   if (rest) onStale();
@@ -67,13 +70,14 @@ async function write(request, { by, keys }, onStale) {
 }
 
 /** The same undo for a terminal, or null if it cannot be typed. */
-function commandOf({ target, tooLarge }, { by, keys }, { deletedOnly, detach }, except) {
+function commandOf({ target, tooLarge }, { by, keys }, { changedIn, deletedOnly, detach }, except) {
   const exceptions = [...except].map((key) => atob(key).replace(/[*\\]/g, "\\$&"));
   // A shell ends a word at a zero byte, which would name other keys.
   if (exceptions.length > MAX_EXCEPTIONS || [keys, ...exceptions].some((word) => word.includes("\0"))) return null;
   const words = [
     "quorate ctl undo",
     by !== "name" && `--${by}=${shellWord(keys)}`,
+    changedIn && `--changed-in ${changedIn}`,
     `--to ${target}`,
     deletedOnly && "--deleted-only",
     detach && "--ended-leases detach",

@@ -20,7 +20,8 @@ let handedOver = null;
 
 export function Undo({ query, status }) {
   const by = Object.keys(SCOPES).findLast((name) => name in query) ?? "prefix";
-  const asked = { by, keys: query[by] ?? "", to: query.to ?? "", deletedOnly: query.only === "deleted" };
+  const changedIn = (by === "prefix" && query.changedIn) || "";
+  const asked = { by, keys: query[by] ?? "", changedIn, to: query.to ?? "", deletedOnly: query.only === "deleted" };
   const [form, setForm] = useState(asked);
   const [detach, setDetach] = useState(false);
   const [except, setExcept] = useState(handedOver ?? new Set());
@@ -30,7 +31,8 @@ export function Undo({ query, status }) {
   // Once a part of a namespace is back, the server no longer finds the revision before its deletion.
   const [found, setFound] = useState("");
   const isComplete = Boolean(asked.to) || isNamespace(asked);
-  const request = { by, keys: btoa(asked.keys), deletedOnly: asked.deletedOnly, detach };
+  const scope = changedIn ? { by: "revision", changedIn: Number(changedIn) } : { by };
+  const request = { ...scope, keys: btoa(asked.keys), deletedOnly: asked.deletedOnly, detach };
   const preview = useLoad(async (signal) => isComplete && previewOf(request, asked.to || found, signal), [detach]);
   const isAsked = (fields) => Object.keys(asked).every((name) => fields[name] === asked[name]);
   // A preview of anything but what the form says must not be written.
@@ -41,7 +43,8 @@ export function Undo({ query, status }) {
     const isSame = next.by === by && next.keys === asked.keys;
     handedOver = isSame ? except : null;
     const to = next.to || (isSame && found) || undefined;
-    return go("undo", { [next.by]: next.keys, to, only: next.deletedOnly ? "deleted" : undefined });
+    const only = next.deletedOnly ? "deleted" : undefined;
+    return go("undo", { [next.by]: next.keys, changedIn: next.changedIn || undefined, to, only });
   }
   const recent = by === "name" ? link("key", { name: asked.keys }) : link("watch", { prefix: query.prefix });
   return html`<h1>Undo changes to ${subject(asked)}</h1>
@@ -68,7 +71,8 @@ export function Undo({ query, status }) {
 const isNamespace = ({ by, keys }) =>
   (by === "namespace" && keys !== "") || (by === "pattern" && /^\/registry\/\*\/[a-z0-9-]+\/$/.test(keys));
 
-function subject({ by, keys }) {
+function subject({ by, keys, changedIn }) {
+  if (changedIn) return html`the keys of revision ${changedIn}${keys && html` in ${subject({ by, keys })}`}`;
   if (!keys) return by === "namespace" ? "a namespace" : "all keys";
   const name = html`<span class="mono">${printable(keys)}${["prefix", "pattern"].includes(by) && "*"}</span>`;
   return by === "namespace" ? html`the namespace ${name}` : name;
@@ -79,7 +83,8 @@ function Question({ form, onInput, onSubmit }) {
   const text = toText(form.keys);
   return html`<${Form} class="stack question" action=${async () => onSubmit({})}>
     <div class="row">
-      <select aria-label="Choice of keys" value=${form.by} onChange=${(event) => onInput({ by: event.target.value })}>
+      <select aria-label="Choice of keys" value=${form.by}
+        onChange=${(event) => onInput({ by: event.target.value, changedIn: "" })}>
         ${Object.entries(SCOPES).map(([name, { title }]) => html`<option value=${name}>${title}</option>`)}
       </select>
       <input class="grow mono" name="keys" aria-label=${SCOPES[form.by].title} placeholder=${SCOPES[form.by].hint}
@@ -94,6 +99,10 @@ function Question({ form, onInput, onSubmit }) {
       <button>Preview</button>
       <${Choice} options=${["1m", "5m", "15m", "1h"]} value=${form.to} onChange=${(to) => onSubmit({ to })} />
     </div>
+    ${form.changedIn && html`<label class="row">
+      <input type="checkbox" name="changedIn" checked
+        onChange=${() => onSubmit({ changedIn: "" })} />Only the keys that revision ${form.changedIn} wrote or deleted
+    </label>`}
     <label class="row">
       <input type="checkbox" name="deletedOnly" checked=${form.deletedOnly}
         onChange=${() => onSubmit({ deletedOnly: !form.deletedOnly })} />Bring back deleted keys only

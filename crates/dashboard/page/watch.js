@@ -2,68 +2,86 @@
 
 import { OwnPermissions } from "./access.js";
 import { timesOf, watch } from "./api.js";
-import { commonPrefix, fromText, prefixRange, printable } from "./bytes.js";
+import { fromText, prefixRange, printable } from "./bytes.js";
+import { KEPT_REVISIONS, collect, oldestRevision, searchBackward } from "./changes.js";
 import { clock, count } from "./format.js";
 import { Form, KeyLink, Problem, go, html, link, useEffect, useLoad, useRef, useState } from "./ui.js";
-import { excerpt } from "./value.js";
 
-const KEPT_REVISIONS = 100;
-const KEPT_EVENTS = 5;
+/** How many revisions are searched unless the user asks for more. A search for deletions covers the whole history. */
+const DEFAULT_DEPTH = 10_000;
 const DRAW_MILLIS = 250;
 
 export function Watch({ query, status }) {
   const { prefix = "", only } = query;
-  const depth = Math.max(KEPT_REVISIONS, parseInt(query.depth) || 0);
-  const oldest = Math.max(1, status.compacted + 1);
-  const [start] = useState(Math.max(oldest, status.revision - depth));
-  const [state, setState] = useState("Connecting");
+  const depth = only ? Infinity : Math.max(DEFAULT_DEPTH, parseInt(query.depth) || 0);
+  // A page of older changes ends before this revision, and gets no live events.
+  const before = parseInt(query.before) || null;
+  const [end] = useState(Math.min(before ?? Infinity, status.revision + 1));
+  const [state, setState] = useState(before ? `Before revision ${end}` : "Connecting");
   const [paused, setPaused] = useState(false);
   const [shown, setShown] = useState([]);
   const feed = useRef({ groups: [], isDrawn: true }).current;
-  const request = { ...prefixRange(prefix), start_revision: start, filters: only ? ["NOPUT"] : [] };
-  const { error } = useLoad((signal) => watch(request, signal, (events) => collect(feed, events), setState), []);
+  const request = { ...prefixRange(prefix), filters: only ? ["NOPUT"] : [] };
+  const live = useLoad(async (signal) => {
+    if (before) return;
+    function append(events) {
+      collect(feed.groups, events);
+      feed.isDrawn = false;
+    }
+    await watch({ ...request, start_revision: end }, signal, append, { onState: setState });
+  }, []);
+  const search = useLoad(async (signal) => {
+    for await (const older of searchBackward(request, end - depth, end, signal)) {
+      feed.groups = [...older, ...feed.groups].slice(-KEPT_REVISIONS);
+      draw(feed, setShown);
+      if (feed.groups.length === KEPT_REVISIONS) break;
+    }
+  }, []);
+  const error = live.error ?? search.error;
   useEffect(() => {
     const timer = setInterval(() => paused || feed.isDrawn || draw(feed, setShown), DRAW_MILLIS);
     return () => clearInterval(timer);
   }, [paused]);
+  const filter = (changes) => go("watch", { ...query, before: undefined, ...changes });
   const label = error ? "Stopped" : paused ? "Paused" : state;
   return html`<div class="row">
       <h1>Watch</h1>
       <span class="grow dot ${label === "Live" ? "good" : "warn"}">${label}</span>
       <button onClick=${() => setPaused(!paused)}>${paused ? "Resume" : "Pause"}</button>
     </div>
-    <${Form} class="row" action=${(fields) => go("watch", { ...query, prefix: fromText(fields.prefix) })}>
+    <${Form} class="row" action=${(fields) => filter({ prefix: fromText(fields.prefix) })}>
       <input class="grow mono" name="prefix" aria-label="Prefix" placeholder="Prefix; empty for all keys"
         defaultValue=${printable(prefix)} />
       <button>Watch</button>
       <label class="row">
-        <input type="checkbox" checked=${Boolean(only)}
-          onChange=${() => go("watch", { ...query, only: only ? undefined : "deletions" })} />Deletions only
+        <input type="checkbox" name="only" checked=${Boolean(only)}
+          onChange=${() => filter({ only: only ? undefined : "deletions" })} />Deletions only
       </label>
     <//>
     ${/permission denied/.test(error?.message) ? html`<${OwnPermissions} />` : html`<${Problem} error=${error} />`}
     <section class="card flush feed">
-      ${shown.map((group) => html`<${Revision} key=${group.revision} ...${group} />`)}
-      <p class="item muted">
-        ${
-          shown.length === KEPT_REVISIONS
-            ? `These are the newest ${KEPT_REVISIONS} revisions. A longer prefix reaches further back.`
-            : html`Changes from revision ${start} on appear here.${" "}
-          ${start > oldest && html`<a href=${link("watch", { ...query, depth: depth * 10 })}>Look further back</a>`}`
-        }
-      </p>
+      ${shown.map((group) => html`<${Revision} key=${group.revision} ...${group} only=${only} />`)}
+      ${!error && html`<p class="item muted">
+        ${search.loading
+          ? "Searching the history…"
+          : html`<${Coverage} query=${query} status=${status} shown=${shown} end=${end} depth=${depth} />`}
+        ${before && html` <a href=${link("watch", { ...query, before: undefined })}>Back to the newest</a>`}
+      </p>`}
     </section>`;
 }
 
-function collect(feed, events) {
-  for (const { revision, key, value, deleted } of events) {
-    if (feed.groups.at(-1)?.revision !== revision) feed.groups.push({ revision, prefix: key, total: 0, events: [] });
-    const group = feed.groups.at(-1);
-    group.prefix = commonPrefix(group.prefix, key);
-    group.total += 1;
-    if (group.total <= KEPT_EVENTS) group.events.push({ key, deleted, text: excerpt(value) });
+/** Says how far back the list reaches, and links to what is older. */
+function Coverage({ query, status, shown, end, depth }) {
+  if (shown.length === KEPT_REVISIONS) {
+    const older = link("watch", { ...query, before: shown.at(-1).revision });
+    return html`A page shows ${KEPT_REVISIONS} revisions. <a href=${older}>Older changes</a>`;
   }
-  Object.assign(feed, { groups: feed.groups.slice(-KEPT_REVISIONS), isDrawn: false });
+  if (end - depth > oldestRevision(status)) {
+    const further = link("watch", { ...query, depth: depth * 10 });
+    return html`Changes from revision ${end - depth} on appear here. <a href=${further}>Look further back</a>`;
+  }
+  if (status.compacted > 0) return `The history up to revision ${status.compacted} was compacted.`;
+  return `There are no older ${query.only ? "deletions" : "changes"}.`;
 }
 
 async function draw(feed, show) {
@@ -76,7 +94,14 @@ async function draw(feed, show) {
   show((shown) => [...shown]);
 }
 
-const Revision = ({ revision, time, prefix, total, events }) => html`<div class="item revision">
+/** The undo of exactly the listed keys. Their common prefix, which may be empty, only limits the range to read. */
+function undoLink({ revision, prefix, total, only }) {
+  const to = revision - 1;
+  if (total === 1) return link("undo", { name: prefix, to });
+  return link("undo", { prefix, changedIn: revision, to, only: only && "deleted" });
+}
+
+const Revision = ({ revision, time, prefix, total, events, only }) => html`<div class="item revision">
   <span class="muted">revision ${revision} ${time && `· ${clock(time)}`}</span>
   <div>
     ${events.map(
@@ -87,6 +112,5 @@ const Revision = ({ revision, time, prefix, total, events }) => html`<div class=
     )}
     ${total > events.length && html`<p class="muted">and ${count(total - events.length, "more key")}</p>`}
   </div>
-  <a title="Back to before this revision"
-    href=${link("undo", { [total === 1 ? "name" : "prefix"]: prefix, to: revision - 1 })}>Undo…</a>
+  <a title="Undo revision ${revision}" href=${undoLink({ revision, prefix, total, only })}>Undo…</a>
 </div>`;

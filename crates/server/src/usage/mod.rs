@@ -7,6 +7,7 @@
 //! - Only the thread of `files` touches the disk. Nobody waits for it longer than a moment.
 //! - Keys and callers are shown only to root. Values are never kept.
 
+mod backup;
 mod events;
 mod files;
 mod heavy;
@@ -143,7 +144,8 @@ async fn top(node: &Arc<Node>, span: Duration) -> Value {
     let mut notices = usage.notices.lock().clone();
     notices.extend(usage.space_notice.lock().clone());
     let (slow, failed) = usage.traffic.troubles();
-    let last_backup = usage.history.lock().last_backup().cloned();
+    let verdict = node.replica().health();
+    let backup_problem = backup::problem(&verdict).map(|finding| finding.describe(|id| node.name_of(id)));
     let mut report = json!(usage.traffic.busiest(span));
     report["notices"] = json!(notices);
     report["slow"] = json!(slow);
@@ -151,7 +153,8 @@ async fn top(node: &Arc<Node>, span: Duration) -> Value {
     report["watchers"] = json!(usage.watchers.report(node));
     report["memory"] = memory;
     report["disk"] = disk;
-    report["lastBackup"] = json!(last_backup.map(|event| json!({"time": event.time, "text": event.text})));
+    report["lastBackup"] = json!(backup::last(node, &verdict));
+    report["backupProblem"] = json!(backup_problem);
     report
 }
 

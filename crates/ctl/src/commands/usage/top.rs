@@ -260,20 +260,36 @@ fn summary(members: &[Value]) -> String {
             .map(|member| number(&member["watchers"][field]))
             .sum()
     };
+    format!(
+        "Watchers: {}. Streams that lag: {}.\n{}",
+        sum("watchers"),
+        sum("laggingStreams"),
+        last_backup(members)
+    )
+}
+
+/// The newest backup that any member knows of, and any problem with the continuous backup.
+fn last_backup(members: &[Value]) -> String {
+    let problem = members
+        .iter()
+        .map(|member| &member["backupProblem"])
+        .find(|problem| problem.is_string());
     let backups = members.iter().map(|member| Row {
         member,
         row: &member["lastBackup"],
     });
-    let backup = backups
+    let newest = backups
         .filter(|backup| backup.row.is_object())
+        // A member that has not heard of the problem yet still reports the continuous backup.
+        .filter(|backup| problem.is_none() || backup.row["continuous"] != true)
         .min_by(|a, b| a.age().total_cmp(&b.age()));
-    let backup = backup.map(|backup| format!("{} ago; {}", span_text(backup.age()), backup.text("text")));
-    format!(
-        "Watchers: {}. Streams that lag: {}.\nLast backup: {}.\n",
-        sum("watchers"),
-        sum("laggingStreams"),
-        backup.as_deref().unwrap_or("none")
-    )
+    let last = match newest {
+        Some(backup) => format!("{} ago; {}", span_text(backup.age()), backup.text("text")),
+        None if problem.is_some() => "unknown".to_owned(),
+        None => "none".to_owned(),
+    };
+    let warning = problem.map(|problem| format!("The continuous backup has a problem: {}.\n", text(problem)));
+    format!("Last backup: {last}.\n{}", warning.unwrap_or_default())
 }
 
 fn events(members: &[Value]) -> String {
