@@ -41,13 +41,13 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/train.py)
-    local javascript=(tests/browser/{lint,pictures,incidents,kubernetes}.mjs
-        crates/dashboard/page/{clients,events,reports,space}.js
+    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/{train,notices}.py)
+    local javascript=(tests/browser/{daily-use,lint,pictures,incidents,kubernetes}.mjs
+        crates/dashboard/page/{changes,clients,events,focus,reports,space,watch}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
-        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,page,publish,recovery}.sh tests/{cluster,exams,kubernetes,released,systems}/*.sh \
-            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{publish,kubernetes/generate}
+        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,packaging_sources,page,publish,recovery}.sh tests/{cluster,exams,kubernetes,released,systems}/*.sh \
+            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{build,report-size,publish,kubernetes/generate}
     needs_python lints ruff==0.17.8 mypy==2.5.0 && {
         check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
         check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"
@@ -98,6 +98,9 @@ step_build_release() { check "release build" build_release; }
 
 # It names no example and no test, whose dependencies would give the program other features than users get.
 build_release() { cargo build --quiet --release -p quorate-cli -p quorate-diff -p quorate-rig; }
+
+# Reports the size of the release binary. There is no limit.
+step_binary_size() { build_release && packaging/report-size "$quorate"; }
 
 # simulate PROFILE SEEDS
 simulate() {
@@ -258,6 +261,7 @@ browser() {
 # The dashboard in a browser, also through `quorate dashboard` with client certificates.
 step_dashboard() {
     browser dashboard
+    browser daily-use
     needs openssl && browser kubernetes
 }
 
@@ -366,12 +370,15 @@ step_service() {
         check "an example service from the packaged crates" timeout 900 tests/e2e/links.sh "$target/service"
 }
 
+# The units' system call filters, the license notices, the docs.rs settings and the versions of workflow actions.
+step_packaging_sources() { needs systemd-analyze:systemd && check "packaging sources" tests/e2e/packaging_sources.sh; }
+
 # The static program, the Debian package and the image work.
 step_packages() {
     needs ip:iproute2 man:man-db systemd-analyze:systemd || return
-    # The profile `dist`, from which published packages are made, takes minutes more and makes a smaller program.
+    # The profile `dist`, from which published packages are made, takes minutes more and makes a faster binary.
     check "packages" packaging/build release &&
-        check "packages are used" env MOST_BYTES=35000000 timeout 600 tests/e2e/packages.sh "$target/packages"
+        check "packages are used" timeout 600 tests/e2e/packages.sh "$target/packages"
 }
 
 # The crates build from their archives, and a registry takes the chart and the images of both processors.

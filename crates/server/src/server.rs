@@ -185,7 +185,7 @@ impl Server {
     }
 
     /// An `async fn` is compiled in the crate that awaits it, with all the generic code that it calls. The box keeps
-    /// the replica's loops in this crate, which is optimized for speed.
+    /// the replica's loops in this crate, so that they are compiled only once.
     #[inline(never)]
     fn start_boxed(
         config: ServerConfig,
