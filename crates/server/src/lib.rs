@@ -82,8 +82,7 @@ pub const ETCD_VERSION: &str = "3.7.1";
 /// The cluster version that etcd would report for a cluster whose members all have this release.
 pub const CLUSTER_VERSION: &str = "3.7.0";
 
-/// Each allocation passes through code of the crate that names the allocator. This crate is optimized for speed, and
-/// the command line's is not.
+/// Each allocation passes through code of the crate that names the allocator, so the request path can inline it here.
 #[cfg(feature = "global-allocator")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
