@@ -188,10 +188,10 @@ damage() {
     error=$("$quorate" snapshot restore "$scratch/noise.db" --data-dir "$scratch/damaged" --skip-hash-check 2>&1)
     check_like "noise" "not a bbolt database" "$error"
     check "nothing was made of them" "" "$(ls -d "$scratch"/damaged* 2>/dev/null)"
-    mkdir "$scratch/taken" && touch "$scratch/taken/file"
+    mkdir "$scratch/taken" && touch "$scratch/taken/IDENTITY"
     error=$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/taken" 2>&1)
-    check_like "a directory that is not empty" "is not empty" "$error"
-    check "which is left alone" "file" "$(ls "$scratch/taken")"
+    check_like "a directory that holds data" "is not empty" "$error"
+    check "which is left alone" "IDENTITY" "$(ls "$scratch/taken")"
 }
 
 full_disk() {

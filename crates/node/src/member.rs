@@ -98,12 +98,13 @@ impl StartFailure {
 }
 
 impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
-    /// Starts from the storage that was opened on `disk`. `machine` is in its initial state, and its store is open.
+    /// Starts from an open storage. `machine` is in its initial state, and its store is open. The first argument is
+    /// unused, because all files are reached through [`Storage::guard`].
     ///
     /// # Errors
     /// See [`StartFailure`].
     pub fn start(
-        disk: &Arc<dyn Disk>,
+        _disk: &Arc<dyn Disk>,
         (storage, opened): (Storage, Opened),
         mut machine: M,
         mut settings: Settings,
@@ -143,6 +144,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         let space_manager = |allowance| {
             SpaceManager::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
         };
+        let disk: Arc<dyn Disk> = storage.guard();
         let progress = storage.progress_file();
         Ok(Self {
             node: if settings.learns_timeout {
@@ -152,7 +154,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             },
             applier,
             saver: Saver::new(storage.snapshots(), settings.allowance.map(space_manager)),
-            admission: Admission::open(disk, &settings.directory, opened.identity, &progress)?,
+            admission: Admission::open(&disk, &settings.directory, opened.identity, &progress)?,
             receiver: Receiver::new(id, storage.snapshots()).with_progress(progress),
             storage,
         })

@@ -1,5 +1,7 @@
 //! Storage after restarts and crashes: it finds everything that was written, or refuses with a reason.
 
+mod sharing;
+
 use std::path::Path;
 use std::sync::Arc;
 

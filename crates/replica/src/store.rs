@@ -8,7 +8,7 @@ use std::{fs, io};
 
 pub(crate) use quorate_node::store::FOLDER;
 pub use quorate_node::store::{Checkpoint, Durability, Row, Store};
-use quorate_wal::copy_folder;
+use quorate_wal::{copy_folder, inherit_owner};
 use tempfile::TempDir;
 
 use crate::Machine;
@@ -21,6 +21,7 @@ pub(crate) fn open(machine: &mut impl Machine, directory: &Path) -> io::Result<(
     let folder = directory.join(FOLDER);
     fs::create_dir_all(&folder)?;
     store.open(&folder)?;
+    inherit_owner(&folder);
     // Not every store makes the names of its files durable.
     fs::File::open(folder)?.sync_all()?;
     fs::File::open(directory)?.sync_all()

@@ -238,6 +238,12 @@ impl Files {
     }
 }
 
+/// True if the engine creates files of this name in its directory.
+#[must_use]
+pub fn is_engine_file(name: &str) -> bool {
+    parse(name).is_some() || name == crate::received::NOTE
+}
+
 fn parse(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     let number = u64::from_str_radix(digits, 16).ok()?;

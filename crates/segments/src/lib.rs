@@ -64,6 +64,7 @@ mod transfer;
 mod write_tail;
 
 pub use background::{Background, Load};
+pub use directory::is_engine_file;
 pub use error::{Damage, ListError, OpenError, ReadError, SegmentsError};
 pub use list::SegmentList;
 pub use open::OnDamage;

@@ -80,6 +80,6 @@ impl Directory {
     }
 }
 
-const NOTE: &str = "RECEIVED";
+pub(crate) const NOTE: &str = "RECEIVED";
 const ENTRY: usize = 20;
 const MAX_ENTRIES: usize = 1 << 15;

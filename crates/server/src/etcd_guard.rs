@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate::storage::identity::GUARD;
+use quorate::storage::layout::Contents;
 use quorate::storage::{Disk, OpenMode, OsDisk};
 
 use crate::remedy::word;
@@ -41,9 +42,11 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     if path.join("unfinished-restore").exists() && !path.join("IDENTITY").exists() {
         return Ok(());
     }
-    let has_data = ["IDENTITY", "wal", "set-aside"]
-        .iter()
-        .any(|name| path.join(name).exists());
+    let has_files = Contents::of(&directory, Path::new("")).is_ok_and(|contents| !contents.data.is_empty());
+    let has_data = has_files
+        || ["IDENTITY", "set-aside"]
+            .iter()
+            .any(|name| path.join(name).exists());
     let what = match (read_member(&directory), read(&directory, GUARD)) {
         // Storage refuses a directory that is all etcd's, with the steps of a migration.
         (Found::OtherFiles, Found::Nothing) if !has_data => return Ok(()),
@@ -97,16 +100,19 @@ pub(crate) fn try_place(directory: &OsDisk) -> io::Result<()> {
     )
 }
 
-/// Changes the token at a stop, unless a file was touched while the member ran.
+/// Changes the token at a stop, unless `member` was touched while the member ran. A deleted `GUARD` is written again,
+/// because scripts for etcd do not know that file.
 pub(crate) async fn renew(directory: Arc<OsDisk>) {
     let (done, ended) = tokio::sync::oneshot::channel();
     // A runtime would wait for ever for its own thread on a disk that hangs.
     let _ = std::thread::Builder::new().spawn(move || {
         let found = read_member(&directory);
-        if matches!(found, Found::Token(_))
-            && found == read(&directory, GUARD)
-            && !is_created_again(&directory)
-        {
+        let guard = read(&directory, GUARD);
+        let is_untouched =
+            matches!(found, Found::Token(_)) && found == guard && !is_created_again(&directory);
+        let is_in_place = directory.root().is_dir();
+        let has_lost_guard = guard == Found::Nothing && found != Found::OtherFiles;
+        if is_untouched || (has_lost_guard && is_in_place) {
             place(&directory);
         }
         done.send(())

@@ -56,6 +56,8 @@ pub(crate) enum Stream {
     Probes,
     /// The continuous backup.
     Bucket,
+    /// What other programs do in the data directories, at the strike with this number.
+    Files(u64),
 }
 
 /// A chance in parts per million.
@@ -182,6 +184,7 @@ impl Stream {
             Self::Workload => (14, 0),
             Self::Probes => (15, 0),
             Self::SilenceTimeout(node) => (16, node),
+            Self::Files(strike) => (40, strike),
             Self::Bucket => (17, 0),
         }
     }

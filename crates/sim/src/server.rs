@@ -44,7 +44,7 @@ use crate::profile::NodeProfile;
 use crate::replicated::Replicated;
 use crate::rng::{Chance, Rng, Stream};
 use crate::schedule::Time;
-use crate::world::Health;
+use crate::world::{Health, OperatorFiles};
 
 /// The number of a node's process. Events meant for an earlier process are dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +90,7 @@ pub(crate) struct Server {
     pub(crate) kind: MemberKind,
     /// An older copy of its disk, if one was made.
     pub(crate) copy: Option<MemDisk>,
+    pub(crate) files: OperatorFiles,
     /// The members that its directory begins with.
     pub(crate) first: Configuration,
     /// The role in which the process campaigns, if it does.
@@ -217,6 +218,7 @@ impl Server {
             is_lost: false,
             kind,
             copy: None,
+            files: OperatorFiles::default(),
             first,
             campaign: None,
         }
@@ -289,6 +291,7 @@ impl Server {
     /// On a disk that refuses calls a start may fail, but it must do no harm: once the disk works again,
     /// everything is found.
     pub(crate) fn found_if_power_failed(&mut self, profile: &NodeProfile) -> Result<Stored, String> {
+        self.rewrite_deleted();
         let disk = self.disk.fork();
         disk.lose_unsynced();
         let options = self.storage_options(profile);
@@ -340,6 +343,7 @@ impl Server {
 
     /// Makes the disk refuse a later call of `op`, which ends the process by `death`.
     pub(crate) fn fail_nth(&mut self, op: DiskOp, nth: u64, death: Death) {
+        self.rewrite_deleted();
         self.disk.fail_nth(op, nth);
         self.death_by_disk = if self.is_armed { Death::PowerLost } else { death };
         self.is_armed = true;
@@ -364,6 +368,7 @@ impl Server {
 
     /// Leaves the disk room for so many more bytes.
     pub(crate) fn leave_room(&mut self, bytes: u64) {
+        self.rewrite_deleted();
         self.make_room();
         let used = self.capacity - self.disk.free().expect("a disk in memory knows its room");
         self.disk.set_capacity(used + bytes);
@@ -372,6 +377,7 @@ impl Server {
 
     /// Leaves the disk without room for anything more.
     pub(crate) fn fill_disk(&mut self) {
+        self.rewrite_deleted();
         self.disk.set_capacity(0);
         self.is_full = true;
     }
@@ -384,8 +390,14 @@ impl Server {
 
     /// Ends the process, and with it the effect of [`Self::fail_next`]. A full disk stays full.
     pub(crate) fn die(&mut self, death: Death) {
+        if death != Death::Stopped {
+            self.rewrite_deleted();
+        }
+        self.files.has_deleted = false;
+        let run = self.run_number();
         if let Some(process) = self.process.take().filter(|_| death == Death::Stopped) {
             process.end();
+            self.files.stopped = Some((self.disk.fork(), run));
         }
         self.paused_until = Time::START;
         self.is_armed = false;
@@ -563,6 +575,7 @@ impl Process {
         self.log.jobs.extend(self.driver.ports_mut().take().jobs);
         // A disk that refuses this leaves what a kill leaves.
         let _ = self.log.end();
+        self.log.storage.guard().close();
     }
 
     /// Counts a tick. Returns the time since the last upkeep if another one is due.

@@ -372,6 +372,17 @@ pub fn list_checkpoints(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Chec
     Ok(names)
 }
 
+/// The name of the checkpoint that a finished or unfinished file holds, if it holds one.
+pub fn name_in(file: &str) -> Option<&str> {
+    file.strip_suffix(SUFFIX)
+        .or_else(|| file.strip_suffix(DRAFT_SUFFIX))
+}
+
+/// True for the file of a checkpoint whose writer has not finished.
+pub fn is_unfinished(file: &str) -> bool {
+    file.ends_with(DRAFT_SUFFIX)
+}
+
 /// Removes a checkpoint. Readers that have it open can still read it.
 pub fn remove_checkpoint(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), CheckpointError> {
     check_name(name)?;

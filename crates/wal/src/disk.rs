@@ -34,6 +34,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes the names in a directory durable. The empty path is the root itself.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
+    /// A number that changes when another file takes the name `path`, such as an inode number. Implementations that
+    /// have none return 0. Fails with `NotFound` if there is no such file.
+    fn file_id(&self, path: &Path) -> io::Result<u64> {
+        self.open(path, OpenMode::Read).map(|_| 0)
+    }
+
     /// The number of bytes that new files can take now. Implementations that do not know it return the maximum.
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)
@@ -86,6 +92,10 @@ pub trait DiskFile: Send + Sync {
 
     /// Says that these bytes will be read soon. The disk may begin to fetch them; nothing else changes.
     fn will_need(&self, _offset: u64, _len: u64) {}
+
+    /// Asks a disk that limits its open descriptors to close those of other files first. A file that another program
+    /// deletes stays readable only while its descriptor is open.
+    fn prefer_open(&self) {}
 
     /// Writes all of `buf` at `offset`. The file grows if necessary.
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()>;

@@ -45,6 +45,10 @@ impl Disk for Folder {
         self.disk.remove_dir(&self.root.join(path))
     }
 
+    fn file_id(&self, path: &Path) -> io::Result<u64> {
+        self.disk.file_id(&self.root.join(path))
+    }
+
     fn free(&self) -> io::Result<u64> {
         self.disk.free()
     }

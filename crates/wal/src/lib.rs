@@ -48,6 +48,8 @@ mod os_descriptors;
 #[cfg(not(target_family = "wasm"))]
 pub mod os_disk;
 #[cfg(not(target_family = "wasm"))]
+mod os_owner;
+#[cfg(not(target_family = "wasm"))]
 mod os_reclaim;
 #[cfg(not(target_family = "wasm"))]
 mod os_root;
@@ -72,7 +74,10 @@ pub use folder::Folder;
 pub use mem_disk::{DiskOp, MemDisk};
 #[cfg(not(target_family = "wasm"))]
 pub use os_disk::{DirId, DirLock, OsDisk, copy_folder};
+#[cfg(not(target_family = "wasm"))]
+pub use os_owner::{create_private, inherit_owner};
 pub use read_only::{ReadOnlyDisk, StoredLog, read_log};
 pub use reader::{LogFile, ReadEntry, Reader};
 pub use record::{Cut, LogId, Record, Recovered, RecoveredGroup};
+pub use segment::{is_log_file, is_log_segment};
 pub use wal::{Options, Stats, Wal};

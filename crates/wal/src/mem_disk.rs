@@ -226,6 +226,10 @@ impl Disk for MemDisk {
         Ok(())
     }
 
+    fn file_id(&self, path: &Path) -> io::Result<u64> {
+        self.state.lock().lookup(path)
+    }
+
     fn free(&self) -> io::Result<u64> {
         let state = self.state.lock();
         let capacity = state.capacity.unwrap_or(u64::MAX);

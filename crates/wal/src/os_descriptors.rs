@@ -55,6 +55,8 @@ struct Slot {
     path: Option<PathBuf>,
     is_unsynced: bool,
     was_used: bool,
+    /// True if other files are to lose their descriptors first.
+    is_preferred: bool,
 }
 
 /// The purpose for which a descriptor is needed.
@@ -90,6 +92,7 @@ impl Descriptors {
                 path: Some(path.clone()),
                 is_unsynced: false,
                 was_used: true,
+                is_preferred: false,
             }),
         });
         lock(&self.state).name(&handle, &path);
@@ -183,14 +186,17 @@ impl State {
         users.push(Arc::downgrade(handle));
     }
 
-    /// Takes the descriptor of a file that can do without it. One that was used lately gets a second chance.
+    /// Takes the descriptor of a file that can do without it. One that was used lately gets a second chance, and
+    /// a preferred one is taken only after two rounds have found no other.
     fn take_idle(&mut self) -> Option<Arc<File>> {
-        for _ in 0..2 * self.open.len() {
+        let count = self.open.len();
+        for step in 0..3 * count {
             let Some(handle) = self.open.pop_front()?.upgrade() else {
                 continue;
             };
             if let Ok(mut slot) = handle.slot.try_lock()
                 && !std::mem::take(&mut slot.was_used)
+                && (!slot.is_preferred || step >= 2 * count)
                 && !slot.is_unsynced
                 && slot.path.is_some()
                 && let Some(file) = slot.file.take_if(|file| Arc::strong_count(file) == 1)
@@ -222,6 +228,10 @@ impl Handle {
             Access::Sync => slot.is_unsynced = false,
         }
         Ok(file)
+    }
+
+    pub(crate) fn prefer_open(&self) {
+        lock(&self.slot).is_preferred = true;
     }
 
     fn reopen(&self, path: Option<&Path>) -> io::Result<File> {

@@ -2,7 +2,7 @@
 //! out.
 //!
 //! - All calls go to the directory that was opened, even if a mount or a rename gives its path to another one.
-//! - Only the owner can read the files.
+//! - Only the owner can read the files. Those that root creates belong to the owner of the directory.
 //! - `allocate` reserves the blocks at once, so that a full disk is noticed when a segment is created, not in the
 //!   middle of writing one. File systems that copy on write (btrfs, ZFS) may need new blocks even for overwriting.
 //!   There, only free space is a reserve.
@@ -11,11 +11,11 @@
 //! - A call that was interrupted by a signal is repeated. The standard library does that for reads, writes, syncs
 //!   and opening files; the rest is done here.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, IoSlice};
 #[cfg(target_os = "linux")]
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,6 +28,7 @@ use crate::disk::{Disk, DiskFile, FreeingPace, OpenMode};
 pub use crate::error::LockError;
 use crate::layout::size;
 use crate::os_descriptors::{Access, Descriptors, Handle, process_limit};
+use crate::os_owner::create_private;
 use crate::os_reclaim::Reclaimer;
 use crate::os_root::Root;
 
@@ -155,6 +156,10 @@ impl Disk for OsDisk {
         self.open_dir(dir)?.sync_all()
     }
 
+    fn file_id(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.root.stat(path, rustix::fs::AtFlags::empty())?.st_ino)
+    }
+
     fn free(&self) -> io::Result<u64> {
         let system = retry_on_intr(|| rustix::fs::fstatvfs(&self.root.0))?;
         // Some file systems report no size at all, such as ramfs and many over FUSE.
@@ -171,10 +176,6 @@ impl Disk for OsDisk {
         let blocks = used_blocks.saturating_add(system.f_bavail);
         Ok((system.f_blocks > 0).then(|| blocks.saturating_mul(system.f_frsize)))
     }
-}
-
-fn create_private(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// The directories that must be synced after `root` was created: its parent, and the parents of all directories
@@ -253,6 +254,10 @@ impl DiskFile for OsFile {
         }
     }
 
+    fn prefer_open(&self) {
+        self.0.prefer_open();
+    }
+
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
         self.0.file(Access::Write)?.write_all_at(buf, offset)
     }
@@ -310,11 +315,13 @@ fn write_zeros(file: &File, len: u64) -> io::Result<()> {
 }
 
 /// The lock on a directory, held by this process. It is a lock on the file `LOCK` in the directory, which the
-/// system releases when the process ends, however it ends.
+/// system releases when the process ends, however it ends. The directory itself is locked too, in case that file is
+/// deleted.
 #[derive(Debug)]
 pub struct DirLock {
     // Never read: closing the file releases the lock.
     _file: File,
+    _directory: File,
 }
 
 impl DirLock {
@@ -329,7 +336,22 @@ impl DirLock {
             dir: dir.to_owned(),
             source,
         };
-        let file = root.and_then(|root| root.open(Path::new("LOCK"), OFlags::RDWR | OFlags::CREATE));
+        let root = root.map_err(failed)?;
+        let directory = root.open(Path::new(""), OFlags::RDONLY).map_err(failed)?;
+        // Some file systems cannot lock a directory, and other programs may lock it for their own purposes. So this
+        // lock counts only if the file is missing.
+        let is_directory_locked = matches!(directory.try_lock(), Err(TryLockError::WouldBlock));
+        let open = |flags| root.open(Path::new("LOCK"), OFlags::RDWR | flags);
+        let file = match open(OFlags::empty()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if is_directory_locked {
+                    return Err(LockError::Held { dir: dir.to_owned() });
+                }
+                // Another process may create it at the same moment.
+                open(OFlags::CREATE | OFlags::EXCL).or_else(|_| open(OFlags::CREATE))
+            }
+            opened => opened,
+        };
         let file = file.map_err(failed)?;
         let lock = || loop {
             match file.try_lock() {
@@ -338,7 +360,10 @@ impl DirLock {
             }
         };
         match lock() {
-            Ok(()) => Ok(DirLock { _file: file }),
+            Ok(()) => Ok(DirLock {
+                _file: file,
+                _directory: directory,
+            }),
             Err(TryLockError::WouldBlock) => Err(LockError::Held { dir: dir.to_owned() }),
             Err(TryLockError::Error(source)) => Err(failed(source)),
         }

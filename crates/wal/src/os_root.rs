@@ -9,6 +9,8 @@ use std::path::Path;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::retry_on_intr;
 
+use crate::os_owner::Owner;
+
 /// An open directory. The empty path means the directory itself.
 #[derive(Debug)]
 pub(crate) struct Root(pub(crate) File);
@@ -16,7 +18,14 @@ pub(crate) struct Root(pub(crate) File);
 impl Root {
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<File> {
         let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
-        Ok(retry_on_intr(|| openat(&self.0, or_dot(path), flags, mode))?.into())
+        let file = retry_on_intr(|| openat(&self.0, or_dot(path), flags, mode))?.into();
+        // Only an exclusive creation proves that the file is new, and not the target of a link.
+        if flags.contains(OFlags::EXCL)
+            && let Some(owner) = Owner::of(&self.0)
+        {
+            owner.take(&file);
+        }
+        Ok(file)
     }
 
     pub(crate) fn stat(&self, path: &Path, flags: AtFlags) -> io::Result<Stat> {
@@ -32,6 +41,11 @@ impl Root {
         };
         self.create_dir(parent)?;
         let made = retry_on_intr(|| mkdirat(&self.0, path, Mode::RWXU));
+        if made.is_ok()
+            && let Some(owner) = Owner::of(&self.0)
+        {
+            owner.take_entry(&self.0, path);
+        }
         made.or_else(|error| exists().then_some(()).ok_or(error.into()))
     }
 

@@ -255,6 +255,16 @@ const UNFINISHED: &str = "unfinished.tmp";
 const SPARE_PREFIX: &str = "spare-";
 const SUFFIX: &str = ".wal";
 
+/// True if a log creates files of this name in its directory.
+pub fn is_log_file(name: &str) -> bool {
+    is_log_segment(name) || parse_name(name, SPARE_PREFIX).is_some() || name == UNFINISHED
+}
+
+/// True if a file of this name holds records of a log, unlike a spare or an unfinished file.
+pub fn is_log_segment(name: &str) -> bool {
+    parse_name(name, "").is_some()
+}
+
 /// The name of a segment's file.
 pub(crate) fn file_name(segment: SegmentId) -> String {
     name(segment, "")

@@ -185,7 +185,11 @@ impl Rotating {
 
 impl Open {
     fn at(path: &Path, before: SystemTime) -> io::Result<Self> {
+        let is_new = !path.exists();
         let file = OpenOptions::new().append(true).create(true).open(path)?;
+        if is_new {
+            quorate_wal::inherit_owner(path);
+        }
         let bytes = file.metadata()?.len();
         Ok(Self { file, bytes, before })
     }

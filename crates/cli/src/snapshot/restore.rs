@@ -55,7 +55,7 @@ pub(crate) struct NewMember {
     /// Name of the member
     #[arg(long, value_name = "NAME", default_value = "default")]
     name: String,
-    /// Data directory; it must be missing or empty, and may be a mount point or a link [default: NAME.quorate]
+    /// Data directory; it must hold no other data store, and may be a mount point or a link [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// All members, as name=URL,name=URL [default: this member alone]
@@ -95,7 +95,7 @@ pub(crate) struct NewMember {
 ///
 /// # Errors
 ///
-/// If the flags make no sense, the backup cannot be used, or the directory is not empty or cannot be made.
+/// If the flags make no sense, the backup cannot be used, or the directory holds data or cannot be made.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let (output, follows) = (options.output, options.follow);
     if options.wal_dir.is_some() {

@@ -1,6 +1,8 @@
 //! Data directories that are replaced by older copies, and logs that lose their end: no write is lost
 //! silently.
 
+mod shared_directory;
+
 use crate::bad_bits::change;
 use crate::harness::client::Consistency;
 use crate::harness::cluster::Cluster;

@@ -49,10 +49,11 @@ pub fn remove_segments<M: Machine>(disk: &Arc<dyn Disk>, group: GroupId) -> Resu
     // This removes the layers too, even those that an earlier run has left.
     snapshots.remove(listed)?;
     let failed = |error| StorageError::io(SEGMENTS_DIR, error);
-    let names = match disk.list(Path::new(SEGMENTS_DIR)) {
+    let mut names = match disk.list(Path::new(SEGMENTS_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(failed)?,
     };
+    names.retain(|name| quorate_segments::is_engine_file(name));
     for name in &names {
         disk.remove(&Path::new(SEGMENTS_DIR).join(name)).map_err(failed)?;
     }

@@ -96,8 +96,8 @@ causes! {
     DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
     /// The path of the data directory no longer leads to the directory in use.
     DirectoryMoved = "directory_moved", "Mount its volume again, or move the directory back. Do not restart it before that.";
-    /// The identity or the log is no longer in the data directory.
-    FilesDeleted = "files_deleted", "Its open files may be the last copy. Restart it only while a majority of the members is well, and otherwise take a backup first.";
+    /// Another program has deleted or replaced files that the member needs.
+    FilesDeleted = "files_deleted", "Exclude these files from cleanup jobs. Until they are rewritten, the running process may hold the last copy, so take a backup before you restart it.";
     /// The thread of the state machine makes no progress.
     ApplyStuck = "apply_stuck", "If this lasts and its disk is sound, restart it.";
     /// The loop that runs consensus makes no progress.

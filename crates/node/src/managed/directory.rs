@@ -23,8 +23,10 @@ use quorate_wal::{Disk, Folder, OpenMode};
 
 use super::PriorData;
 use crate::codec::frame::ClusterId;
+use crate::storage::layout::{self, Contents};
 use crate::storage::{
-    Identity, KnownPeers, ProgressFile, SET_ASIDE, StorageError, identity, is_data, is_proof_of_node,
+    Identity, KnownPeers, ProgressFile, SET_ASIDE, StorageError, identity, is_proof_of_node,
+    refuse_data_store,
 };
 
 /// Keeps other processes out of a directory until its result is dropped.
@@ -52,9 +54,7 @@ impl Directory {
 
     /// True if the directory has anything of a node, usable or not, or files beside which no node starts.
     pub(super) fn has_data(&self) -> bool {
-        let is_used = |names| identity::used_by(names, "").is_some();
-        let has_etcd_data = self.disk.list(Path::new("member")).is_ok() && !self.exists(identity::GUARD);
-        self.exists(identity::FILE) || has_etcd_data || self.disk.list(Path::new("")).map_or(true, is_used)
+        self.exists(identity::FILE) || refuse_data_store(self.disk.as_ref(), &self.name).is_err()
     }
 
     pub(super) fn is_being_restored(&self) -> bool {
@@ -111,12 +111,8 @@ impl Directory {
 
     /// The size of the data in the directory itself.
     pub(super) fn bytes_in_use(&self) -> u64 {
-        let names = self.disk.list(Path::new("")).unwrap_or_default();
-        names
-            .iter()
-            .filter(|name| is_data(name))
-            .map(|name| self.bytes_of(Path::new(name)))
-            .sum()
+        let contents = self.contents(Path::new("")).unwrap_or_default();
+        contents.data.iter().map(|path| self.bytes_of(path)).sum()
     }
 
     /// The size of a file or a folder, as far as it can be read.
@@ -156,11 +152,10 @@ impl Directory {
 
     /// Deletes earlier directories, and the work of a recovery that was killed. The caller keeps other processes out.
     pub(super) fn forget(&self, spare: &[PathBuf]) -> Result<(), StorageError> {
-        let mut paths = spare
+        let deleted = spare
             .iter()
-            .map(PathBuf::as_path)
-            .chain([Path::new(Self::SCRATCH)]);
-        let deleted = paths.try_for_each(|path| self.delete(path));
+            .try_for_each(|path| self.delete_data(path))
+            .and_then(|()| self.delete(Self::SCRATCH));
         // This fails while something is left.
         let _ = self.disk.remove_dir(Path::new(SET_ASIDE));
         deleted.map_err(|error| self.failed(error))
@@ -201,7 +196,7 @@ impl Directory {
         }
         if self.exists(LEAVING) {
             self.move_data("", LEAVING)?;
-            let last = self.kept()?.last().and_then(|path| number_of(path));
+            let last = self.numbered()?.last().and_then(|path| number_of(path));
             self.rename(LEAVING, format!("{SET_ASIDE}/{}", last.unwrap_or(0) + 1))?;
         }
         if self.exists(RECOVERED) {
@@ -219,6 +214,14 @@ impl Directory {
 
     /// The earlier directories, the oldest first.
     fn kept(&self) -> io::Result<Vec<PathBuf>> {
+        let is_only_foreign = |contents: Contents| contents.data.is_empty() && !contents.other.is_empty();
+        let mut kept = self.numbered()?;
+        kept.retain(|path| !self.contents(path).is_ok_and(is_only_foreign));
+        Ok(kept)
+    }
+
+    /// As [`Self::kept`], including directories in which only foreign files are left.
+    fn numbered(&self) -> io::Result<Vec<PathBuf>> {
         let names = match self.disk.list(Path::new(SET_ASIDE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
@@ -231,11 +234,29 @@ impl Directory {
 
     /// Moves all that belongs to a node.
     fn move_data(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (Path::new(from), Path::new(to));
-        for name in self.disk.list(from)?.iter().filter(|name| is_data(name)) {
-            self.disk.rename(&from.join(name), &to.join(name))?;
+        layout::move_data(self.disk.as_ref(), Path::new(from), Path::new(to))
+    }
+
+    fn contents(&self, root: &Path) -> io::Result<Contents> {
+        Contents::of(self.disk.as_ref(), root)
+    }
+
+    /// Deletes a node's files in an earlier directory. Foreign files stay: release 0.2.1 moved whole subdirectories.
+    fn delete_data(&self, root: &Path) -> io::Result<()> {
+        let mut contents = self.contents(root)?;
+        if contents.other.is_empty() {
+            return self.delete(root);
         }
-        self.sync(to).and_then(|()| self.sync(from))
+        // The identity goes last, so that an interrupted deletion is recognized and repeated.
+        contents
+            .data
+            .sort_by_key(|path| path == Path::new(identity::FILE));
+        for path in &contents.data {
+            let path = root.join(path);
+            self.remove_all(&path)?;
+            self.sync(path.parent().unwrap_or(root))?;
+        }
+        Ok(())
     }
 
     /// Deletes a folder if it exists. No part of it is left under its name.
@@ -302,3 +323,46 @@ const ABANDONING: &str = "set-aside/abandoning";
 const DELETING: &str = "set-aside/deleting";
 const RECOVERED: &str = "set-aside/recovered";
 const ARRIVING: &str = "set-aside/arriving";
+
+#[cfg(test)]
+mod tests {
+    use quorate_wal::MemDisk;
+
+    use super::*;
+
+    fn with_files(paths: &[&str]) -> Directory {
+        let disk = MemDisk::new();
+        for path in paths.iter().map(Path::new) {
+            disk.create_dir(path.parent().unwrap()).unwrap();
+            disk.open(path, OpenMode::CreateNew).unwrap();
+        }
+        Directory::new(Arc::new(disk), "data".into(), Box::new(|| Ok(Box::new(()))))
+    }
+
+    #[test]
+    fn foreign_files_stay_in_place_when_data_is_set_aside_or_deleted() {
+        let foreign = [
+            "ssl/key.pem",
+            "wal/notes.wal",
+            "snapshots/monday.db",
+            "segments/old/1",
+        ];
+        let own = ["IDENTITY", "wal/00000001.wal", "segments/RECEIVED"];
+        for leave in [Directory::set_aside, Directory::abandon] {
+            let directory = with_files(&[&foreign[..], &own].concat());
+            leave(&directory).unwrap();
+            directory.forget(&directory.kept().unwrap()).unwrap();
+            assert!(foreign.iter().all(|path| directory.exists(path)));
+            assert!(!directory.has_data() && !directory.exists(SET_ASIDE));
+        }
+    }
+
+    #[test]
+    fn foreign_files_that_an_earlier_release_set_aside_are_not_deleted() {
+        let backup = "set-aside/1/snapshots/monday.db";
+        let directory = with_files(&["set-aside/1/IDENTITY", "set-aside/1/wal/00000001.wal", backup]);
+        directory.forget(&directory.kept().unwrap()).unwrap();
+        assert!(directory.exists(backup));
+        assert_eq!(directory.prior_data(), PriorData::Nothing);
+    }
+}

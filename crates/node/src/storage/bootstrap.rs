@@ -15,6 +15,7 @@ use quorate_segments::{Owner, Segments};
 use quorate_wal::{Disk, OpenMode, Record, Wal};
 
 use super::records::{INLINE_BUDGET, RecordStore};
+use super::watermark::Watermark;
 use super::{Options, Snapshots, StorageError, WAL_DIR, identity, make_directories, reset_to, stored};
 
 /// The entry after which the log of a restored group begins.
@@ -127,6 +128,7 @@ fn complete(
     for (name, bytes) in files {
         write_file(disk.as_ref(), name, bytes).map_err(|error| StorageError::io(name, error))?;
     }
+    Watermark::of_restore(options.identity.incarnation).write(disk.as_ref())?;
     identity::write(disk.as_ref(), options.identity)
 }
 

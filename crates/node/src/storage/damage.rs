@@ -120,6 +120,7 @@ impl StorageError {
             Self::Locked(_)
             | Self::Foreign { .. }
             | Self::NotEmpty { .. }
+            | Self::UnfinishedRestore { .. }
             | Self::EtcdData { .. }
             | Self::NotADirectory { .. }
             | Self::Identity { .. }

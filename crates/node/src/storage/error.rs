@@ -40,15 +40,25 @@ pub enum StorageError {
         /// The call that starts a machine of the right kind.
         start: &'static str,
     },
-    /// The directory contains files that are not a node's.
+    /// The directory contains another data store.
     #[error(
-        "{directory} contains {found} and is not a data directory of Quorate; choose an empty or a new one"
+        "{directory} is not a data directory of Quorate, and contains {found}, which belongs to another data store; correct the path, or move that data away"
     )]
     NotEmpty {
         /// The directory.
         directory: String,
         /// The name of one of these files.
         found: String,
+    },
+    /// A restore into the directory has begun and has not finished.
+    #[error(
+        "{directory}: a restore into this directory was interrupted or is still running, so its data is incomplete. Wait for the restore, or run it again. To start without its data instead, delete {staging}"
+    )]
+    UnfinishedRestore {
+        /// The data directory.
+        directory: String,
+        /// The temporary directory of the restore.
+        staging: String,
     },
     /// The directory has the layout of etcd's data.
     #[error(
@@ -250,6 +260,7 @@ impl StorageError {
             Self::Locked(_)
             | Self::Foreign { .. }
             | Self::NotEmpty { .. }
+            | Self::UnfinishedRestore { .. }
             | Self::EtcdData { .. }
             | Self::NotADirectory { .. }
             | Self::Identity { .. }
@@ -278,10 +289,19 @@ impl StorageError {
             | Self::Record { .. }
             | Self::Io { .. } => Self::In {
                 directory: directory.to_owned(),
-                advice: disk_full_advice(&self),
+                advice: self.advice(),
                 source: Box::new(self),
             },
         }
+    }
+
+    fn advice(&self) -> &'static str {
+        let causes = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
+        let mut system_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+        if system_errors.any(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+            return "; run as the user who owns these files, or give them to this user with `chown -R`";
+        }
+        disk_full_advice(self)
     }
 
     pub(crate) fn io(path: &str, source: io::Error) -> Self {

@@ -14,15 +14,17 @@
 //! The incarnation distinguishes a directory from an empty one that took its place. Each node keeps the
 //! incarnations of its peers in `PEERS`, and refuses a peer that comes with another: it has forgotten its votes.
 
-use std::path::Path;
 use std::str::FromStr;
 
 use quorate_raft::NodeId;
 use quorate_wal::Disk;
 
-use super::{StorageError, whole_file};
+use super::watermark::Watermark;
+use super::{StorageError, layout, refuse_data_store, whole_file};
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
+#[allow(deprecated, reason = "released names stay available")]
+pub use crate::compat::{has_lost_files, used_by};
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +53,9 @@ pub(super) fn establish(
         problem,
     };
     let Some(text) = read(disk)? else {
-        refuse_unless_empty(disk, directory)?;
+        refuse_data_store(disk, directory)?;
+        Watermark::remove(disk, |_| true)?;
+        Watermark::of_setup(expected.incarnation).write(disk)?;
         write(disk, expected)?;
         return Ok(expected);
     };
@@ -81,65 +85,15 @@ pub fn owner(disk: &dyn Disk) -> Option<Identity> {
     parse_corrected(read(disk).ok()??).ok()
 }
 
-/// True if the identity or the whole log of a running node was deleted. An error of the disk proves nothing. The node
-/// goes on, with a warning in its health.
-pub fn has_lost_files(disk: &dyn Disk) -> bool {
-    let lacks = |folder, is_it: fn(&String) -> bool| match disk.list(Path::new(folder)) {
-        Ok(names) => !names.iter().any(is_it),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-    };
-    let is_log = |name: &String| name.ends_with(".wal") && !name.starts_with("spare");
-    lacks("", |name| name == FILE) || lacks(super::WAL_DIR, is_log)
-}
-
 fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
     whole_file::read(disk, FILE, MAX_BYTES)
 }
 
-/// Refuses a directory that has files but no identity: it is not a node's.
-fn refuse_unless_empty(disk: &dyn Disk, directory: &str) -> Result<(), StorageError> {
-    let names = disk
-        .list(Path::new(""))
-        .map_err(|error| StorageError::directory(directory, error))?;
-    match used_by(names, directory) {
-        Some(refusal) => Err(refusal),
-        None => Ok(()),
-    }
-}
-
-/// The reason why a directory without an identity must not be used, if there is one. `names` are the files in it.
-#[must_use]
-pub fn used_by(names: Vec<String>, directory: &str) -> Option<StorageError> {
-    let directory = directory.to_owned();
-    // A node whose directory was emptied while it ran has written some small files again.
-    let is_own = |name: &String| OWN.contains(&name.as_str()) || is_proof_of_node(name);
-    if names.iter().any(is_own) {
-        let problem = "it is missing, though there is the data of a node beside it".to_owned();
-        return Some(StorageError::Identity { directory, problem });
-    }
-    // A managed member has moved its own files away, and has left all others where they were.
-    if names.iter().any(|name| name == SET_ASIDE) {
-        return None;
-    }
-    let found = names
-        .into_iter()
-        .find(|name| !HARMLESS.contains(&name.as_str()))?;
-    Some(StorageError::NotEmpty { directory, found })
-}
-
-/// True for the files and folders that hold the data of one node.
+/// True for the entries of a data directory that can hold data of a node. A subdirectory can hold foreign files too:
+/// see [`layout`].
 #[must_use]
 pub fn is_data(name: &str) -> bool {
-    let small = [
-        FILE,
-        super::progress::FILE,
-        super::starts::FILE,
-        super::kind::FILE,
-        super::predecessor::FILE,
-        super::archived::FILE,
-    ];
-    let name = name.strip_suffix(".tmp").unwrap_or(name);
-    OWN.contains(&name) || small.contains(&name)
+    layout::is_data_file(name.as_ref()) || layout::DIRECTORIES.contains(&name) || name == crate::store::FOLDER
 }
 
 /// True for the files that no other program has. A folder named `wal` proves nothing.
@@ -222,24 +176,5 @@ const TITLE: &str = "quorate data directory";
 pub const FILE: &str = "IDENTITY";
 /// The file which says that the folder `member` beside it is the server's, and not etcd's. The server checks that folder.
 pub const GUARD: &str = "GUARD";
-const TEMPORARY: &str = "IDENTITY.tmp";
+pub(crate) const TEMPORARY: &str = "IDENTITY.tmp";
 const MAX_BYTES: usize = 4096;
-/// Files that only exist in a directory that a node has used.
-const OWN: [&str; 5] = [
-    crate::store::FOLDER,
-    super::WAL_DIR,
-    super::SEGMENTS_DIR,
-    super::snapshots::DIR,
-    super::peers::FILE,
-];
-/// Files that may exist in a directory that was never used, such as a lock, or an identity whose writing was
-/// interrupted. The server puts `member` and `GUARD` beside its data, which keep etcd out.
-const HARMLESS: [&str; 7] = [
-    TEMPORARY,
-    super::room::RESERVE,
-    "LOCK",
-    "lost+found",
-    "tls",
-    "member",
-    GUARD,
-];

@@ -9,6 +9,7 @@
 //! PROGRESS       the state that the log must have reached, kept apart from the log
 //! RESERVE        room for a snapshot on a disk that is full
 //! STARTS         the last start of each peer, and the entry that its log must have reached
+//! WATERMARK-…    an empty file whose name reveals an older copy that was restored over this directory
 //! wal/           the log's segments (quorate-wal): terms, votes, entries
 //! snapshots/     one file a snapshot, named by index and term, and the layers that large ones share
 //! segments/      the records that snapshots list, if the machine has any (quorate-segments)
@@ -18,6 +19,7 @@
 //!   [`LogReader`] and snapshots with [`Snapshots`].
 //! - [`Storage::append`] and [`Storage::sync`] are separate, so that one sync covers everything that waits, and so
 //!   that a simulator can crash in between.
+//! - [`layout`] tells these files from foreign ones, and [`FileGuard`] rewrites them if they are deleted.
 //! - After an error nothing may be acknowledged any more: the log refuses all further work, and the node stops.
 //!
 //! If the log and the newest snapshot do not fit together at a start, a table in `recovery` decides what happens.
@@ -27,11 +29,16 @@ mod backlog;
 mod bootstrap;
 mod damage;
 mod error;
+mod file_copy;
+mod first_use;
 mod flipped;
+mod guard;
 mod healing;
 pub mod identity;
 pub mod invariants;
 pub mod kind;
+pub mod layout;
+mod mixture;
 mod peers;
 pub mod predecessor;
 mod progress;
@@ -44,6 +51,7 @@ mod snapshot_repair;
 mod snapshots;
 mod space_manager;
 mod starts;
+mod watermark;
 mod whole_file;
 
 use std::path::Path;
@@ -57,9 +65,12 @@ pub use backlog::Backlog;
 pub use bootstrap::{Beginning, RESTORED, StateChunks, bootstrap, bootstrap_at};
 pub use damage::{Damage, Remedy};
 pub use error::{StorageError, disk_full_advice};
+pub use first_use::refuse_data_store;
 pub use flipped::{correct_log, correct_small_files, salvaged};
+pub use guard::{FileGuard, Rewrite};
 pub use healing::{Healing, Starter};
 pub use identity::{FORMAT, Identity, SET_ASIDE, is_data, is_proof_of_node};
+pub use mixture::refuse_mixture;
 pub use peers::KnownPeers;
 pub use progress::{Loss, ProgressFile, ProgressNote};
 pub use reader::LogReader;
@@ -79,6 +90,7 @@ use crate::codec::{Incarnation, stored};
 use progress::Held;
 use recovered::recover;
 use recovery::reconcile;
+use watermark::Watermark;
 
 /// The settings with which a node's storage is opened.
 #[derive(Clone, Debug)]
@@ -114,6 +126,7 @@ pub struct Opened {
 #[debug("Storage {{ group: {group:?}, appended: {appended:?}, .. }}")]
 pub struct Storage {
     wal: Wal,
+    guard: Arc<FileGuard>,
     group: GroupId,
     snapshots: Snapshots,
     records: Vec<Record>,
@@ -135,8 +148,11 @@ impl Storage {
     /// node or of a newer version is left unchanged.
     pub fn open(disk: Arc<dyn Disk>, options: Options) -> Result<(Self, Opened), StorageError> {
         let identity = identity::establish(disk.as_ref(), &options.directory, options.identity)?;
+        refuse_mixture(&disk, &options.directory, options.group)?;
         make_directories(disk.as_ref())?;
-        let snapshots = Snapshots::open(Arc::clone(&disk))?;
+        let guard = FileGuard::begin(disk)?;
+        let disk: Arc<dyn Disk> = guard.clone();
+        let snapshots = Snapshots::open_guarded(&guard)?;
         // Before the log is opened, because that creates a missing one.
         refuse_without_log(disk.as_ref(), &snapshots, &options.directory)?;
         let (mut wal, recovered) = Wal::open(Arc::clone(&disk), Path::new(WAL_DIR), options.wal)?;
@@ -158,8 +174,15 @@ impl Storage {
             committed,
         };
         let storage = Self {
-            progress: ProgressFile::begin(disk, &options.directory, name, (&stored, committed))?,
+            progress: ProgressFile::begin(
+                disk,
+                &options.directory,
+                identity.incarnation,
+                name,
+                (&stored, committed),
+            )?,
             wal,
+            guard,
             group: options.group,
             snapshots,
             records: Vec::new(),
@@ -285,6 +308,12 @@ impl Storage {
         LogReader::new(self.wal.reader(), self.group)
     }
 
+    /// The disk through which all changes to the node's files must go while this storage is open.
+    #[must_use]
+    pub fn guard(&self) -> Arc<FileGuard> {
+        Arc::clone(&self.guard)
+    }
+
     /// The snapshots.
     #[must_use]
     pub fn snapshots(&self) -> Snapshots {
@@ -345,22 +374,25 @@ fn make_directories(disk: &dyn Disk) -> Result<(), StorageError> {
         .map_err(|error| StorageError::io(".", error))
 }
 
-/// Refuses a directory that has snapshots but no log. The log is created before the first snapshot, so it must
-/// have been lost.
+/// Refuses a directory that has lost its log. The log is created before the first snapshot, and before the watermark
+/// of the setup is replaced.
 fn refuse_without_log(disk: &dyn Disk, snapshots: &Snapshots, directory: &str) -> Result<(), StorageError> {
-    let Some(snapshot) = snapshots.ids()?.last().copied() else {
-        return Ok(());
-    };
     let files = disk
         .list(Path::new(WAL_DIR))
         .map_err(|error| StorageError::io(WAL_DIR, error))?;
-    match files.iter().any(|name| name.ends_with(".wal")) {
-        true => Ok(()),
-        false => Err(StorageError::Recovery {
-            directory: directory.to_owned(),
-            source: Contradiction::NoLog { snapshot },
-        }),
+    if files.iter().any(|name| quorate_wal::is_log_segment(name)) {
+        return Ok(());
     }
+    let is_being_set_up = Watermark::all(disk)?.into_iter().any(Watermark::is_of_setup);
+    let source = match snapshots.ids()?.pop() {
+        Some(snapshot) => Contradiction::NoLog { snapshot },
+        None if is_being_set_up => return Ok(()),
+        None => Contradiction::Incomplete,
+    };
+    Err(StorageError::Recovery {
+        directory: directory.to_owned(),
+        source,
+    })
 }
 
 /// The random name of a start, taken from the incarnation that was drawn for it.

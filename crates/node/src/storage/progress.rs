@@ -26,9 +26,10 @@ use quorate_raft::{EntryId, HardState, Index, NodeId, Stored, Term};
 use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
-use super::StorageError;
+use super::watermark::Watermark;
 use super::whole_file::{self, field};
-use crate::codec::StartRecord;
+use super::{Snapshots, StorageError};
+use crate::codec::{Incarnation, StartRecord};
 
 /// The state that the log is known to hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,6 +54,7 @@ struct Progress {
 #[debug("ProgressFile {{ start: {start:?}, .. }}")]
 pub struct ProgressFile {
     disk: Arc<dyn Disk>,
+    incarnation: Incarnation,
     /// The present start. `None` if no start could ever be recorded.
     start: Option<StartRecord>,
     /// The contents as last written. Locked while the file is written.
@@ -98,6 +100,7 @@ impl ProgressFile {
     pub(super) fn begin(
         disk: Arc<dyn Disk>,
         directory: &str,
+        incarnation: Incarnation,
         name: u64,
         (stored, committed): (&Stored, Index),
     ) -> Result<Self, StorageError> {
@@ -130,13 +133,21 @@ impl ProgressFile {
             disputed: before.disputed,
             outdated: None,
         };
+        // The caller has accepted the directory, so watermarks of another state must not count against the next start.
+        // On a full disk `before` stays in the file.
+        let limits = [before.watermark(incarnation), begun.watermark(incarnation)];
+        Watermark::remove(disk.as_ref(), |found| {
+            found.incarnation != incarnation || limits.iter().any(|limit| found.is_ahead_of(*limit))
+        })?;
         let mut file = Self {
             disk,
+            incarnation,
             start: None,
             written: Arc::new(Mutex::new(before)),
             disputed: Arc::default(),
         };
         file.change(|progress| *progress = begun)?;
+        file.raise_watermark()?;
         // On a full disk this is the previous start once more, with the log as it is now.
         let start = StartRecord {
             last: stored.last,
@@ -217,7 +228,17 @@ impl ProgressFile {
 
     /// Records that the node has stopped in good order, and the end of its log.
     pub(super) fn end(&self, held: Held, last: EntryId) -> Result<(), StorageError> {
-        self.change(|progress| (progress.held, progress.ended) = (held, Some(last)))
+        self.change(|progress| (progress.held, progress.ended) = (held, Some(last)))?;
+        self.raise_watermark()
+    }
+
+    /// Raises the watermark to what is durable in the file. If the disk is full, it stays as it was.
+    fn raise_watermark(&self) -> Result<(), StorageError> {
+        let written = self.written.lock();
+        match written.watermark(self.incarnation).write(self.disk.as_ref()) {
+            Err(error) if error.is_full() => Ok(()),
+            raised => raised,
+        }
     }
 
     fn with_dispute(&self, written: &Progress) -> Progress {
@@ -259,11 +280,47 @@ impl ProgressNote {
             if progress.ended.is_none() {
                 progress.held = self.held;
             }
-        })
+        })?;
+        // A rename disturbs programs that copy the directory, so it follows only snapshots, which change names anyway.
+        let newest = Snapshots::of(Arc::clone(&self.file.disk))
+            .ids()?
+            .pop()
+            .unwrap_or_default();
+        let watermarks = Watermark::all(self.file.disk.as_ref())?;
+        if watermarks.iter().all(|found| found.committed < newest.index) {
+            self.file.raise_watermark()?;
+        }
+        Ok(())
+    }
+}
+
+/// The point that the file records, for comparison with the rest of the directory.
+pub(super) struct Recorded {
+    pub(super) watermark: Watermark,
+    /// The last entry of the log, if the node stopped cleanly.
+    pub(super) ended: Option<EntryId>,
+}
+
+impl Recorded {
+    /// Returns `None` if the file is missing or corrupt.
+    pub(super) fn read(disk: &dyn Disk, incarnation: Incarnation) -> Result<Option<Self>, StorageError> {
+        let progress = whole_file::read(disk, FILE, MAX_BYTES)?.and_then(|text| parse(&text).ok());
+        Ok(progress.map(|progress| Self {
+            watermark: progress.watermark(incarnation),
+            ended: progress.ended,
+        }))
     }
 }
 
 impl Progress {
+    fn watermark(&self, incarnation: Incarnation) -> Watermark {
+        Watermark {
+            incarnation,
+            run: self.start.number,
+            committed: self.held.committed,
+        }
+    }
+
     fn dispute(&self) -> Option<Index> {
         self.disputed.filter(|index| self.held.committed <= *index)
     }

@@ -28,7 +28,7 @@ pub(super) enum LogAction {
     Reset,
 }
 
-/// The reason why a log and a snapshot cannot belong together.
+/// The reason why the files of a data directory cannot belong together.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Contradiction {
@@ -62,6 +62,27 @@ pub enum Contradiction {
         /// The entry before the log's first.
         base: EntryId,
     },
+    /// An older copy of the directory was written over it, and newer files remain.
+    #[error(
+        "it holds a mixture of two states: an older copy (at log index {copy}) was restored over it, and newer files such as {file} remain. To use that copy, move this directory away and restore the copy into an empty one"
+    )]
+    Mixture {
+        /// The commit index of the older copy.
+        copy: Index,
+        /// The file that proves a newer state.
+        file: String,
+    },
+    /// Another data directory was copied over this one.
+    #[error("it holds a mixture of two data directories, as {} and {} show. To use a copy, move this directory away and restore the copy into an empty one", files[0], files[1])]
+    TwoDirectories {
+        /// One file of each directory.
+        files: [String; 2],
+    },
+    /// The directory was in use, and its log is wholly or partly missing.
+    #[error(
+        "it is incomplete: log files in wal are missing, because they were deleted or a copy was interrupted"
+    )]
+    Incomplete,
 }
 
 /// Applies the table above, row by row.

@@ -17,7 +17,7 @@ use super::recovered::recover;
 use super::recovery::{LogAction, entry_id, lacks_committed, reconcile};
 use super::{
     Contradiction, Identity, Options, ProgressFile, Snapshots, StorageError, WAL_DIR, identity,
-    make_directories, name_of, refuse_without_log,
+    make_directories, name_of, refuse_mixture, refuse_without_log,
 };
 use crate::machine::Machine;
 
@@ -46,6 +46,7 @@ impl SnapshotRepair {
     pub fn begin(disk: Arc<dyn Disk>, options: Options) -> Result<Self, StorageError> {
         let (directory, group) = (&options.directory, options.group);
         let identity = identity::establish(disk.as_ref(), directory, options.identity)?;
+        refuse_mixture(&disk, directory, group)?;
         make_directories(disk.as_ref())?;
         let snapshots = Snapshots::open(Arc::clone(&disk))?;
         refuse_without_log(disk.as_ref(), &snapshots, directory)?;
@@ -68,7 +69,8 @@ impl SnapshotRepair {
         };
         let (stored, committed) = recover(&mut wal, group, Some(&log), base, LogAction::Keep)?;
         let name = name_of(options.identity.incarnation);
-        let progress = ProgressFile::begin(disk, directory, name, (&stored, committed))?;
+        let progress =
+            ProgressFile::begin(disk, directory, identity.incarnation, name, (&stored, committed))?;
         let Stored {
             base,
             snapshot,

@@ -28,7 +28,7 @@ use layers::Layer;
 pub(crate) use layers::Layers;
 pub use transfer::Incoming;
 
-use super::{RecordStore, StorageError};
+use super::{FileGuard, RecordStore, StorageError};
 use crate::codec::stored;
 
 /// The snapshots on a disk. Cheap to clone; all clones share one view.
@@ -36,6 +36,7 @@ use crate::codec::stored;
 #[debug("Snapshots {{ .. }}")]
 pub struct Snapshots {
     shared: Arc<Shared>,
+    guard: Option<Arc<FileGuard>>,
 }
 
 struct Shared {
@@ -63,14 +64,33 @@ struct InUse {
 impl Snapshots {
     /// Opens the directory of snapshots, and removes unfinished files.
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
-        quorate_wal::remove_unfinished_checkpoints(disk.as_ref(), Path::new(DIR))?;
+        let failed = |error| StorageError::io(DIR, error);
+        for name in super::layout::names_in(disk.as_ref(), Path::new(DIR)).map_err(failed)? {
+            if is_snapshot_file(&name) && quorate_wal::checkpoint::is_unfinished(&name) {
+                disk.remove(&Path::new(DIR).join(name)).map_err(failed)?;
+            }
+        }
         Ok(Self::of(disk))
+    }
+
+    /// As [`Self::open`], for a node that is about to run.
+    pub(super) fn open_guarded(guard: &Arc<FileGuard>) -> Result<Self, StorageError> {
+        let mut snapshots = Self::open(guard.clone())?;
+        snapshots.guard = Some(Arc::clone(guard));
+        Ok(snapshots)
+    }
+
+    /// The guard of the node's files, if these are the snapshots of an open [`Storage`](super::Storage).
+    #[must_use]
+    pub fn guard(&self) -> Option<Arc<FileGuard>> {
+        self.guard.clone()
     }
 
     /// The snapshots as they are, without removing anything.
     #[must_use]
     pub fn of(disk: Arc<dyn Disk>) -> Self {
         Self {
+            guard: None,
             shared: Arc::new(Shared {
                 disk,
                 in_use: Mutex::default(),
@@ -194,7 +214,7 @@ impl Snapshots {
         free.map_err(|error| StorageError::io(DIR, error))
     }
 
-    /// The size of the newest snapshot, and of all other files together, in bytes.
+    /// The size of the newest snapshot, and of all other snapshot files together, in bytes.
     pub(super) fn bytes(&self) -> Result<(u64, u64), StorageError> {
         let disk = self.shared.disk.as_ref();
         let mut newest = Vec::from_iter(self.ids()?.last().copied().map(name_of));
@@ -205,6 +225,9 @@ impl Snapshots {
         let names = disk.list(Path::new(DIR));
         let (mut newest_bytes, mut other_bytes) = (0, 0);
         for name in names.map_err(|error| StorageError::io(DIR, error))? {
+            if !is_snapshot_file(&name) {
+                continue;
+            }
             let file = disk.open(&Path::new(DIR).join(&name), OpenMode::Read);
             // A file that was removed in the meantime takes no room.
             let length = file.and_then(|file| file.len()).unwrap_or(0);
@@ -449,6 +472,12 @@ fn name_of(id: EntryId) -> String {
 /// Names the snapshot in an error of its file.
 fn error_of(id: EntryId) -> impl Fn(CheckpointError) -> StorageError {
     move |source| StorageError::Snapshot { id, source }
+}
+
+/// True for the name of a finished or unfinished file of a snapshot or a layer.
+pub(super) fn is_snapshot_file(file: &str) -> bool {
+    let name = quorate_wal::checkpoint::name_in(file);
+    name.is_some_and(|name| id_of(name).is_some() || layers::number_of(name).is_some())
 }
 
 fn id_of(name: &str) -> Option<EntryId> {

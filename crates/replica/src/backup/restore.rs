@@ -43,7 +43,7 @@ impl Config {
     /// Prepares this node's data directory from a backup, as a member of a new cluster. Blocks meanwhile.
     ///
     /// Call it for each member in [`Config::peers`] with the same file, and then start the nodes as usual. The
-    /// directory must be empty or missing, and is not touched if the file is damaged.
+    /// directory must hold no other data store, and is not touched if the file is damaged.
     ///
     /// The new cluster gets an id of its own, so its members and those of the old cluster refuse each other even with
     /// the same settings. Its indexes and terms begin far above those in the backup, so that no index, session or
@@ -53,13 +53,14 @@ impl Config {
     /// If the file is damaged, the directory is in use, a setting is wrong, or something cannot be written.
     pub fn restore(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let path = file.as_ref();
-        self.refuse_used()?;
+        // First, so that no node starts empty if this process is killed while it reads the file.
+        let staging = self.stage()?;
         let mut file = File::open(path).map_err(|error| BackupError::file(path, error))?;
         let (backup, checksum) = check(&file).map_err(|error| unreadable(path, error))?;
         file.rewind().map_err(|error| BackupError::file(path, error))?;
         let (reader, header) =
             Reader::begin(BufReader::new(file)).map_err(|error| unreadable(path, error))?;
-        let (staging, last) = (self.stage()?, header.last_position.unwrap_or_default());
+        let last = header.last_position.unwrap_or_default();
         let succession = Succession {
             checksum,
             ..Succession::default()
@@ -83,7 +84,7 @@ impl Config {
         self.refuse_used()?;
         self.check()?;
         Staging::begin(&self.data_dir, |path| {
-            Ok(storage::examine(path).map_err(StartError::from)?)
+            Ok(storage::examine_contents(path).map_err(StartError::from)?)
         })
     }
 

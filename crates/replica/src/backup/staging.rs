@@ -2,17 +2,20 @@
 //!
 //! - A missing data directory is made beside its place, as `NAME.restoring`, and renamed.
 //! - One that exists is kept, because it may be a mount point, a link, or the only place that this user may write to.
-//!   The data is made in its folder `unfinished-restore` and then moved up, `IDENTITY` last. No node starts in a
-//!   directory that has other files without that one.
+//!   The data is made in its folder `unfinished-restore` and then moved up, `IDENTITY` last. Foreign files stay.
+//! - No node starts without data while either temporary directory exists.
 //! - The next attempt removes what a crash has left, and nothing else.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_node::managed::Directory;
+use quorate_node::storage::layout::{self, Contents};
+use quorate_node::storage::{SET_ASIDE, StorageError, identity, refuse_data_store};
+use quorate_wal::{OsDisk, create_private, inherit_owner};
 
 use super::BackupError;
 
@@ -25,9 +28,11 @@ pub struct Staging {
     /// A lock on `beside`, or else on the data directory, which keeps other restores out.
     _lock: File,
     is_finished: bool,
+    /// True if this attempt or an earlier one was interrupted. The empty temporary directory then stays as evidence.
+    was_interrupted: bool,
 }
 
-/// Refuses a data directory that contains anything but the leftovers of an earlier restore.
+/// Refuses a data directory that holds a data store. Foreign files and the leftovers of an earlier restore are allowed.
 ///
 /// # Errors
 /// [`BackupError::File`], of the kind `DirectoryNotEmpty` if it can be read.
@@ -36,13 +41,20 @@ pub fn refuse_unless_empty(target: &Path) -> Result<(), BackupError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found.map_err(at(target))?,
     };
-    let moved = moved(target);
-    // A new file system has the folder `lost+found`.
-    let is_spare = |name: &OsString| name == "lost+found" || name == WITHIN || moved.contains(name);
-    match found.iter().all(is_spare) {
-        true => Ok(()),
-        false => Err(at(target)(io::ErrorKind::DirectoryNotEmpty.into())),
+    // `Staging::begin` removes these leftovers, and then checks again.
+    if !moved(target).is_empty() {
+        return Ok(());
     }
+    let disk = OsDisk::open(target).map_err(at(target))?;
+    let has_data = match refuse_data_store(&disk, "") {
+        Err(StorageError::Directory { source, .. }) => return Err(at(target)(source)),
+        checked => checked.is_err(),
+    };
+    let is_of_member = |name: &OsString| name == SET_ASIDE || name == identity::GUARD;
+    if has_data || found.iter().any(is_of_member) {
+        return Err(at(target)(io::ErrorKind::DirectoryNotEmpty.into()));
+    }
+    Ok(())
 }
 
 impl Staging {
@@ -60,17 +72,45 @@ impl Staging {
             false if target.file_name().is_none() => return Err(at(&target)(io::Error::other(NAMELESS))),
             false => Some(target.with_added_extension(BESIDE)),
         };
+        if let Some(path) = &beside
+            && path.exists()
+            && !is_staging(path)
+        {
+            return Err(at(path)(io::Error::other(IN_THE_WAY)));
+        }
+        let was_interrupted = Self::unfinished(&target).is_some() && !target.join(IDENTITY).exists();
         beside.iter().try_for_each(|path| create(path))?;
         let staging = Staging {
             _lock: lock(beside.as_ref().unwrap_or(&target))?,
             target,
             beside,
             is_finished: false,
+            was_interrupted,
         };
         let path = staging.path();
         staging.clear().map_err(at(&path))?;
         check(&staging.target)?;
-        create(&path).map(|()| staging)
+        create(&path)?;
+        // `DirLock` would take this restore's lock on the directory for that of a node whose lock file was deleted.
+        File::create_new(path.join(LOCK)).map_err(at(&path))?;
+        // The evidence of this restore must survive a power failure.
+        sync(&staging.outermost().join("..")).map_err(at(&path))?;
+        Ok(staging)
+    }
+
+    /// Removes what was written, but keeps nodes from starting without data until a restore has finished.
+    pub fn interrupt(mut self) {
+        self.was_interrupted = true;
+    }
+
+    /// The temporary directory of a restore into `target` that is running or was interrupted.
+    pub(crate) fn unfinished(target: &Path) -> Option<PathBuf> {
+        let mut places = places_beside(target).chain([target.join(WITHIN)]);
+        places.find(|path| path.is_dir())
+    }
+
+    fn outermost(&self) -> PathBuf {
+        self.beside.clone().unwrap_or_else(|| self.target.join(WITHIN))
     }
 
     /// The directory to write to.
@@ -86,6 +126,7 @@ impl Staging {
     /// # Errors
     /// If something has appeared there since the check, or the disk fails.
     pub fn finish(mut self) -> Result<(), BackupError> {
+        inherit_owner(&self.outermost());
         let finished = match self.beside {
             Some(_) => self.rename(),
             None => self.move_up(),
@@ -101,17 +142,24 @@ impl Staging {
 
     fn move_up(&self) -> io::Result<()> {
         let (data, folder) = (self.path(), self.target.join(WITHIN));
-        let owner = fs::metadata(&self.target)?;
-        // Only root may give files away, and only the owner may change a mode. The files are private either way.
-        if owner.uid() != fs::metadata(&data)?.uid() {
-            let _ = give(&data, owner.uid(), owner.gid());
-        }
-        let _ = fs::set_permissions(&self.target, Permissions::from_mode(PRIVATE));
-        let mut names = names(&data)?;
-        if names
+        let disk = OsDisk::open(&self.target)?;
+        let present = Contents::of(&disk, Path::new(""))?;
+        // Other users may need the foreign files. Only the owner may change a mode, and the data is private either way.
+        if present
+            .other
             .iter()
-            .any(|name| name != LOCK && self.target.join(name).exists())
+            .all(|path| path.ends_with(WITHIN) || path.ends_with("lost+found"))
         {
+            let _ = fs::set_permissions(&self.target, Permissions::from_mode(PRIVATE));
+        }
+        let mut names = names(&data)?;
+        let is_taken = |name: &OsString| {
+            if is_shared(name) {
+                return present.data.iter().any(|path| path.starts_with(name));
+            }
+            name != LOCK && self.target.join(name).exists()
+        };
+        if names.iter().any(is_taken) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         names.retain(|name| name != IDENTITY);
@@ -121,35 +169,88 @@ impl Staging {
         }
         list.sync_all()?;
         sync(&folder)?;
-        for batch in [names, vec![IDENTITY.into()]] {
-            for name in batch {
-                fs::rename(data.join(&name), self.target.join(&name))?;
+        // The identity waits outside the data until everything else is in place.
+        fs::rename(data.join(IDENTITY), folder.join(IDENTITY))?;
+        for name in &names {
+            if !self.target.join(name).exists() {
+                fs::rename(data.join(name), self.target.join(name))?;
             }
-            sync(&self.target)?;
+        }
+        // The rest goes into subdirectories that exist already.
+        layout::move_data(&disk, &Path::new(WITHIN).join("data"), Path::new(""))?;
+        fs::rename(folder.join(IDENTITY), self.target.join(IDENTITY))?;
+        sync(&self.target)?;
+        // An earlier attempt may have been interrupted before the data directory existed. If its leftovers stay, they
+        // only take space.
+        for earlier in places_beside(&self.target) {
+            if let Ok(_lock) = lock(&earlier) {
+                let _ = remove(&earlier);
+            }
         }
         fs::remove_dir_all(folder)
     }
 
-    /// Removes what this attempt or an earlier one has written.
+    /// Removes what this attempt or an earlier one has written, except for the temporary directory itself.
     fn clear(&self) -> io::Result<()> {
-        if let Some(path) = &self.beside {
-            return names(path)?.iter().try_for_each(|name| remove(&path.join(name)));
-        }
         for name in moved(&self.target) {
-            remove(&self.target.join(name))?;
+            let path = self.target.join(&name);
+            if !is_shared(&name) {
+                remove(&path)?;
+                continue;
+            }
+            for file in names(&path)? {
+                if layout::is_data_file(&Path::new(&name).join(&file)) {
+                    fs::remove_file(path.join(file))?;
+                }
+            }
         }
-        remove(&self.target.join(WITHIN))
+        let path = self.outermost();
+        if !path.exists() {
+            return Ok(());
+        }
+        names(&path)?.iter().try_for_each(|name| remove(&path.join(name)))
     }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        if !self.is_finished {
-            // If this fails, the next attempt removes it. No start uses it.
-            let _ = self
-                .clear()
-                .and_then(|()| self.beside.iter().try_for_each(fs::remove_dir));
+        if self.is_finished {
+            return;
         }
+        // If either step fails, the next attempt removes the rest. No start uses it.
+        let is_cleared = self.clear().is_ok();
+        if is_cleared && !self.was_interrupted {
+            let _ = fs::remove_dir(self.outermost());
+        }
+    }
+}
+
+/// True for a subdirectory that can hold foreign files beside the node's.
+fn is_shared(name: &OsString) -> bool {
+    layout::DIRECTORIES.iter().any(|shared| name == shared)
+}
+
+/// The temporary directories of restores that began while `target` was missing. It may have been created since.
+fn places_beside(target: &Path) -> impl Iterator<Item = PathBuf> {
+    let paths = fs::canonicalize(target)
+        .into_iter()
+        .chain([behind_dangling_links(target)]);
+    // A path such as `.` takes no extension, and would name the data directory itself.
+    paths
+        .filter(|path| path.file_name().is_some())
+        .map(|path| path.with_added_extension(BESIDE))
+        .filter(|path| is_staging(path))
+}
+
+/// True for a directory that holds only what a restore writes. An operator may have chosen the same name.
+fn is_staging(path: &Path) -> bool {
+    let is_restored = |name: &str| {
+        (identity::is_data(name) && !identity::is_proof_of_node(name)) || AUXILIARY.contains(&name)
+    };
+    match names(path) {
+        Ok(names) => names.iter().all(|name| name.to_str().is_some_and(is_restored)),
+        // Another user may have run the restore.
+        Err(_) => path.is_dir(),
     }
 }
 
@@ -176,11 +277,7 @@ fn behind_dangling_links(path: &Path) -> PathBuf {
 }
 
 fn create(path: &Path) -> Result<(), BackupError> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(PRIVATE)
-        .create(path)
-        .map_err(at(path))
+    create_private(path).map_err(at(path))
 }
 
 fn lock(directory: &Path) -> Result<File, BackupError> {
@@ -192,16 +289,6 @@ fn lock(directory: &Path) -> Result<File, BackupError> {
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
     }
-}
-
-/// Gives a directory with all in it to a user, so that the service which runs as that user can open it.
-fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
-    if fs::symlink_metadata(path)?.is_dir() {
-        for name in names(path)? {
-            give(&path.join(name), user, group)?;
-        }
-    }
-    lchown(path, Some(user), Some(group))
 }
 
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
@@ -234,17 +321,21 @@ const WITHIN: &str = Directory::UNFINISHED_RESTORE;
 const MOVED: &str = "moved";
 /// The file by which a directory becomes that of a member.
 const IDENTITY: &str = "IDENTITY";
-/// The only file that a restore may replace. A start that has failed can leave it.
+/// The only file of a node that may exist already. A start that has failed can leave it.
 const LOCK: &str = "LOCK";
 /// Other users of the machine must not read the data (CVE-2020-15113).
 const PRIVATE: u32 = 0o700;
+/// The entries that a restore creates beside the node's data.
+const AUXILIARY: [&str; 5] = [LOCK, SET_ASIDE, identity::GUARD, "member", "RESTORED"];
+const IN_THE_WAY: &str =
+    "a restore needs this name for its temporary directory, and it holds other files: move it away";
 const NAMELESS: &str = "it names no directory that can be made";
 const MAX_LINKS: usize = 40;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     fn begin(target: &Path) -> Result<Staging, BackupError> {
         Staging::begin(target, refuse_unless_empty)
@@ -253,7 +344,7 @@ mod tests {
     fn filled(target: &Path) -> Staging {
         let staging = begin(target).unwrap();
         fs::create_dir(staging.path().join("wal")).unwrap();
-        fs::write(staging.path().join("wal/1"), "log").unwrap();
+        fs::write(staging.path().join("wal/00000001.wal"), "log").unwrap();
         fs::write(staging.path().join(IDENTITY), "who").unwrap();
         staging
     }
@@ -278,7 +369,7 @@ mod tests {
         let second = begin(&volume).err().unwrap();
         assert!(second.to_string().contains("another process"), "{second}");
         staging.finish().unwrap();
-        assert_eq!(sorted(&volume), [IDENTITY, "lost+found", "wal"]);
+        assert_eq!(sorted(&volume), [IDENTITY, LOCK, "lost+found", "wal"]);
         assert_eq!(fs::metadata(&link).unwrap().ino(), inode);
     }
 
@@ -289,7 +380,32 @@ mod tests {
         let staging = filled(&dir.path().join("link/"));
         assert!(begin(&dir.path().join("link")).is_err());
         staging.finish().unwrap();
-        assert_eq!(sorted(&dir.path().join("disk/data")), [IDENTITY, "wal"]);
+        assert_eq!(sorted(&dir.path().join("disk/data")), [IDENTITY, LOCK, "wal"]);
+    }
+
+    #[test]
+    fn an_interrupted_restore_blocks_a_start_until_another_one_finishes() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("present")).unwrap();
+        for target in [dir.path().join("missing"), dir.path().join("present")] {
+            filled(&target).interrupt();
+            drop(begin(&target));
+            assert!(matches!(
+                crate::storage::inspect(&target),
+                Err(StorageError::UnfinishedRestore { .. })
+            ));
+            filled(&target).finish().unwrap();
+            assert_eq!(Staging::unfinished(&target), None);
+        }
+    }
+
+    #[test]
+    fn a_foreign_directory_with_the_temporary_name_is_preserved() {
+        let dir = tempfile::tempdir().unwrap();
+        let foreign = dir.path().join("data.restoring/notes");
+        fs::create_dir_all(&foreign).unwrap();
+        assert!(begin(&dir.path().join("data")).is_err());
+        assert!(foreign.exists());
     }
 
     #[test]
@@ -298,18 +414,19 @@ mod tests {
         let target = dir.path();
         let crash = || {
             fs::create_dir_all(target.join("wal/old")).unwrap();
+            fs::write(target.join("wal/00000002.wal"), "log").unwrap();
             fs::create_dir(target.join(WITHIN)).unwrap();
             fs::write(target.join(WITHIN).join(MOVED), "wal\nsegments\n").unwrap();
         };
         crash();
-        fs::write(target.join("notes"), "mine").unwrap();
+        fs::write(target.join("PG_VERSION"), "17").unwrap();
         assert!(begin(target).unwrap_err().to_string().ends_with("not empty"));
-        fs::remove_file(target.join("notes")).unwrap();
+        fs::remove_file(target.join("PG_VERSION")).unwrap();
         filled(target).finish().unwrap();
-        assert_eq!(sorted(&target.join("wal")), ["1"]);
+        assert_eq!(sorted(&target.join("wal")), ["00000001.wal", "old"]);
         // After the last move the directory is a member's, whatever is left beside it.
         crash();
         assert!(begin(target).unwrap_err().to_string().ends_with("not empty"));
-        assert!(target.join("wal/1").exists());
+        assert!(target.join("wal/00000001.wal").exists());
     }
 }

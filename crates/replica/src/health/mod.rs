@@ -14,6 +14,7 @@
 //! ```
 
 mod board;
+mod files;
 mod probe;
 mod space_meter;
 mod watched_disk;
@@ -24,6 +25,7 @@ pub use quorate_node::health::{Cause, DiskSpace, Effect, Finding, MemberHealth, 
 pub use quorate_node::health::{Size, SpaceGauge, space_alarm};
 
 pub(crate) use board::Board;
+pub(crate) use files::FileWatcher;
 pub(crate) use probe::probe_disk;
 pub(crate) use space_meter::SpaceMeter;
 pub(crate) use watched_disk::{DiskActivity, WatchedDisk};

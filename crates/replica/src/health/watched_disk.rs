@@ -109,6 +109,10 @@ impl Disk for WatchedDisk {
         self.activity.during(change_of(dir), || self.disk.sync_dir(dir))
     }
 
+    fn file_id(&self, path: &Path) -> io::Result<u64> {
+        self.activity.during(Operation::Other, || self.disk.file_id(path))
+    }
+
     fn free(&self) -> io::Result<u64> {
         self.activity.during(Operation::Other, || self.disk.free())
     }
@@ -126,6 +130,10 @@ impl DiskFile for WatchedFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.activity
             .during(Operation::Other, || self.file.read_at(offset, buf))
+    }
+
+    fn prefer_open(&self) {
+        self.file.prefer_open();
     }
 
     fn will_need(&self, offset: u64, len: u64) {

@@ -4,10 +4,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use quorate_wal::DirLock;
+use quorate_wal::{DirLock, OsDisk};
 
-use super::StorageError;
 use super::identity::{self, FILE, Identity};
+use super::{StorageError, refuse_data_store};
+use crate::backup::Staging;
 
 /// Refuses a path that no node can use: a file, a directory with data of another program, or the directory of a
 /// running node. Nothing is written to a directory that no node has used.
@@ -50,6 +51,19 @@ pub(crate) fn is_used(path: &Path) -> bool {
 
 /// As [`inspect`], without checking for a running node.
 pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
+    if !is_used(path)
+        && let Some(staging) = Staging::unfinished(path)
+    {
+        return Err(StorageError::UnfinishedRestore {
+            directory: path.display().to_string(),
+            staging: staging.display().to_string(),
+        });
+    }
+    examine_contents(path)
+}
+
+/// As [`examine`], for the restore itself.
+pub(crate) fn examine_contents(path: &Path) -> Result<(), StorageError> {
     let directory = path.display().to_string();
     match fs::metadata(path) {
         Ok(found) if !found.is_dir() => return Err(StorageError::NotADirectory { directory }),
@@ -63,31 +77,13 @@ pub(crate) fn examine(path: &Path) -> Result<(), StorageError> {
     if is_used(path) {
         return Ok(());
     }
-    let member = path.join("member");
-    if member.is_dir() && !path.join(identity::GUARD).exists() {
-        if ["wal", "snap"].iter().any(|part| member.join(part).exists()) {
-            return Err(StorageError::EtcdData { directory });
-        }
-        let found = "member".to_owned();
-        return Err(StorageError::NotEmpty { directory, found });
-    }
-    let names = names(path).map_err(|error| failed(&directory, error))?;
-    match identity::used_by(names, &directory) {
-        Some(refusal) => Err(refusal),
-        None => Ok(()),
-    }
+    let disk = OsDisk::open(path).map_err(|error| failed(&directory, error))?;
+    refuse_data_store(&disk, &directory)
 }
 
 pub(crate) fn failed(directory: &str, source: io::Error) -> StorageError {
     let directory = directory.to_owned();
     StorageError::Directory { directory, source }
-}
-
-fn names(path: &Path) -> io::Result<Vec<String>> {
-    let entries = fs::read_dir(path)?;
-    entries
-        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-        .collect()
 }
 
 #[cfg(test)]
@@ -100,6 +96,8 @@ mod tests {
         assert!(inspect(&dir.path().join("new")).is_ok());
         assert!(inspect(dir.path()).is_ok());
         fs::write(dir.path().join("notes"), "mine").unwrap();
+        assert!(inspect(dir.path()).is_ok());
+        fs::write(dir.path().join("PG_VERSION"), "17").unwrap();
         let error = inspect(dir.path()).unwrap_err();
         assert!(matches!(error, StorageError::NotEmpty { .. }), "{error}");
         for file in ["notes", "notes/below"] {

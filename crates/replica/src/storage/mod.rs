@@ -8,9 +8,9 @@ mod directory;
 mod offline;
 
 pub use crate::compat::make_self_contained;
-pub(crate) use directory::{examine, failed, is_used};
+pub(crate) use directory::{examine, examine_contents, failed, is_used};
 pub use directory::{inspect, owner};
 pub use offline::{OfflineDirectory, OfflineError};
 pub use quorate_node::storage::*;
 #[doc(hidden)]
-pub use quorate_wal::{Disk, OpenMode, OsDisk};
+pub use quorate_wal::{Disk, OpenMode, OsDisk, create_private, inherit_owner};

@@ -33,7 +33,7 @@ pub struct OfflineDirectory {
     damage: Option<OpenError>,
     /// The bits that are read as corrected. `None` unless the directory is salvaged.
     corrected: Option<Vec<FlippedBit>>,
-    /// Keeps nodes from starting in the directory. `None` if there is no file to lock, as in a copy.
+    /// Keeps nodes from starting in the directory. `None` if it cannot be locked.
     _lock: Option<File>,
 }
 
@@ -104,7 +104,10 @@ impl OfflineDirectory {
         let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(disk)));
         let directory = path.display().to_string();
         let (disk, corrected) = match reading {
-            Reading::Strict => (disk, None),
+            Reading::Strict => {
+                super::refuse_mixture(&disk, &directory, FIRST_GROUP)?;
+                (disk, None)
+            }
             Reading::Salvage => {
                 let (disk, bits) = super::salvaged(&disk);
                 (disk, Some(bits))
@@ -268,13 +271,24 @@ fn lock(path: &Path) -> Result<Option<File>, OfflineError> {
     let file = path.join("LOCK");
     let opened = match File::open(&file) {
         Ok(opened) => opened,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return lock_directory(path),
         Err(source) => return Err(failed(&file, source)),
     };
     match opened.try_lock_shared() {
         Ok(()) => Ok(Some(opened)),
         Err(TryLockError::WouldBlock) => Err(OfflineError::InUse(path.to_owned())),
         Err(TryLockError::Error(source)) => Err(failed(&file, source)),
+    }
+}
+
+/// A running node also locks its directory, which reveals it even if the file `LOCK` was deleted.
+fn lock_directory(path: &Path) -> Result<Option<File>, OfflineError> {
+    let directory = File::open(path).map_err(|source| failed(path, source))?;
+    match directory.try_lock_shared() {
+        Ok(()) => Ok(Some(directory)),
+        Err(TryLockError::WouldBlock) => Err(OfflineError::InUse(path.to_owned())),
+        // Some network file systems cannot lock a directory.
+        Err(TryLockError::Error(_)) => Ok(None),
     }
 }
 

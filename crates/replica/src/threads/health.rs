@@ -1,5 +1,5 @@
-//! The threads of health: one makes the verdict, one probes the disk, one measures its free space, and one is the
-//! [`StatusPoller`]. The threads of a continuous backup begin and end with them.
+//! The threads of health: one makes the verdict, one probes the disk, one measures its free space, one watches the
+//! files, and one is the [`StatusPoller`]. The threads of a continuous backup begin and end with them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_node::storage::archived::{self, Archived};
-use quorate_node::storage::identity;
 use quorate_raft::NodeId;
 use quorate_wal::{DirId, Disk, OpenMode, OsDisk};
 
@@ -17,7 +16,9 @@ use super::{StopSignal, spawn_guarded};
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
-use crate::health::{Board, Cause, Effect, Finding, Peers, Sources, SpaceMeter, Watcher, probe_disk};
+use crate::health::{
+    Board, Cause, Effect, FileWatcher, Finding, Peers, Sources, SpaceMeter, Watcher, probe_disk,
+};
 use crate::machine::Machine;
 use crate::queue::Queue;
 use crate::storage;
@@ -66,6 +67,13 @@ impl HealthThreads {
             };
             let probe = move |stop: &Queue<()>| probe_disk(disk.as_ref(), &activity, stop, check);
             threads.add(config, "probe", &node.stop_signal, probe)?;
+            if let Some(guard) = node.snapshots().guard() {
+                let files = FileWatcher::new(config, guard);
+                let board = Arc::clone(&node.health);
+                threads.add(config, "files", &node.stop_signal, move |stop| {
+                    files.run(&board, stop)
+                })?;
+            }
         }
         let meter = SpaceMeter::new(config, &sources, Arc::clone(&node.health));
         threads.add(config, "space", &node.stop_signal, move |stop| meter.run(stop))?;
@@ -144,11 +152,6 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
         }
         let detail = format!("goes on with a data directory that is no longer at {path}");
         findings.push(Finding::new(node, Cause::DirectoryMoved, Effect::Warning, detail));
-    } else if identity::has_lost_files(directory) {
-        let detail = format!("goes on although its identity or its log in {path} was deleted");
-        let finding = Finding::new(node, Cause::FilesDeleted, Effect::Warning, detail);
-        // This finding is never cleared: a new log file does not bring the deleted ones back.
-        board.set("files", vec![finding]);
     }
     board.set("directory", findings);
 }

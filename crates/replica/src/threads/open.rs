@@ -59,7 +59,7 @@ pub(super) fn open_storage<M: Machine>(
             last: opened.stored.last.index,
         };
         if data.check(&own).map_err(within)? {
-            kind::record(disk.as_ref(), &own).map_err(within)?;
+            kind::record(storage.guard().as_ref(), &own).map_err(within)?;
         }
     }
     open_store(config, network, machine)?;

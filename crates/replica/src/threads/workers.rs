@@ -21,6 +21,7 @@ use crate::apply::Applier;
 use crate::archive::Archiving;
 use crate::config::Config;
 use crate::error::StartError;
+use crate::health::FileWatcher;
 use crate::local::LocalStopper;
 use crate::machine::Machine;
 use crate::storage::{Backlog, Snapshots, Storage};
@@ -38,6 +39,8 @@ pub(super) struct Workers<M: Machine> {
     pub(super) supervising: Option<Supervising>,
     pub(super) archiving: Option<Arc<Archiving>>,
     lock: Option<DirLock>,
+    /// `None` until the threads are started.
+    files: Option<FileWatcher>,
     /// True if the log has its reserve.
     has_log_reserve: Arc<AtomicBool>,
 }
@@ -56,6 +59,7 @@ impl<M: Machine> Workers<M> {
             supervising: None,
             archiving,
             lock,
+            files: None,
             has_log_reserve: Arc::new(AtomicBool::new(true)),
         }
     }
@@ -76,6 +80,7 @@ impl<M: Machine> Workers<M> {
         carrier: PeerWork,
     ) -> Result<Option<Transport>, StartError> {
         let snapshots = storage.snapshots();
+        self.files = Some(FileWatcher::new(config, storage.guard()));
         // First, so that the first command can have a damaged record fetched.
         self.start_segments(config, &snapshots, &carrier)?;
         let (applied, epoch) = (Arc::default(), Instant::now());
@@ -193,6 +198,9 @@ impl<M: Machine> Workers<M> {
         }
         // Tasks that came after the apply thread had failed.
         self.queues.apply.abandon();
+        if let Some(files) = self.files.take() {
+            files.close();
+        }
         // Last: as long as a thread may write, no other process may open the directory.
         self.lock = None;
     }

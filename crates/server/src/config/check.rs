@@ -131,12 +131,11 @@ impl ServerConfig {
     }
 
     fn check_existing(&self) -> Result<(), ConfigError> {
-        let is_empty = std::fs::read_dir(&self.data_dir)
-            .map(|mut entries| entries.next().is_none())
-            .unwrap_or(true);
+        // A directory with the remains of a member or a restore gets a more specific error when it is opened.
+        let is_empty = || quorate::storage::inspect(&self.data_dir).is_ok();
         let is_alone = self.initial_cluster.len() < 2;
         match self.initial_cluster_state {
-            ClusterState::Existing if is_empty && is_alone => {
+            ClusterState::Existing if is_alone && is_empty() => {
                 Err(ConfigError::NobodyToJoin(self.data_dir.display().to_string()))
             }
             ClusterState::Existing | ClusterState::New => Ok(()),

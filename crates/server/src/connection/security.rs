@@ -256,7 +256,12 @@ fn automatic<'a>(
     let hosts = urls.map(Url::host).filter(|host| !is_everywhere(host));
     let hosts: BTreeSet<String> = hosts.chain(LOOPBACK).map(str::to_owned).collect();
     let hosts: Vec<String> = hosts.into_iter().collect();
-    quorate_tls::self_signed(directory, name, &hosts)
+    // If this fails, so does the next call, with an error that names the directory.
+    let _ = quorate::storage::create_private(directory);
+    let pair = quorate_tls::self_signed(directory, name, &hosts)?;
+    quorate::storage::inherit_owner(&pair.cert_file);
+    quorate::storage::inherit_owner(&pair.key_file);
+    Ok(pair)
 }
 
 /// The TLS settings of the client listeners.

@@ -6,7 +6,7 @@ use quorate::archive::{ArchiveConfig, Goal, Scratch, Watch};
 use quorate_backup::{Archived, Origin};
 use quorate_kv::RevisionBump;
 
-use super::{RestoreError, Restored, Salt, begin_cluster, of_staging, stage};
+use super::{RestoreError, Restored, Salt, Staging, begin_cluster, conclude, stage};
 use crate::config::ServerConfig;
 use crate::remedy::REVISION_BUMP;
 
@@ -56,9 +56,20 @@ impl ArchiveRestore {
     #[inline(never)]
     pub fn run(&self, watch: &mut Watch<'_>, stop: &AtomicBool) -> Result<(Restored, Origin), RestoreError> {
         let (archive, staging) = (self.archive.open()?, stage(&self.member)?);
+        let written = self.write(&archive, &staging, watch, stop);
+        conclude(staging, written, stop)
+    }
+
+    fn write(
+        &self,
+        archive: &quorate::archive::Archive,
+        staging: &Staging,
+        watch: &mut Watch<'_>,
+        stop: &AtomicBool,
+    ) -> Result<(Restored, Origin), RestoreError> {
         let path = staging.path();
         let scratch = Scratch::within(&path).map_err(|source| RestoreError::Io { path, source })?;
-        let archived = Archived::read(&archive, self.goal, &scratch, watch)?;
+        let archived = Archived::read(archive, self.goal, &scratch, watch)?;
         let ahead = archived
             .highest_revision
             .saturating_sub(archived.state.revision().unsigned_abs());
@@ -81,14 +92,9 @@ impl ArchiveRestore {
         }
         let bump = RevisionBump { by, compact };
         let salt = Salt::of_state(archived.source, &archived.state, bump);
-        let restored = begin_cluster(
-            &staging,
-            &self.member,
-            (&salt, archived.predecessor),
-            |segments| Ok((archived.state.store(bump, &segments, stop)?, 0)),
-        )?;
-        drop(scratch);
-        staging.finish().map_err(of_staging)?;
+        let restored = begin_cluster(staging, &self.member, (&salt, archived.predecessor), |segments| {
+            Ok((archived.state.store(bump, &segments, stop)?, 0))
+        })?;
         Ok((restored, archived.origin))
     }
 }

@@ -9,7 +9,7 @@ mod salt;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate::backup::{Staging, refuse_unless_empty};
@@ -70,8 +70,8 @@ pub enum RestoreError {
     /// The options are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data directory is not empty.
-    #[error("{} is not empty: name an empty or a new directory with --data-dir", .0.display())]
+    /// The data directory holds a data store already.
+    #[error("{} is not empty: it holds the data of a member or of another data store; move that away, or name another directory with --data-dir", .0.display())]
     NotEmpty(PathBuf),
     /// The data directory cannot be created.
     #[error("{}: {source}", path.display())]
@@ -99,7 +99,8 @@ impl Restore {
         checked.write(&AtomicBool::new(false))
     }
 
-    /// Checks the options, and reads the backup. Nothing is written.
+    /// Checks the options, and reads the backup. Only an empty temporary directory is created, which keeps a member
+    /// from starting without data if this process is killed. Dropping the result removes it.
     ///
     /// # Errors
     /// If the options are invalid, the directory is not empty, or the backup cannot be used.
@@ -107,11 +108,13 @@ impl Restore {
         self.member.check_members()?;
         // Checked first, because reading a large backup takes long.
         refuse_unless_empty(&self.member.data_dir).map_err(of_staging)?;
+        let staging = stage(&self.member)?;
         let backup = Backup::open(&self.file, self.check)?;
         Ok(CheckedRestore {
             warning: backup.check_complete()?,
             keys: import::keys(&backup)?,
             backup,
+            staging,
             bump: RevisionBump {
                 by: self.bump_revision,
                 compact: self.mark_compacted,
@@ -122,9 +125,10 @@ impl Restore {
     }
 }
 
-/// A restore whose backup has been read, and that has written nothing yet.
+/// A restore whose backup has been read, and that has written no data yet.
 pub struct CheckedRestore {
     backup: Backup,
+    staging: Staging,
     keys: Import,
     bump: RevisionBump,
     member: ServerConfig,
@@ -150,7 +154,8 @@ impl CheckedRestore {
     /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
         let (backup, mut refusal) = (&self.backup, None);
-        let (salt, staging) = (Salt::of(backup.digest(), self.bump), stage(&self.member)?);
+        let salt = Salt::of(backup.digest(), self.bump);
+        let staging = self.staging;
         let salt = if self.is_closed { salt.of_closed() } else { salt };
         let restored = begin_cluster(&staging, &self.member, (&salt, None), |segments| {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
@@ -161,8 +166,8 @@ impl CheckedRestore {
             }
             Ok((imported.keyspace, imported.orphans))
         });
-        let restored = restored.map_err(|error| refusal.map_or(error, RestoreError::Backup))?;
-        staging.finish().map(|()| restored).map_err(of_staging)
+        let restored = restored.map_err(|error| refusal.map_or(error, RestoreError::Backup));
+        conclude(staging, restored, stop)
     }
 }
 
@@ -181,6 +186,20 @@ pub(crate) fn recover(
         |segments| Ok((state.store(bump, &segments, &AtomicBool::new(false))?, 0)),
     )?;
     staging.finish().map_err(of_staging)
+}
+
+/// Puts the data into its place if it was written. If `stop` has interrupted that, no member starts there without data.
+fn conclude<T>(
+    staging: Staging,
+    written: Result<T, RestoreError>,
+    stop: &AtomicBool,
+) -> Result<T, RestoreError> {
+    if written.is_ok() {
+        staging.finish().map_err(of_staging)?;
+    } else if stop.load(Ordering::Relaxed) {
+        staging.interrupt();
+    }
+    written
 }
 
 fn stage(member: &ServerConfig) -> Result<Staging, RestoreError> {

@@ -308,6 +308,7 @@ async fn what_cannot_be_restored_says_why_and_leaves_nothing() {
     let file = written(&dir, "backup.db", &bytes);
     let mut taken = restore(&file, cluster.config(0), &dir);
     taken.member.data_dir = dir.path().to_owned();
+    written(&dir, "IDENTITY", b"of another member");
     assert!(matches!(taken.run(), Err(RestoreError::NotEmpty(_))));
     taken.member.data_dir = dir.path().join("new");
     taken.member.name = "nobody".to_owned();

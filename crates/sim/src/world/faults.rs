@@ -100,6 +100,7 @@ impl World {
         };
         let number = self.strikes;
         self.note(format!("strike {number}: {strike}"));
+        self.disturb_files(fault, strike.node)?;
         self.befall(strike, rng)
     }
 

@@ -43,8 +43,9 @@ impl World {
         }
     }
 
-    /// Lets the saver look at the space on its disk now, and again after a while.
+    /// Lets the saver look at the space on its disk and the node at its files now, and again after a while.
     pub(super) fn check_space(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+        self.check_files(node)?;
         let Some(process) = self.process(node, life) else {
             return Ok(());
         };

@@ -175,6 +175,7 @@ impl World {
         let id = process.apply.applier.applied();
         process.snapshots.make_room_for(id)?;
         come_to_rest(records)?;
+        self.server(node).rewrite_deleted();
         let disk = self.server(node).disk.fork();
         let mut files = disk.list(Path::new(SEGMENTS_DIR))?;
         files.retain(|name| name.ends_with(".segment"));

@@ -184,7 +184,7 @@ pub(super) fn name_of(number: u64) -> String {
     format!("{PREFIX}{number:020}")
 }
 
-fn number_of(name: &str) -> Option<u64> {
+pub(super) fn number_of(name: &str) -> Option<u64> {
     let number = name.strip_prefix(PREFIX)?.parse().ok()?;
     (name_of(number) == name && number < u64::MAX / 2).then_some(number)
 }
