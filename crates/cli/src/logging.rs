@@ -195,12 +195,19 @@ impl Opened {
     fn file(path: &Path, rotation: Option<Rotation>) -> io::Result<Opened> {
         match rotation {
             Some(rotation) => Rotating::open(path, rotation).map(Opened::Rotating),
-            None => {
-                let file = OpenOptions::new().append(true).create(true).open(path);
-                file.map(Opened::File)
-            }
+            None => open_for_append(path).map(Opened::File),
         }
     }
+}
+
+/// Opens a log file. One that root creates goes to the owner of its directory, who must open it at the next start.
+fn open_for_append(path: &Path) -> io::Result<File> {
+    let is_new = !path.exists();
+    let file = OpenOptions::new().append(true).create(true).open(path)?;
+    if is_new {
+        quorate_wal::inherit_owner(path);
+    }
+    Ok(file)
 }
 
 /// The subscriber writes each line with a single call.

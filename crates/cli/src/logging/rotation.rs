@@ -7,7 +7,7 @@
 
 use quorate_server::archive::rfc3339;
 use serde::Deserialize;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -185,11 +185,7 @@ impl Rotating {
 
 impl Open {
     fn at(path: &Path, before: SystemTime) -> io::Result<Self> {
-        let is_new = !path.exists();
-        let file = OpenOptions::new().append(true).create(true).open(path)?;
-        if is_new {
-            quorate_wal::inherit_owner(path);
-        }
+        let file = super::open_for_append(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { file, bytes, before })
     }

@@ -86,7 +86,14 @@ fn is_data_directory(disk: &dyn Disk, path: &Path) -> bool {
 }
 
 fn has_etcd_data(disk: &dyn Disk, root: &Path) -> bool {
-    has_entry(disk, &root.join("member"), &["snap", "wal"])
+    // The server's own `member` has a directory in place of etcd's database. It remains if only files are deleted.
+    let is_emptied_guard = disk
+        .list(&root.join("member/snap/db"))
+        .is_ok_and(|names| names.is_empty())
+        && disk
+            .list(&root.join("member/wal"))
+            .is_ok_and(|names| names.is_empty());
+    !is_emptied_guard && has_entry(disk, &root.join("member"), &["snap", "wal"])
 }
 
 fn has_entry(disk: &dyn Disk, directory: &Path, wanted: &[&str]) -> bool {

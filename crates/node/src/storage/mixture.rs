@@ -14,10 +14,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_raft::{EntryId, GroupId, Index};
-use quorate_wal::Disk;
+use quorate_wal::{Disk, RecoveredGroup};
 
 use super::progress::Recorded;
-use super::recovery::entry_id;
+use super::recovery::{entry_id, last_after};
 use super::watermark::Watermark;
 use super::{Contradiction, Snapshots, StorageError, WAL_DIR};
 
@@ -51,7 +51,7 @@ fn find_contradiction(disk: &Arc<dyn Disk>, group: GroupId) -> Result<Option<Con
     }
     let Some(recorded) = Recorded::read(disk.as_ref(), highest.incarnation)? else {
         let is_short = highest.committed > Index::ZERO
-            && end_of_log(disk, group).is_some_and(|last| last.index < highest.committed);
+            && read_log(disk, group).is_some_and(|log| log.last.index < highest.committed.0);
         return Ok(is_short.then_some(Contradiction::Incomplete));
     };
     let Some(ahead) = watermarks
@@ -60,20 +60,27 @@ fn find_contradiction(disk: &Arc<dyn Disk>, group: GroupId) -> Result<Option<Con
     else {
         return Ok(None);
     };
-    let snapshots = Snapshots::of(Arc::clone(disk)).ids()?;
-    let is_exact = recorded.ended.is_some_and(|ended| {
-        let has_later_snapshot = snapshots.iter().any(|id| id.index > ended.index);
-        !has_later_snapshot && end_of_log(disk, group) == Some(ended)
-    });
+    let newest = Snapshots::of(Arc::clone(disk)).ids()?.pop().unwrap_or_default();
+    let is_exact = recorded
+        .ended
+        .zip(read_log(disk, group))
+        .is_some_and(|(ended, log)| ends_at(&log, newest, ended));
     Ok((!is_exact).then(|| Contradiction::Mixture {
         copy: recorded.watermark.committed,
         file: ahead.name(),
     }))
 }
 
-/// The last entry of the log. `None` if the log is missing or corrupt, which opening it reports.
-fn end_of_log(disk: &Arc<dyn Disk>, group: GroupId) -> Option<EntryId> {
-    let log = quorate_wal::read_log(Arc::clone(disk), Path::new(WAL_DIR)).ok()?;
-    let last = log.recovered.groups.get(&group.0)?.last;
-    log.damage.is_none().then(|| entry_id(last))
+/// True if the log ends at `ended`, and the snapshot neither goes beyond the log nor contradicts it.
+fn ends_at(log: &RecoveredGroup, snapshot: EntryId, ended: EntryId) -> bool {
+    entry_id(log.last) == ended && last_after(Some(log), snapshot) == Ok(ended)
+}
+
+/// Returns `None` if the log is missing or corrupt, which opening it reports.
+fn read_log(disk: &Arc<dyn Disk>, group: GroupId) -> Option<RecoveredGroup> {
+    let mut log = quorate_wal::read_log(Arc::clone(disk), Path::new(WAL_DIR)).ok()?;
+    log.recovered
+        .groups
+        .remove(&group.0)
+        .filter(|_| log.damage.is_none())
 }

@@ -108,9 +108,13 @@ impl World {
         let options = server.storage_options(&profile);
         server.rng = rng;
         let run = server.run_number();
+        // A full disk can keep a node from recording any run, and so from having a watermark.
+        if run == 0 {
+            return Ok(());
+        }
         let earlier = server.files.archive.replace((server.disk.fork(), run));
         for (archive, archived_run) in earlier.into_iter().chain(server.files.stopped.take()) {
-            if archived_run < run {
+            if (1..run).contains(&archived_run) {
                 check_overlay(&archive, &server.disk, &options)?;
             }
         }
@@ -191,16 +195,12 @@ fn check_partial_copy(disk: &MemDisk, options: &Options) -> Result<(), Violation
 fn check_other_directory(disk: &MemDisk, options: &Options) -> Result<(), Violation> {
     let other = MemDisk::new();
     Storage::open(Arc::new(other.clone()), options.clone()).expect("an empty disk can be set up");
-    let has_run = disk.contents(Path::new("PROGRESS")).is_ok();
-    Invariant::Recovery.require(
-        !has_run || last_entry(&overlay(disk, &other), options).is_err(),
-        || {
-            format!(
-                "{} starts although it is mixed with another directory",
-                options.directory
-            )
-        },
-    )
+    Invariant::Recovery.require(last_entry(&overlay(disk, &other), options).is_err(), || {
+        format!(
+            "{} starts although it is mixed with another directory",
+            options.directory
+        )
+    })
 }
 
 /// A fork of `disk`, with the files of `archive` written over it.

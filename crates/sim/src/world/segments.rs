@@ -177,7 +177,8 @@ impl World {
         come_to_rest(records)?;
         self.server(node).rewrite_deleted();
         let disk = self.server(node).disk.fork();
-        let mut files = disk.list(Path::new(SEGMENTS_DIR))?;
+        // Another program may have removed the directory while it was empty.
+        let mut files = disk.list(Path::new(SEGMENTS_DIR)).unwrap_or_default();
         files.retain(|name| name.ends_with(".segment"));
         disk.lose_unsynced();
         let listed = Snapshots::of(Arc::new(disk)).segments(id)?;

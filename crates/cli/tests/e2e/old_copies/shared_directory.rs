@@ -124,7 +124,8 @@ async fn run_once(site: &Site, flags: &str) -> anyhow::Result<()> {
         site.file("data/etcd.log")
     );
     let member = site.spawn(&line)?;
-    site.client(2379).put_until_answered("key", "value").await?;
+    let client = site.client(2379);
+    eventually("a write", || client.put("key", "value")).await?;
     member.terminate().map(drop)
 }
 
@@ -134,6 +135,9 @@ fn foreign_files_do_not_prevent_the_first_start() {
         for is_managed in [false, true] {
             let site = Site::new();
             add_foreign_files(&site.path("data"))?;
+            // These remain if a member is wiped with `find -type f -delete`.
+            fs::create_dir_all(site.path("data/member/snap/db"))?;
+            fs::create_dir_all(site.path("data/member/wal"))?;
             fs::write(site.path("data/members"), format!("a={}:2380", site.address))?;
             let managed = format!("--name a --members-file {}", site.file("data/members"));
             run_once(&site, if is_managed { &managed } else { "" }).await?;
