@@ -236,7 +236,7 @@ def mistyped_update(trial: Trial) -> None:
 
 
 def deleted_files(trial: Trial) -> None:
-    """One running member loses its log, and another all but a file that it writes again. Health names both."""
+    """One running member loses its log, and another all but one file. Both report it, and rewrite the files."""
     nodes, ids = trial.begin()
     for victim, pattern in zip(nodes, ("wal/0*.wal", "**/*"), strict=False):
         victim.send(signal.SIGSTOP)
@@ -248,7 +248,7 @@ def deleted_files(trial: Trial) -> None:
         victim.send(signal.SIGCONT)
         wait_for_log(trial, victim, "cause=files_deleted")
         restart_all(trial, [victim])
-        ids = trial.healed(ids, [victim])
+        trial.healed(ids, [])
 
 
 def wrong_name_or_kind(trial: Trial) -> None:

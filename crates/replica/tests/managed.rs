@@ -245,6 +245,7 @@ async fn the_directory_of_another_program_is_refused_and_not_touched() {
     let processes = Processes::of(3);
     let foreign = processes.room.data_dir(1).join("wal");
     fs::create_dir_all(&foreign).unwrap();
+    fs::write(foreign.join("00000001.wal"), "another log").unwrap();
     let (managed, config) = (
         Managed::new("m1", processes.wanted.clone()),
         processes.room.config(1),

@@ -216,6 +216,16 @@ mutants! {
     M160 Limping "The leader does not clear the space alarm of a member that stores no entries.";
     M161 Limping "A leader with a full disk does not hand over.";
     M162 Limping "Health does not report a full disk until entries wait for it.";
+    M167 Snapshot "A node that stops cleanly does not rewrite its deleted files.";
+    M168 Snapshot "Deleted snapshot files go unnoticed.";
+    M169 Snapshot "A file that another program has replaced counts as present.";
+    M170 Snapshot "After rewriting a deleted file, a node keeps writing to the deleted one.";
+    M171 Snapshot "A rewritten file is not synced.";
+    M172 Snapshot "A mixture of two data directories is opened.";
+    M173 Snapshot "An older copy that was restored over newer data goes unnoticed.";
+    M174 Snapshot "A cleanly stopped copy is accepted although newer data remains beside it.";
+    M175 Snapshot "A directory with only its identity starts empty.";
+    M176 Snapshot "A foreign file among the snapshots is taken for the node's own.";
 }
 
 impl fmt::Display for Mutant {

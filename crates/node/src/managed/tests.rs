@@ -261,7 +261,7 @@ fn has(disk: &MemDisk, folder: &str, text: &str) -> bool {
         .all(|it| it.is_ok_and(|it| it == text.as_bytes()))
 }
 
-const FILES: [&str; 3] = ["wal/1", "PROGRESS", "STARTS.tmp"];
+const FILES: [&str; 3] = ["wal/00000001.wal", "PROGRESS", "STARTS.tmp"];
 
 #[test]
 fn a_restore_does_not_replace_data_that_has_appeared_meanwhile() {

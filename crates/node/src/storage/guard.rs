@@ -1,4 +1,4 @@
-//! Keeps a running node's files when another program deletes or replaces them (ADR 0083).
+//! Keeps a running node's files when another program deletes or replaces them (ADR 0073).
 //!
 //! A deleted file stays readable while it is open. [`FileGuard`] is a [`Disk`] that keeps all of a node's files open,
 //! and writes a missing one again, byte for byte. That needs no other member and no knowledge of the file's format.
@@ -211,6 +211,10 @@ impl Disk for FileGuard {
 
     fn free(&self) -> io::Result<u64> {
         self.disk.free()
+    }
+
+    fn capacity(&self) -> io::Result<Option<u64>> {
+        self.disk.capacity()
     }
 }
 

@@ -1,4 +1,4 @@
-//! An empty file whose name records how far a data directory has come (ADR 0083).
+//! An empty file whose name records how far a data directory has come (ADR 0073).
 //!
 //! ```text
 //! WATERMARK-6f1c…-7-1234        (the incarnation, the number of a process run, a commit index)

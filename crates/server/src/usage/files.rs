@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate::storage::layout::Contents;
 use quorate::storage::{Disk, OpenMode, OsDisk};
 use tokio::sync::{oneshot, watch};
 
@@ -198,18 +199,17 @@ impl Worker {
             return folders;
         }
         let mut folders = Folders::default();
-        for entry in fs::read_dir(self.directory.root())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            *match entry.file_name().to_str() {
+        let contents = Contents::of(self.directory.as_ref(), Path::new("")).unwrap_or_default();
+        let bytes_of = |path: &Path| disk_bytes(&self.directory.root().join(path), MAX_DEPTH);
+        for path in &contents.data {
+            *match path.parent().and_then(Path::to_str) {
                 Some("wal") => &mut folders.log,
                 Some("segments") => &mut folders.segments,
                 Some("snapshots") => &mut folders.snapshots,
                 Some(_) | None => &mut folders.other,
-            } += disk_bytes(&entry.path(), MAX_DEPTH);
+            } += bytes_of(path);
         }
+        folders.other += contents.other.iter().map(|path| bytes_of(path)).sum::<u64>();
         self.measured = Some((Instant::now(), folders));
         folders
     }
