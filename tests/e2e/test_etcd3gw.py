@@ -8,6 +8,7 @@ Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
 """
 
 import base64
+import itertools
 import os
 import queue
 import sys
@@ -138,6 +139,25 @@ def watches(etcd, others):
     cancel()
 
 
+def watch_of_a_large_revision(etcd: etcd3gw.Etcd3Client, others: list[etcd3gw.Etcd3Client]) -> None:
+    prefix = f"{PREFIX}/large/"
+    for number in range(8):
+        etcd.put(f"{prefix}{number}", "v" * 2**20)
+    start = int(etcd.status()["header"]["revision"]) + 1
+    events, cancel = others[-1].watch(prefix, range_end=f"{prefix}~", prev_kv=True, start_revision=start)
+    # Canceling ends the iterator, so a silent watcher fails the test instead of blocking it.
+    timer = threading.Timer(TIMEOUT_SECONDS, cancel)
+    timer.start()
+    try:
+        etcd.delete_prefix(prefix)
+        etcd.put(f"{prefix}later", "1")
+        kinds = [event.get("type", "PUT") for event in itertools.islice(events, 9)]
+    finally:
+        timer.cancel()
+    assert kinds == ["DELETE"] * 8 + ["PUT"], kinds
+    cancel()
+
+
 def watch_of_one_event(etcd, others):
     key = f"{PREFIX}/once-watched"
     heard = threading.Event()
@@ -189,6 +209,7 @@ def main():
         leases,
         locks,
         watches,
+        watch_of_a_large_revision,
         watch_of_one_event,
         errors,
     ]

@@ -7,7 +7,7 @@ use futures::Stream;
 use http::Response;
 use http_body_util::BodyExt;
 use quorate_etcd_json::{Route, Streams, Transcoder};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -23,7 +23,8 @@ pub(super) struct Answers {
     body: Body,
     /// `None` only while a thread has it.
     transcoder: Option<Transcoder>,
-    streams: Streams,
+    /// Set if each piece must be a whole line. All streams share the lock.
+    long_line: Option<Arc<Mutex<()>>>,
     /// Reports that the client's messages have become unreadable.
     refused: Option<oneshot::Receiver<Status>>,
 }
@@ -60,9 +61,14 @@ impl Answers {
             account,
             body: response.into_body(),
             transcoder: Some(Transcoder::new(&route.response, wrapping)),
-            streams: route.streams,
+            long_line: None,
             refused,
         })
+    }
+
+    /// Makes each piece a whole line, however long. Clients such as etcd3gw parse each HTTP chunk as one message.
+    pub(super) fn keep_lines_whole(&mut self, long_line: Arc<Mutex<()>>) {
+        self.long_line = Some(long_line);
     }
 
     /// The next piece; `None` at the end.
@@ -70,16 +76,34 @@ impl Answers {
         let Some(mut json) = self.next_text().await? else {
             return Ok(None);
         };
-        // Some clients take each chunk of HTTP for one line.
-        while self.streams != Streams::Neither && self.is_within_message() && json.len() < WHOLE_LINE_BYTES {
-            let _line = self.account.charge(Share::Streams, json.capacity());
+        if self.is_within_message()
+            && let Some(long_line) = self.long_line.clone()
+        {
+            self.complete_line(&mut json, &long_line).await?;
+        }
+        // Without spare capacity, because only its length is charged.
+        Ok(Some(json.into_boxed_slice().into()))
+    }
+
+    /// Appends the rest of the current message to `json`.
+    ///
+    /// Long lines are assembled one at a time, so that a large revision with many watchers does not take its memory
+    /// once for each. The lock is not held while the client reads. A finished line is charged as a response: the
+    /// next one waits for that memory if necessary, and the budget disconnects a stalled client that holds it.
+    async fn complete_line(&mut self, json: &mut Vec<u8>, long_line: &Mutex<()>) -> Result<(), Ended> {
+        let mut charge = self.account.charge(Share::Streams, json.len());
+        let mut turn = None;
+        while self.is_within_message() {
+            if turn.is_none() && json.len() >= LONG_LINE_BYTES {
+                turn = Some(long_line.lock().await);
+            }
             let Some(more) = self.next_text().await? else {
                 break;
             };
             json.extend(more);
+            charge.resize(json.len());
         }
-        // Without spare capacity, because only its length is charged.
-        Ok(Some(json.into_boxed_slice().into()))
+        Ok(())
     }
 
     async fn next_text(&mut self) -> Result<Option<Vec<u8>>, Ended> {
@@ -167,5 +191,5 @@ async fn refusal(refused: &mut Option<oneshot::Receiver<Status>>) -> Status {
 
 /// The most bytes that are translated on the connection's thread.
 const QUICK_BYTES: usize = 16 << 10;
-/// A longer line of a stream is sent in several chunks.
-const WHOLE_LINE_BYTES: usize = 4 << 20;
+/// Only one stream at a time assembles a line beyond this length.
+const LONG_LINE_BYTES: usize = 1 << 20;

@@ -7,11 +7,11 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version, header};
 use http_body::Frame;
 use hyper::body::Incoming;
 use quorate_etcd_json::{JsonObjects, Route, Streams};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, oneshot};
 use tonic::body::Body;
 use tonic::{Extensions, Status};
 
@@ -29,6 +29,7 @@ pub(super) struct Call {
     pub(super) route: Arc<Route>,
     pub(super) surface: InProcess,
     pub(super) limits: BodyLimits,
+    pub(super) long_line: Arc<Mutex<()>>,
 }
 
 impl Call {
@@ -59,6 +60,10 @@ impl Call {
             Ok(answers) => answers,
             Err(status) => return failed(&status),
         };
+        // Only HTTP/1.1 has chunks.
+        if self.route.streams != Streams::Neither && parts.version == Version::HTTP_11 {
+            answers.keep_lines_whole(self.long_line);
+        }
         // The HTTP status is sent before the first message, so the response must wait for it.
         match answers.next().await {
             Err(Ended::Unreadable(status)) => error::unary(&status),

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use http::{HeaderName, Method, Request};
 use hyper::body::Incoming;
 use quorate_etcd_json::Routes;
+use tokio::sync::Mutex;
 
 pub(crate) use body::{BodyLimits, read_whole};
 use call::Call;
@@ -31,6 +32,8 @@ pub(crate) const GATEWAY_MARK: HeaderName = HeaderName::from_static("grpcgateway
 pub(crate) struct Gateway {
     routes: Routes,
     limits: BodyLimits,
+    /// Held while a long line of a stream is assembled in memory.
+    long_line: Arc<Mutex<()>>,
 }
 
 impl Gateway {
@@ -39,6 +42,7 @@ impl Gateway {
         Gateway {
             routes: Routes::new(),
             limits,
+            long_line: Arc::default(),
         }
     }
 
@@ -61,6 +65,7 @@ impl Gateway {
             route: Arc::clone(route),
             surface,
             limits: self.limits,
+            long_line: Arc::clone(&self.long_line),
         };
         Box::pin(async move { Ok(call.answer(request).await) })
     }

@@ -278,6 +278,29 @@ async fn a_watch_is_a_stream_of_lines() {
 }
 
 #[tokio::test]
+async fn a_large_revision_is_one_chunk_even_while_another_watcher_does_not_read() {
+    let (cluster, mut client) = Cluster::start_with_client(1).await;
+    client.put_many("a", 6, &"v".repeat(1 << 20)).await;
+    let create = json!({"create_request": {"key": "YQ==", "range_end": "Yg==", "prev_kv": true}});
+    let mut connections = Vec::new();
+    for _ in 0..2 {
+        let mut connection = Connection::begin(&cluster, "/v3/watch", &create.to_string()).await;
+        connection.json_head().await;
+        connection.json_piece().await;
+        connections.push(connection);
+    }
+    let keys = json!({"key": "YQ==", "range_end": "Yg=="});
+    ok(&cluster, "/v3/kv/deleterange", keys).await;
+    client.put("a", "later").await;
+    for connection in connections.iter_mut().rev() {
+        for events in [6, 1] {
+            let line = connection.json_piece().await;
+            assert_eq!(line["result"]["events"].as_array().unwrap().len(), events);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_client_may_go_on_asking_while_it_is_answered() {
     let cluster = Cluster::start(1).await;
     let mut connection = Connection::open(&cluster).await;
