@@ -134,7 +134,7 @@ fn a_watch_from_now_sees_what_comes() {
     server.put("a", "1");
     server.put("b", "not watched");
     server.delete("a");
-    assert_eq!(server.told(), ["0 r2 created", "0 r5 +a@3 -a@5"]);
+    assert_eq!(server.told(), ["0 r2 created", "0 r3 +a@3", "0 r5 -a@5"]);
 }
 
 #[test]
@@ -147,7 +147,10 @@ fn a_watch_from_the_past_sees_history_then_what_comes() {
     server.put("b", "while it is behind");
     server.catch_up();
     server.put("b", "when it has caught up");
-    assert_eq!(server.told(), ["0 r4 created", "0 r6 +a@3 +a@4 +b@5 +b@6"]);
+    assert_eq!(
+        server.told(),
+        ["0 r4 created", "0 r4 +a@3 +a@4", "0 r5 +b@5", "0 r6 +b@6"]
+    );
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn an_event_between_reading_history_and_handing_it_over_comes_once() {
     server.put("a", "after the reading");
     server.hub.catch_up(request, history);
     server.catch_up();
-    assert_eq!(server.told(), ["0 r2 created", "0 r3 +a@2 +a@3"]);
+    assert_eq!(server.told(), ["0 r2 created", "0 r2 +a@2", "0 r3 +a@3"]);
 
     // Changes that were read from history before their publication must not be delivered twice.
     server.watch_from(KeyRange::all(), 2);
@@ -173,7 +176,7 @@ fn an_event_between_reading_history_and_handing_it_over_comes_once() {
     server.hub.publish(&applied.changes, applied.revision);
     assert_eq!(
         server.told(),
-        ["1 r3 created", "1 r4 +a@2 +a@3 +a@4", "0 r4 +a@4"]
+        ["1 r3 created", "1 r3 +a@2 +a@3", "1 r4 +a@4", "0 r4 +a@4"]
     );
 }
 
@@ -406,6 +409,23 @@ fn wide_txn(count: usize) -> Command {
 }
 
 #[test]
+fn revisions_that_are_published_together_come_separately_even_if_they_fill_the_stream() {
+    let mut server = Server::with(small());
+    server.watch(WatchSpec::new(KeyRange::all()));
+    server.poll();
+    let changes = Vec::from_iter((0..50).flat_map(|_| server.keyspace.apply(wide_txn(2)).changes));
+    server.hub.publish(&changes, server.keyspace.revision());
+    assert_eq!(server.hub.stats().slow_watchers, 1);
+    let mut told = Vec::new();
+    while server.hub.stats().pending_bytes > 0 {
+        told.extend(server.told());
+        server.catch_up();
+    }
+    let expected = (2..52).map(|revision| format!("0 r{revision} +00@{revision} +01@{revision}"));
+    assert_eq!(told, Vec::from_iter(expected));
+}
+
+#[test]
 fn a_revision_is_not_split() {
     let mut server = Server::with(small());
     server.watch(WatchSpec::new(KeyRange::all()));
@@ -484,7 +504,10 @@ fn a_restored_keyspace_is_read_for_what_was_missed() {
     server.hub.restored(server.keyspace.revision());
     server.catch_up();
     server.put("d", "4");
-    assert_eq!(server.told(), ["0 r1 created", "0 r5 +a@2 +b@3 +c@4 +d@5"]);
+    assert_eq!(
+        server.told(),
+        ["0 r1 created", "0 r2 +a@2", "0 r3 +b@3", "0 r4 +c@4", "0 r5 +d@5"]
+    );
 }
 
 #[test]

@@ -30,6 +30,9 @@ impl Subject {
             Call::Put(put) => ask!(self.kv.put, env.put(put)),
             Call::Delete(delete) => ask!(self.kv.delete_range, env.delete(delete)),
             Call::Txn(txn) => ask!(self.kv.txn, env.txn(txn)),
+            &Call::ConcurrentWrites { writers, keys } => {
+                self.write_concurrently(writers, keys, state.current).await?
+            }
             Call::Compact { revision, physical } => {
                 let (revision, physical) = (env.revision(*revision), *physical);
                 ask!(self.kv.compact, pb::CompactionRequest { revision, physical })

@@ -210,6 +210,11 @@ pub(crate) enum Call {
     Put(Put),
     Delete(Delete),
     Txn(Txn),
+    /// Identical transactions from several writers at once, each of which puts this many keys.
+    ConcurrentWrites {
+        writers: usize,
+        keys: usize,
+    },
     Compact {
         revision: Rev,
         physical: bool,

@@ -2,7 +2,7 @@
 //!
 //! - A sequence of calls is drawn from a seed (`generate`), and made to two fresh servers in step (`pair`). Each
 //!   pair of outcomes is compared field by field (`outcome`).
-//! - Watchers are compared by their events, in order. A server may group events into responses as it likes.
+//! - Watchers are compared by their events, in order, and by how those are grouped into responses (`grouping`).
 //! - If two outcomes differ, the sequence is shortened (`shrink`) and printed.
 //! - Intended differences are listed in `known`, by version of etcd, and counted.
 //!
@@ -14,6 +14,7 @@ mod ask_auth;
 mod call;
 mod gateway;
 mod generate;
+mod grouping;
 mod known;
 mod outcome;
 mod pair;

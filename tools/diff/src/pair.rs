@@ -7,6 +7,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::call::{AuthCall, Call, Keys, MemberRef, Range, RoleCall, Stream};
 use crate::generate;
+use crate::grouping;
 use crate::known::{
     COMPACT_BY_OTHERS, EMPTY_PASSWORD, KNOWN, MEMBER_URLS, NO_RIGHT, PERMISSION_RANGE,
     PROGRESS_OF_THE_FUTURE, SORT_TARGET_PANIC, TXN_WITHOUT_RIGHTS, WATCH_AT_COMPACTED, WATCH_BEFORE_ALL,
@@ -208,6 +209,10 @@ impl Pair {
         if let (Call::Compact { revision, .. }, Some(_)) = (call, outcome.revision) {
             self.state.compacted = self.etcd.env(before).revision(*revision);
         }
+        if let Call::ConcurrentWrites { .. } = call {
+            // A burst can make etcd's watchers fall behind on a stream that has many of them.
+            self.catching_up = [true; 2];
+        }
         if let Call::Watch(watch) = call {
             let (start, stream) = (self.etcd.env(before).revision(watch.start), watch.stream as usize);
             if start != 0 && start <= before.current {
@@ -247,6 +252,11 @@ impl Pair {
                 return Ok(Some((format!("{etcd:#?}"), format!("{quorate:#?}"))));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        for (etcd, quorate) in self.etcd.streams.iter().zip(&self.quorate.streams) {
+            if let Some(difference) = grouping::difference(etcd.groups(), quorate.groups()) {
+                return Ok(Some(difference));
+            }
         }
         for subject in [&mut self.etcd, &mut self.quorate] {
             subject.streams.iter_mut().for_each(WatchStream::clear);

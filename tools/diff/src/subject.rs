@@ -33,7 +33,7 @@ pub(crate) struct State {
 
 /// One server.
 pub(crate) struct Subject {
-    channel: Channel,
+    pub(crate) channel: Channel,
     pub(crate) kv: KvClient<Wire>,
     pub(crate) lease: LeaseClient<Wire>,
     pub(crate) cluster: ClusterClient<Wire>,

@@ -1,6 +1,6 @@
 //! The watch streams of one server: the requests on them, and the responses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use crate::grouping::Group;
 use crate::outcome::Ids;
 use crate::subject::TIMEOUT;
 
@@ -20,15 +21,16 @@ use crate::subject::TIMEOUT;
 pub(crate) struct WatchStream {
     requests: mpsc::Sender<WatchRequest>,
     responses: mpsc::UnboundedReceiver<Result<WatchResponse, Status>>,
-    /// The events that came since the last [`WatchStream::clear`], by watcher. They are kept one by one, since a
-    /// server may group them into responses as it likes.
+    /// The events that came since the last [`WatchStream::clear`], by watcher.
     events: BTreeMap<i64, Vec<String>>,
+    /// The responses in which those events came.
+    groups: Vec<Group>,
     /// The newest revision of an event of each watcher.
     reached: BTreeMap<i64, i64>,
     /// The revision with which the last response to each watcher ended, unless the response was a fragment.
     closed: BTreeMap<i64, i64>,
-    /// The watchers that were created and not canceled.
-    living: BTreeSet<i64>,
+    /// The watchers that were created and not canceled, each with the revision at its creation.
+    living: BTreeMap<i64, i64>,
 }
 
 /// A response that answers a request rather than a change.
@@ -58,9 +60,10 @@ impl WatchStream {
             requests,
             responses,
             events: BTreeMap::new(),
+            groups: Vec::new(),
             reached: BTreeMap::new(),
             closed: BTreeMap::new(),
-            living: BTreeSet::new(),
+            living: BTreeMap::new(),
         })
     }
 
@@ -108,14 +111,20 @@ impl WatchStream {
         Ok(changes)
     }
 
+    /// The responses with events that were read since the last [`WatchStream::clear`].
+    pub(crate) fn groups(&self) -> &[Group] {
+        &self.groups
+    }
+
     /// True if a watcher was created and not canceled, according to the responses so far.
     pub(crate) fn is_watching(&self, watcher: i64) -> bool {
-        self.living.contains(&watcher)
+        self.living.contains_key(&watcher)
     }
 
     /// Drops the events that came so far.
     pub(crate) fn clear(&mut self) {
         self.events.clear();
+        self.groups.clear();
     }
 
     async fn receive(&mut self, ids: &Ids) -> Result<Option<Answer>> {
@@ -127,8 +136,21 @@ impl WatchStream {
         self.note(response, ids)
     }
 
+    fn group_of(&self, response: &WatchResponse) -> Option<Group> {
+        let first = response.events.first()?.kv.as_ref()?.mod_revision;
+        let created_at = self.living.get(&response.watch_id);
+        Some(Group {
+            watcher: response.watch_id,
+            first,
+            last: response.events.last()?.kv.as_ref()?.mod_revision,
+            header: response.header.as_ref()?.revision,
+            is_live: created_at.is_some_and(|created_at| first > *created_at),
+        })
+    }
+
     fn note(&mut self, mut response: WatchResponse, ids: &Ids) -> Result<Option<Answer>> {
         let id = response.watch_id;
+        self.groups.extend(self.group_of(&response));
         for event in std::mem::take(&mut response.events).iter_mut() {
             ids.event(event);
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -152,7 +174,7 @@ impl WatchStream {
         };
         if response.created {
             if !response.canceled {
-                self.living.insert(id);
+                self.living.insert(id, header);
             }
             return Ok(Some(Answer::Created(response)));
         }

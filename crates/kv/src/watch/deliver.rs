@@ -154,13 +154,19 @@ impl Responses<'_> {
     /// Adds the events of one revision.
     fn add(&mut self, events: &[SharedEvent], revision: Revision) {
         let bytes: usize = events.iter().map(SharedEvent::size).sum();
-        if self.pending.bytes + bytes > self.config.response_bytes {
+        // This does not depend on whether the watcher is synced, because one burst of writes can fill the stream of
+        // a client that reads promptly.
+        let is_live = revision > self.watcher.created_at;
+        if is_live || self.pending.bytes + bytes > self.config.response_bytes {
             self.flush(revision.prev());
         }
         if self.watcher.spec.fragment && bytes >= self.config.response_bytes {
             self.add_in_fragments(events, revision);
         } else {
             events.iter().for_each(|event| self.add_one(event));
+        }
+        if is_live {
+            self.flush(revision);
         }
     }
 
@@ -204,6 +210,6 @@ impl Responses<'_> {
             prev_kv,
             fragment,
         };
-        self.stream.push_events(response, self.config.response_bytes);
+        self.stream.push_events(response);
     }
 }

@@ -129,6 +129,7 @@ impl WatchHub {
             stream,
             id,
             spec,
+            created_at: revision,
             next,
             state: WatcherState::Reading,
             had_events: false,

@@ -9,6 +9,9 @@
 //! - It gets every change in its range from its start on, once, in order of revision. No change is ever dropped:
 //!   if the history that it needs is compacted, it is canceled with that reason.
 //! - The changes of one revision come in one response, unless the watcher asked for fragments.
+//! - Each revision after the watcher's creation comes in a response of its own, with that revision in the header.
+//!   etcd does that for watchers that keep up, and many programs read only the first event of a response. Earlier
+//!   revisions can share a response.
 //! - A response at revision R means that everything up to R has been sent to the watcher, with this response at
 //!   the latest.
 //! - `Created` is its first response, and `Canceled` its last.

@@ -17,6 +17,8 @@ pub(super) struct Watcher {
     pub(super) stream: StreamId,
     pub(super) id: WatchId,
     pub(super) spec: WatchSpec,
+    /// The last published revision when the watcher was created.
+    pub(super) created_at: Revision,
     /// The first revision that the watcher has not been given.
     pub(super) next: Revision,
     pub(super) state: WatcherState,
@@ -72,8 +74,6 @@ pub(super) struct Stream {
     next_id: WatchId,
     pub(super) queue: VecDeque<WatchOutput>,
     queued_bytes: usize,
-    /// The bytes of events in the last response of the queue, if that response has events.
-    last_bytes: usize,
     /// The memory of the queue without its events, which streams share.
     held: QueueCharge,
 }
@@ -90,7 +90,6 @@ impl Stream {
             next_id: WatchId(0),
             queue: VecDeque::new(),
             queued_bytes: 0,
-            last_bytes: 0,
             held: QueueCharge::new(memory),
         }
     }
@@ -116,35 +115,19 @@ impl Stream {
         self.wake();
     }
 
-    /// Queues a response. It is merged with the last one if both are of the same watcher and small enough.
-    pub(super) fn push_events(&mut self, response: EventResponse, response_bytes: usize) {
-        self.queued_bytes += response.bytes;
-        self.held.add(size_of_val(response.events.as_slice()));
-        // Nothing is added to a fragment, after which the client expects the rest of the same revision.
-        if let Some(WatchOutput::Events {
-            id,
-            revision,
-            events,
-            fragment: false,
-            ..
-        }) = self.queue.back_mut()
-            && *id == response.watcher
-            && !response.fragment
-            && self.last_bytes + response.bytes <= response_bytes
-        {
-            *revision = response.revision;
-            events.extend(response.events);
-            self.last_bytes += response.bytes;
-            return;
-        }
-        self.last_bytes = response.bytes;
-        self.push(WatchOutput::Events {
+    /// Queues a response with events.
+    pub(super) fn push_events(&mut self, response: EventResponse) {
+        self.queued_bytes += OUTPUT_BYTES + response.bytes;
+        self.held
+            .add(size_of::<WatchOutput>() + size_of_val(response.events.as_slice()));
+        self.queue.push_back(WatchOutput::Events {
             id: response.watcher,
             revision: response.revision,
             events: response.events,
             prev_kv: response.prev_kv,
             fragment: response.fragment,
         });
+        self.wake();
     }
 
     /// Empties the queue and returns its content.

@@ -16,7 +16,7 @@ use tonic::{Response, Status};
 use super::gzip::Gzip;
 use super::layout::{Draft, Layout};
 use super::pieces::LongMessage;
-use super::{AnyMessage, Content, Reply};
+use super::{AnyMessage, Content, EventBatch, Reply};
 use crate::budget::{Account, Charge};
 use crate::node::Node;
 use crate::routing::call::PREFIX;
@@ -58,20 +58,29 @@ impl Replier<'_> {
 
     /// Encodes a message that is in memory, if that is quick and there is room.
     fn encode_at_once(&self, reply: &Reply) -> Option<Bytes> {
-        let Content::Whole(message) = &reply.content else {
-            return None;
-        };
-        let length = Some(message.encoded_len()).filter(|length| self.is_quick(*length))?;
-        let charge = self
-            .account
-            .try_reserve(self.account.response_share(), PREFIX + length)?;
-        self.encode(message.as_ref(), length, charge).ok()
+        let reserve = |bytes| self.account.try_reserve(self.account.response_share(), bytes);
+        match &reply.content {
+            Content::Whole(message) => {
+                let length = Some(message.encoded_len()).filter(|length| self.is_quick(*length))?;
+                self.encode(message.as_ref(), length, reserve(PREFIX + length)?)
+                    .ok()
+            }
+            Content::Batch(batch) => self.encode_batch(batch, reserve(batch.bytes)?).ok(),
+            Content::Long(_) => None,
+        }
     }
 
     /// Waits for the memory of a message, and returns its first piece with the maker of the others.
     async fn begin(&self, Reply { content, charge }: Reply) -> Result<(Bytes, Option<LongMessage>), Status> {
         let draft = match content {
             Content::Long(draft) => *draft,
+            Content::Batch(batch) => {
+                let room = self
+                    .account
+                    .reserve(self.account.response_share(), batch.bytes)
+                    .await;
+                return Ok((self.encode_batch(&batch, room)?, None));
+            }
             Content::Whole(message) => {
                 let length = message.encoded_len();
                 let room = self
@@ -98,17 +107,40 @@ impl Replier<'_> {
 
     fn encode(&self, message: &dyn AnyMessage, length: usize, charge: Charge) -> Result<Bytes, Status> {
         let mut bytes = Vec::with_capacity(PREFIX + length);
-        bytes.extend_from_slice(&prefix(Encoding::Plain, length)?);
-        message.append_to(&mut bytes);
-        if self.encoding == Encoding::Gzip {
-            let (plain, mut gzip) = (bytes.split_off(PREFIX), Gzip::default());
-            gzip.compress(&plain, &mut bytes);
-            gzip.finish(&mut bytes);
-            let prefix = prefix(Encoding::Gzip, bytes.len() - PREFIX)?;
-            bytes[..PREFIX].copy_from_slice(&prefix);
+        self.append_framed(&mut bytes, length, |bytes| message.append_to(bytes))?;
+        let memory = bytes.capacity();
+        Ok(charge.until_sent(bytes, memory))
+    }
+
+    fn encode_batch(&self, batch: &EventBatch, charge: Charge) -> Result<Bytes, Status> {
+        let mut bytes = Vec::with_capacity(batch.bytes);
+        for (length, append) in batch.messages() {
+            self.append_framed(&mut bytes, length, append)?;
         }
         let memory = bytes.capacity();
         Ok(charge.until_sent(bytes, memory))
+    }
+
+    /// Appends one gRPC message with its prefix. `append` writes the `length` bytes of the uncompressed message.
+    #[inline]
+    fn append_framed(
+        &self,
+        bytes: &mut Vec<u8>,
+        length: usize,
+        append: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), Status> {
+        bytes.extend_from_slice(&prefix(Encoding::Plain, length)?);
+        let start = bytes.len();
+        append(bytes);
+        if self.encoding == Encoding::Gzip {
+            let plain = bytes.split_off(start);
+            let mut gzip = Gzip::default();
+            gzip.compress(&plain, bytes);
+            gzip.finish(bytes);
+            let prefix = prefix(Encoding::Gzip, bytes.len() - start)?;
+            bytes[start - PREFIX..start].copy_from_slice(&prefix);
+        }
+        Ok(())
     }
 
     /// The remaining pieces of one message, and then those of all `replies`.
@@ -284,5 +316,6 @@ pub(crate) fn prefix(encoding: Encoding, length: usize) -> Result<[u8; PREFIX], 
 }
 
 /// The most bytes that are compressed on the connection's thread.
-const QUICK_GZIP_BYTES: usize = 4 << 10;
-const BATCH_BYTES: usize = 16 << 10;
+pub(super) const QUICK_GZIP_BYTES: usize = 4 << 10;
+/// Small messages are collected until they have this many bytes.
+pub(super) const BATCH_BYTES: usize = 16 << 10;

@@ -15,6 +15,7 @@ use quorate_etcd_api::etcdserverpb::response_op::Response as Outline;
 use quorate_kv::{Error, Event, KeyOutline, Listing, ListingPart, Reader};
 
 use super::Unread;
+use super::events::{append_event, event_length};
 use crate::translate;
 
 /// A long message whose length may not be known yet.
@@ -264,17 +265,13 @@ impl Cut {
                 }
                 Content::Events(events, prev_kv) => {
                     for event in events {
-                        message::encode(EVENTS, &translate::watch_event(&event, prev_kv), piece);
+                        append_event(&event, prev_kv, piece);
                     }
                 }
             }
         }
         Ok(())
     }
-}
-
-fn event_length(event: &Event, prev_kv: bool) -> usize {
-    message::encoded_len(EVENTS, &translate::watch_event(event, prev_kv))
 }
 
 /// The encoded length of a key as a field of a response. No field of a key has a number above 15.
@@ -302,4 +299,3 @@ const RANGE_KVS: u32 = 2;
 const PUT_PREV_KV: u32 = 2;
 const DELETE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
-const EVENTS: u32 = 11;

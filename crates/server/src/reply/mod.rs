@@ -7,6 +7,7 @@
 
 mod ahead;
 mod body;
+mod events;
 mod gzip;
 mod layout;
 mod pieces;
@@ -22,6 +23,7 @@ use tonic::Status;
 use crate::budget::{Account, Charge};
 use crate::node::Node;
 pub(crate) use body::{Encoding, Replier, charged, prefix};
+pub(crate) use events::EventBatch;
 use layout::Draft;
 pub(crate) use layout::Origin;
 use pieces::LongMessage;
@@ -36,6 +38,8 @@ pub(crate) struct Reply {
 enum Content {
     Whole(Box<dyn AnyMessage>),
     Long(Box<Draft>),
+    /// Several messages of a stream.
+    Batch(Box<EventBatch>),
 }
 
 /// The keys that a response to a range, a put, a deletion or a transaction lacks.
@@ -59,6 +63,14 @@ impl Reply {
     pub(crate) fn events(head: &pb::WatchResponse, events: Vec<Arc<Event>>, prev_kv: bool) -> Reply {
         Reply {
             content: Content::Long(Box::new(Draft::events(head, events, prev_kv))),
+            charge: None,
+        }
+    }
+
+    /// Several small responses of a watch.
+    pub(crate) fn batch(batch: EventBatch) -> Reply {
+        Reply {
+            content: Content::Batch(Box::new(batch)),
             charge: None,
         }
     }

@@ -27,7 +27,7 @@ use crate::budget::{Charge, Share, account};
 use crate::connection::security::ClientName;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
-use crate::reply::Reply;
+use crate::reply::{EventBatch, Reply};
 use crate::services::StreamTermination;
 use crate::services::stream_watchers::{StreamWatchers, watcher_bytes};
 use crate::translate;
@@ -133,8 +133,8 @@ impl Watching {
                 self.auth.mark_unchanged();
                 self.recheck().await?;
             }
-            if let Some(fetched) = self.fetched.pop_front() {
-                return Ok(self.reply(fetched));
+            if let Some(reply) = self.next_fetched() {
+                return Ok(reply);
             }
             self.position.sent_all();
             self.fetched.shrink_to(KEPT_RESPONSES);
@@ -185,13 +185,39 @@ impl Watching {
             .resize(self.watched.bytes() + self.fetched.capacity() * size_of::<Fetched>() + pointers);
     }
 
+    /// Takes the next response that waits, or as many small ones as fill a frame.
+    fn next_fetched(&mut self) -> Option<Reply> {
+        if let Fetched::Output(WatchOutput::Events { id, events, .. }) = self.fetched.front()? {
+            if let Some(first) = events.first() {
+                self.position.sending(first.revision(), *id);
+            }
+            if let Some(batch) = self.next_batch() {
+                return Some(Reply::batch(batch));
+            }
+        }
+        let fetched = self.fetched.pop_front()?;
+        Some(self.reply(fetched))
+    }
+
+    fn next_batch(&mut self) -> Option<EventBatch> {
+        let mut batch = EventBatch::new(&self.node.header_now());
+        let mut count = 0;
+        while let Some(Fetched::Output(output)) = self.fetched.front_mut()
+            && let Some(taken) = batch.take_from(output)
+        {
+            count += taken;
+            self.fetched.pop_front();
+        }
+        if count == 0 {
+            return None;
+        }
+        self.sending = Some((ResponseKind::Events(count), Instant::now()));
+        self.node.metrics().events.inc_by(count as u64);
+        Some(batch)
+    }
+
     fn reply(&mut self, fetched: Fetched) -> Reply {
         let count = fetched.events().len();
-        if let Fetched::Output(WatchOutput::Events { id, events, .. }) = &fetched
-            && let Some(first) = events.first()
-        {
-            self.position.sending(first.revision(), *id);
-        }
         let sent = match &fetched {
             Fetched::Output(WatchOutput::Events { .. }) => ResponseKind::Events(count),
             Fetched::Output(WatchOutput::Progress { .. }) => ResponseKind::Progress,

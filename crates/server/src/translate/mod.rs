@@ -17,6 +17,6 @@ pub(crate) use error::{go_error, propose_failed, read_failed, reconfigure_failed
 pub(crate) use request::{delete_range, put, range, txn, watch};
 pub(crate) use response::{
     alarm_name, alarms, delete_range_response, int64, key_value, put_response, range_response, txn_response,
-    watch_denied, watch_event, watch_response,
+    watch_denied, watch_response,
 };
 pub(crate) use version::is_version;

@@ -125,7 +125,7 @@ pub(crate) fn watch_denied(node: &Node, status: &tonic::Status) -> pb::WatchResp
 }
 
 /// Converts an event. `prev_kv` is the field of the request that asks for previous versions.
-pub(crate) fn watch_event(event: &Event, prev_kv: bool) -> mvccpb::Event {
+fn watch_event(event: &Event, prev_kv: bool) -> mvccpb::Event {
     let (kind, kv) = match event {
         Event::Put { kv, .. } => (mvccpb::event::EventType::Put, key_value(kv.clone())),
         // etcd sends only these two fields of a deleted key.

@@ -2,14 +2,18 @@
 
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::future::join_all;
 use quorate_etcd_api::etcdserverpb::watch_create_request::FilterType;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_etcd_api::mvccpb::event::EventType;
+use tonic::codec::CompressionEncoding;
 use tonic::{Request, Streaming};
 
 use crate::exposition::until_metric;
-use crate::harness::{Client, Cluster, in_time, ok, put_op, text, txn_of, watch, watch_from, with_metadata};
+use crate::harness::{
+    Client, Cluster, in_time, leased_put, ok, put_op, text, txn_of, watch, watch_from, with_metadata,
+};
 
 /// A watch stream.
 pub(crate) struct Stream {
@@ -126,6 +130,56 @@ async fn a_watcher_sees_what_comes_after_it() {
     client.put("a", "1").await;
     client.delete("a", "").await;
     assert_eq!(stream.events(2).await, ["PUT a=1@4", "DELETE a@5"]);
+}
+
+#[tokio::test]
+async fn concurrent_puts_come_in_one_response_each() {
+    for members in [1, 3] {
+        let (_cluster, mut client) = Cluster::start_with_client(members).await;
+        let mut plain = Stream::open(&mut client).await;
+        plain.create(watch("a", "")).await;
+        let gzip = CompressionEncoding::Gzip;
+        client.watch = client.watch.send_compressed(gzip).accept_compressed(gzip);
+        let mut compressed = Stream::open(&mut client).await;
+        compressed.create(watch("a", "")).await;
+        // Small responses are encoded in batches, and large ones separately.
+        let values = Vec::from_iter((0..50).map(|n| "v".repeat(n * 100)));
+        join_all(
+            values
+                .iter()
+                .map(async |value| client.clone().put("a", value).await),
+        )
+        .await;
+        for revision in 2..52 {
+            let response = plain.next().await;
+            assert_eq!(response.events, compressed.next().await.events);
+            assert_eq!(response.events.len(), 1);
+            assert_eq!(response.events[0].kv.as_ref().unwrap().mod_revision, revision);
+            assert_eq!(response.header.unwrap().revision, revision);
+        }
+    }
+}
+
+#[tokio::test]
+async fn events_have_the_same_fields_as_a_range() {
+    let (_cluster, mut client, mut stream) = start_with_stream().await;
+    let request = WatchCreateRequest {
+        watch_id: -7,
+        prev_kv: true,
+        ..watch("a", "")
+    };
+    stream.create(request).await;
+    client.grant(1000, -5).await;
+    let mut previous = None;
+    for (length, lease) in [(0, 0), (127, -5), (128, 0), (20_000, -5)] {
+        let written = ok(client.kv.put(leased_put("a", &"v".repeat(length), lease)).await);
+        let current = client.get("a").await;
+        let response = stream.next().await;
+        assert_eq!((response.watch_id, response.header), (-7, written.header));
+        assert_eq!(response.events[0].kv, current);
+        assert_eq!(response.events[0].prev_kv, previous);
+        previous = current;
+    }
 }
 
 #[tokio::test]

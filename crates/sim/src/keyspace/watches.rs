@@ -26,7 +26,8 @@ pub(crate) struct WatchClient {
 struct Watcher {
     /// Its start is the first revision that the client has not seen.
     spec: WatchSpec,
-    is_created: bool,
+    /// The revision at which the current member created it; `None` until that is reported.
+    created_at: Option<Revision>,
     fragments: Vec<Arc<Event>>,
 }
 
@@ -37,7 +38,7 @@ impl WatchClient {
         self.taken = WatchOutputs::default();
         for watcher in self.watchers.values_mut() {
             marks.reach(Mark::WatchResumed);
-            watcher.is_created = false;
+            watcher.created_at = None;
             watcher.fragments.clear();
             member.hub.create(stream, watcher.spec.clone());
         }
@@ -66,7 +67,7 @@ impl WatchClient {
                     id,
                     Watcher {
                         spec,
-                        is_created: false,
+                        created_at: None,
                         fragments: Vec::new(),
                     },
                 );
@@ -130,15 +131,20 @@ impl WatchClient {
         match output {
             WatchOutput::Created { id, revision } => {
                 let watcher = self.watcher(id)?;
-                watcher.is_created = true;
+                watcher.created_at = Some(revision);
                 if watcher.spec.start == WatchStart::Now {
                     watcher.spec.start = WatchStart::At(revision.next());
                 }
             }
             WatchOutput::Events {
-                id, events, fragment, ..
+                id,
+                revision,
+                events,
+                fragment,
+                ..
             } => {
                 let watcher = self.watcher(id)?;
+                watcher.check_grouping(&events, revision)?;
                 watcher.fragments.extend(events);
                 if !(fragment && watcher.spec.fragment) {
                     marks.reach(Mark::WatchEvents);
@@ -148,7 +154,7 @@ impl WatchClient {
             WatchOutput::Progress { id, revision } => {
                 marks.reach(Mark::WatchProgress);
                 for watcher in self.watchers.values_mut() {
-                    if watcher.is_created && (id.is_none() || id == watcher.spec.id) {
+                    if watcher.created_at.is_some() && (id.is_none() || id == watcher.spec.id) {
                         watcher.check_progress(model, revision)?;
                     }
                 }
@@ -199,6 +205,17 @@ impl Watcher {
                 Event::Delete { .. } => self.spec.skip_deletes,
             };
             !is_skipped && self.spec.keys.contains(event.key())
+        })
+    }
+
+    /// Checks that a revision after the watcher's creation comes alone, and is the one in the header.
+    fn check_grouping(&self, events: &[Arc<Event>], header: Revision) -> Result<(), Violation> {
+        let revisions = || events.iter().map(|event| event.revision());
+        let is_live = revisions().max() > self.created_at;
+        let is_alone = revisions().all(|revision| revision == header);
+        Invariant::WatchAtomic.require(!is_live || is_alone, || {
+            let revisions = Vec::from_iter(revisions());
+            format!("a live response at revision {header} has events of {revisions:?}")
         })
     }
 

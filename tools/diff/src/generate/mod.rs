@@ -20,7 +20,8 @@ pub(crate) fn sequence(seed: u64, number: u64, length: usize) -> Vec<Call> {
 fn call(rng: &mut Rng) -> Call {
     match rng.below(1000) {
         0..250 => Call::Range(kv::range_alone(rng)),
-        250..450 => Call::Put(kv::put(rng)),
+        250..444 => Call::Put(kv::put(rng)),
+        444..450 => watch::concurrent_writes(rng),
         450..530 => Call::Delete(kv::delete(rng)),
         530..780 => Call::Txn(kv::txn(rng)),
         780..800 => kv::compact(rng),
@@ -121,6 +122,6 @@ mod tests {
             text[..end].to_owned()
         };
         let names: std::collections::BTreeSet<String> = calls.iter().map(name).collect();
-        assert_eq!(names.len(), 28, "{names:?}");
+        assert_eq!(names.len(), 29, "{names:?}");
     }
 }

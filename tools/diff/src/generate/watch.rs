@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{kv, revision};
 use crate::call::{Call, Keys, Rev, Stream, Watch};
+use crate::grouping::MAX_WRITERS;
 use crate::rng::Rng;
 
 pub(super) fn call(rng: &mut Rng) -> Call {
@@ -15,6 +16,13 @@ pub(super) fn call(rng: &mut Rng) -> Call {
             id: rng.pick(&[0, 1, 2, 3, 4, 5, 6, 7, -1, -7, 99]),
         },
         _ => Call::Progress(stream),
+    }
+}
+
+pub(super) fn concurrent_writes(rng: &mut Rng) -> Call {
+    Call::ConcurrentWrites {
+        writers: rng.pick(&[2, 10, MAX_WRITERS]),
+        keys: rng.pick(&[1, 1, 3]),
     }
 }
 
