@@ -60,6 +60,9 @@ pub enum Feature {
     ExpiryBatches = 1,
     /// The member applies a [`FollowEntry`](crate::follow::FollowEntry).
     Following = 2,
+    /// The member's lease time stops when checkpoints do, which
+    /// [`LeaseClock::guaranteed_ttl`](crate::LeaseClock::guaranteed_ttl) relies on.
+    BoundedLeaseTime = 3,
 }
 
 /// The set of features that a member understands. Bits that this release has no name for are kept.
@@ -74,7 +77,8 @@ impl Features {
     pub const OWN: Features = Features::NONE
         .with(Feature::StateHash)
         .with(Feature::ExpiryBatches)
-        .with(Feature::Following);
+        .with(Feature::Following)
+        .with(Feature::BoundedLeaseTime);
 
     /// Returns this set with one more feature.
     #[must_use]

@@ -3,7 +3,7 @@
 //!
 //! - A lease never ends earlier than its client may expect: the time to live counts from the moment this member
 //!   applies the grant or renewal, which is after the entry was committed.
-//! - Lease time stands still while no leader is known, because nobody can renew a lease then.
+//! - Deadlines are in lease time, which stands still while keep-alives cannot be processed: see `lease_time.rs`.
 //! - A member that restarts, lags or gets a snapshot applies commands late. Checkpoints tell it how much time has
 //!   passed at least, and each lease gets the earlier of the two deadlines. No wall clock is involved.
 //! - The clock only finds expired leases. Their end is proposed to the log, and the keyspace spares a lease that
@@ -16,7 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::lease::time_to_live;
-use crate::{Keyspace, Lease, LeaseCheckpoint, LeaseEpoch, LeaseEvent, LeaseId};
+use crate::lease_time::{CHECKPOINT_INTERVAL, LeaseTime, MAX_GAP};
+use crate::log_entry::millis;
+use crate::{ExpiryProbe, Keyspace, Lease, LeaseCheckpoint, LeaseEpoch, LeaseEvent, LeaseId};
 
 /// The time after which an expired lease is reported again, if it has not been revoked by then.
 const RETRY: Duration = Duration::from_secs(2);
@@ -29,15 +31,24 @@ const MAX_LAG: Duration = Duration::from_millis(500);
 const BATCH_LEASES: usize = 1024;
 const BATCH_KEYS: usize = 2048;
 
+/// The bounds on how long lease time has stood still before keep-alives are answered without a commit.
+const MIN_STALL: Duration = Duration::from_secs(1);
+const MAX_STALL: Duration = Duration::from_secs(3);
+
 /// The deadlines of all leases. `now` is always the time since one fixed origin, and never goes back.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: BTreeMap<LeaseId, Timer>,
     /// The `due` of every timer, in order. No queue is empty.
     due: BTreeMap<LengthClass, BTreeSet<(Duration, LeaseId)>>,
-    flow: ClockState,
-    /// The total time for which lease time has stood still.
-    suspended_time: Duration,
+    time: LeaseTime,
+    /// An upper bound for the lease time that the checkpoints so far have allowed on any member, in milliseconds.
+    /// Only differences have a meaning.
+    allowed_millis: u64,
+    /// The last epoch whose start this member has not applied itself, because a snapshot contained it.
+    restored_epoch: LeaseEpoch,
+    /// The monotonic time from which this member's next checkpoint is due.
+    next_checkpoint: Duration,
     checkpoint: SeenCheckpoint,
     /// The most by which checkpoints have run ahead of this clock since the deadlines were corrected.
     max_lag: Duration,
@@ -63,42 +74,30 @@ struct LengthClass(u32);
 struct Timer {
     class: LengthClass,
     epoch: LeaseEpoch,
+    /// The value of [`LeaseClock::allowed_millis`] when the timer was started.
+    allowed_at_start: u64,
     /// The moment at which the lease expires, in lease time.
     deadline: Duration,
     /// The moment at which to report the lease, in lease time: its deadline at first, later after each report.
     due: Duration,
 }
 
-impl Timer {
-    fn until(deadline: Duration, ttl_secs: i64, epoch: LeaseEpoch) -> Self {
-        Self {
-            class: LengthClass(ttl_secs.max(1).ilog2()),
-            epoch,
-            deadline,
-            due: deadline,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-enum ClockState {
-    Running,
-    Suspended { since: Duration },
-}
-
-impl Default for ClockState {
-    fn default() -> Self {
-        Self::Suspended {
-            since: Duration::ZERO,
-        }
-    }
-}
-
 impl LeaseClock {
-    /// Creates a clock without leases. It stands still until [`Self::resume`].
+    /// Creates a clock without leases. It stands still until [`Self::resume`], and from then on runs whether or not
+    /// the log commits. A server uses [`Self::tied_to_log`].
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a clock that also stands still while the log does not commit. The leader must propose
+    /// [`Self::due_checkpoint`] and [`Self::probe`], or no lease expires.
+    #[must_use]
+    pub fn tied_to_log() -> Self {
+        Self {
+            time: LeaseTime::tied_to_log(),
+            ..Self::default()
+        }
     }
 
     /// Applies an event that the keyspace has reported.
@@ -113,12 +112,14 @@ impl LeaseClock {
     pub fn restore(&mut self, keyspace: &Keyspace, now: Duration) {
         self.leases.clear();
         self.due.clear();
-        let time = self.lease_time(now);
+        self.restored_epoch = keyspace.leases.last_epoch();
+        self.time.extend(now);
+        let time = self.time.at(now);
         for lease in keyspace.leases.saved() {
             let left = lease.left.unwrap_or(time_to_live(lease.ttl_secs));
             self.insert(
                 lease.id,
-                Timer::until(time.saturating_add(left), lease.ttl_secs, lease.epoch),
+                self.new_timer(time.saturating_add(left), lease.ttl_secs, lease.epoch),
             );
         }
         self.max_lag = Duration::ZERO;
@@ -130,22 +131,40 @@ impl LeaseClock {
         };
     }
 
-    /// The checkpoint that a leader proposes now. `None` without leases, and while lease time stands still.
+    /// The checkpoint that a leader proposes now. `None` without leases, and while the clock is suspended.
     #[must_use]
     pub fn checkpoint(&self, now: Duration) -> Option<LeaseCheckpoint> {
-        let is_needed = matches!(self.flow, ClockState::Running) && !self.leases.is_empty();
+        let is_needed = self.time.is_running() && !self.leases.is_empty();
         is_needed.then(|| LeaseCheckpoint {
             after: self.checkpoint.index,
-            elapsed: self.lease_time(now).saturating_sub(self.checkpoint.seen),
+            elapsed: self.time.at(now).saturating_sub(self.checkpoint.seen),
         })
+    }
+
+    /// As [`Self::checkpoint`], but at most once in each second. The leader calls this several times a second, so
+    /// that lease time continues promptly after an election or a slow commit.
+    pub fn due_checkpoint(&mut self, now: Duration) -> Option<LeaseCheckpoint> {
+        let late_by = now.checked_sub(self.next_checkpoint)?;
+        let checkpoint = self.checkpoint(now)?;
+        if late_by >= CHECKPOINT_INTERVAL {
+            self.next_checkpoint = now;
+        }
+        self.next_checkpoint += CHECKPOINT_INTERVAL;
+        Some(checkpoint)
     }
 
     /// Notes the checkpoint that the keyspace has just applied. All earlier events must have been observed.
     pub fn observe_checkpoint(&mut self, keyspace: &Keyspace, now: Duration) {
-        let (before, seen, sum) = (self.checkpoint, self.lease_time(now), keyspace.leases.time());
+        let (before, seen, sum) = (self.checkpoint, self.time.at(now), keyspace.leases.time());
         let reported = before.lag.saturating_add(sum.saturating_sub(before.sum));
         let lag = reported.saturating_sub(seen.saturating_sub(before.seen));
         self.max_lag = self.max_lag.max(lag);
+        self.time.extend(now);
+        // Lets leases expire even if commits are so slow that every probe times out.
+        self.time.confirm(before.seen);
+        // A leader of an earlier release can report more than `MAX_GAP`, and `catch_up` counts all of it.
+        let allowed = sum.saturating_sub(before.sum).max(MAX_GAP);
+        self.allowed_millis = self.allowed_millis.saturating_add(millis(allowed));
         self.checkpoint = SeenCheckpoint {
             index: keyspace.leases.last_checkpoint(),
             seen,
@@ -166,17 +185,66 @@ impl LeaseClock {
                 continue;
             };
             let is_late = |timer: &Timer| timer.epoch == lease.epoch && timer.deadline > deadline;
-            if self.leases.get(&lease.id).is_some_and(is_late) {
+            if let Some(timer) = self.leases.get(&lease.id).copied().filter(is_late) {
+                let corrected = Timer {
+                    deadline,
+                    due: deadline,
+                    ..timer
+                };
                 self.remove(lease.id);
-                self.insert(lease.id, Timer::until(deadline, lease.ttl_secs, lease.epoch));
+                self.insert(lease.id, corrected);
             }
         }
+    }
+
+    /// Returns a probe if a lease is overdue. The leader proposes it, and calls [`Self::confirm`] when it is applied.
+    ///
+    /// Without the probe, a deadline in the first moments of an outage would put a revocation into the log, ahead of
+    /// the keep-alives that the outage holds up.
+    #[must_use]
+    pub fn probe(&self, now: Duration) -> Option<ExpiryProbe> {
+        self.first_due(self.time.overdue_through(now)).next()?;
+        let begun = self.time.at(now);
+        Some(ExpiryProbe { begun })
+    }
+
+    /// Records that a probe was applied, so that the leases that were overdue before it can expire.
+    pub fn confirm(&mut self, probe: ExpiryProbe) {
+        self.time.confirm(probe.begun);
+    }
+
+    /// True if the log has been stalled for so long that a keep-alive of this lease should be answered with
+    /// [`Self::guaranteed_ttl`], before its client times out.
+    #[must_use]
+    pub fn needs_early_answer(&self, id: LeaseId, now: Duration) -> bool {
+        let stalled_for = self.time.stalled_for(now);
+        self.remaining(id, now)
+            .is_some_and(|left| stalled_for >= (left / 4).clamp(MIN_STALL, MAX_STALL))
+    }
+
+    /// The whole seconds for which no member will find a lease expired, even if it is never renewed again. `None` if
+    /// that is less than a second or not known.
+    ///
+    /// The result holds from any moment at which no member had applied more than `keyspace`, such as the start of a
+    /// linearizable read. All members must have [`crate::Feature::BoundedLeaseTime`].
+    #[must_use]
+    pub fn guaranteed_ttl(&self, keyspace: &Keyspace, id: LeaseId) -> Option<i64> {
+        let timer = self.leases.get(&id)?;
+        if !self.time.is_tied_to_log() || timer.epoch.0 <= self.restored_epoch.0 {
+            return None;
+        }
+        // This member's deadline says nothing about the clock of the next leader. But every member has applied the
+        // same checkpoints at most, and has counted at most `MAX_GAP` before each of them and after the last one.
+        let allowed = Duration::from_millis(self.allowed_millis - timer.allowed_at_start);
+        let max_age = allowed + MAX_GAP;
+        let left = time_to_live(keyspace.lease(id)?.ttl_secs).saturating_sub(max_age);
+        i64::try_from(left.as_secs()).ok().filter(|secs| *secs > 0)
     }
 
     /// True if [`Self::expired_batch`] may have something to report.
     #[must_use]
     pub fn has_expired(&self, now: Duration) -> bool {
-        let may_be_late = matches!(self.flow, ClockState::Running) && self.max_lag > MAX_LAG;
+        let may_be_late = self.time.is_running() && self.max_lag > MAX_LAG;
         may_be_late || self.first_expired(now).next().is_some()
     }
 
@@ -204,27 +272,23 @@ impl LeaseClock {
         self.leases.clear();
         self.due.clear();
         for (id, lease) in leases {
+            self.restored_epoch.0 = self.restored_epoch.0.max(lease.epoch.0);
             self.start(id, lease.ttl_secs, lease.epoch, now);
         }
     }
 
     /// Stops lease time, because no leader is known.
     pub fn suspend(&mut self, now: Duration) {
-        if let ClockState::Running = self.flow {
-            self.flow = ClockState::Suspended { since: now };
-        }
+        self.time.suspend(now);
     }
 
     /// Continues lease time, because there is a leader.
     pub fn resume(&mut self, now: Duration) {
-        if let ClockState::Suspended { since } = self.flow {
-            self.suspended_time += now.saturating_sub(since);
-            self.flow = ClockState::Running;
-        }
+        self.time.resume(now);
     }
 
     /// Returns at most `max` expired leases, the most overdue first, each with the epoch that expired. After that,
-    /// a lease is reported again every 2 seconds until it is revoked or renewed. While lease time stands still,
+    /// a lease is reported again every 2 seconds until it is revoked or renewed. While the clock is suspended,
     /// the result is empty.
     pub fn expired(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, LeaseEpoch)> {
         let most_overdue = || {
@@ -238,7 +302,7 @@ impl LeaseClock {
     #[must_use]
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Option<Duration> {
         let timer = self.leases.get(&id)?;
-        Some(timer.deadline.saturating_sub(self.lease_time(now)))
+        Some(timer.deadline.saturating_sub(self.time.at(now)))
     }
 
     /// The number of leases.
@@ -259,32 +323,39 @@ impl LeaseClock {
         leases.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Converts `now` to lease time, which leaves out the periods without a leader.
-    fn lease_time(&self, now: Duration) -> Duration {
-        let now = match self.flow {
-            ClockState::Running => now,
-            ClockState::Suspended { since } => since,
-        };
-        now.saturating_sub(self.suspended_time)
-    }
-
     fn start(&mut self, id: LeaseId, ttl_secs: i64, epoch: LeaseEpoch, now: Duration) {
+        if self.leases.is_empty() {
+            self.time.extend_after_idling(now);
+        }
         self.remove(id);
-        let deadline = self.lease_time(now).saturating_add(time_to_live(ttl_secs));
-        self.insert(id, Timer::until(deadline, ttl_secs, epoch));
+        let deadline = self.time.at(now).saturating_add(time_to_live(ttl_secs));
+        self.insert(id, self.new_timer(deadline, ttl_secs, epoch));
     }
 
-    /// The most overdue lease of each class that has an expired one, short leases first. None while lease time
-    /// stands still.
+    fn new_timer(&self, deadline: Duration, ttl_secs: i64, epoch: LeaseEpoch) -> Timer {
+        Timer {
+            class: LengthClass(ttl_secs.max(1).ilog2()),
+            epoch,
+            allowed_at_start: self.allowed_millis,
+            deadline,
+            due: deadline,
+        }
+    }
+
+    /// The most overdue lease of each class that has an expired one, short leases first.
     fn first_expired(&self, now: Duration) -> impl Iterator<Item = (Duration, LeaseId)> {
-        let (time, is_running) = (self.lease_time(now), matches!(self.flow, ClockState::Running));
+        self.first_due(self.time.expired_through(now))
+    }
+
+    /// The first lease of each class, if it is due at the lease time `through`.
+    fn first_due(&self, through: Option<Duration>) -> impl Iterator<Item = (Duration, LeaseId)> {
         let first = self.due.values().filter_map(BTreeSet::first).copied();
-        first.filter(move |(due, _)| is_running && *due <= time)
+        first.filter(move |(due, _)| through.is_some_and(|through| *due <= through))
     }
 
     /// Puts off the next report of an expired lease.
     fn report(&mut self, id: LeaseId, now: Duration) -> Option<(LeaseId, LeaseEpoch)> {
-        let time = self.lease_time(now);
+        let time = self.time.at(now);
         let timer = *self.leases.get(&id)?;
         self.remove(id);
         self.insert(

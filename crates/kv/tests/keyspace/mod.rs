@@ -3,6 +3,7 @@ mod alarms;
 mod changes;
 mod compaction;
 mod following;
+mod lease_outages;
 mod lease_time;
 mod leases;
 mod listings;

@@ -5,13 +5,15 @@
 //! - Expiries have no limit on their rate. Only a few batches are under way at once, so that the commands of
 //!   clients get between them.
 //! - While there are leases, the leader reports the passing of time to the log (ADR 0046).
+//! - Before it revokes leases, the leader probes whether the log still commits (ADR 0005).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt;
-use quorate_kv::{Caller, Command, Feature, LeaseEpoch, LeaseId, LogEntry};
+use quorate_kv::{Caller, Command, ExpiryProbe, Feature, LeaseEpoch, LeaseId, LogEntry};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -45,10 +47,15 @@ impl LeaseIds {
 
 /// Ends expired leases and proposes checkpoints while this member is the leader, until the server stops.
 pub(crate) async fn expire(node: Arc<Node>) {
-    tokio::join!(end_expired(&node), propose_checkpoints(&node));
+    let probed = Notify::new();
+    tokio::join!(
+        end_expired(&node, &probed),
+        propose_probes(&node, &probed),
+        propose_checkpoints(&node)
+    );
 }
 
-async fn end_expired(node: &Arc<Node>) {
+async fn end_expired(node: &Arc<Node>, probed: &Notify) {
     let mut batches = JoinSet::new();
     loop {
         while batches.len() < MAX_BATCHES
@@ -58,7 +65,8 @@ async fn end_expired(node: &Arc<Node>) {
         }
         tokio::select! {
             Some(_) = batches.join_next() => {}
-            () = next_beat(EXPIRY_INTERVAL) => {}
+            () = probed.notified() => {}
+            () = next_beat(POLL_INTERVAL) => {}
         }
     }
 }
@@ -101,12 +109,36 @@ async fn revoke(node: &Node, lease: (LeaseId, LeaseEpoch)) {
     }
 }
 
+/// Commits a probe whenever leases are overdue, and notifies `probed` when they can be revoked.
+async fn propose_probes(node: &Node, probed: &Notify) {
+    let shared = node.shared();
+    loop {
+        next_beat(POLL_INTERVAL).await;
+        if !node.is_leader() || shared.following.is_closed() {
+            continue;
+        }
+        let Some(probe) = shared.leases.lock().probe(shared.now()) else {
+            continue;
+        };
+        match node.replica().propose(ExpiryProbe::proposal().encode()).await {
+            Ok(_) => {
+                shared.leases.lock().confirm(probe);
+                probed.notify_one();
+            }
+            Err(error) => tracing::debug!(%error, "overdue leases are kept because the log does not commit"),
+        }
+    }
+}
+
 async fn propose_checkpoints(node: &Node) {
     let shared = node.shared();
     loop {
-        next_beat(CHECKPOINT_INTERVAL).await;
-        let checkpoint = shared.leases.lock().checkpoint(shared.now());
-        if let Some(checkpoint) = checkpoint.filter(|_| node.is_leader())
+        next_beat(POLL_INTERVAL).await;
+        if !node.is_leader() {
+            continue;
+        }
+        let checkpoint = shared.leases.lock().due_checkpoint(shared.now());
+        if let Some(checkpoint) = checkpoint
             && let Err(error) = node
                 .replica()
                 .propose(LogEntry::Checkpoint(checkpoint).encode())
@@ -118,7 +150,7 @@ async fn propose_checkpoints(node: &Node) {
     }
 }
 
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The batches of expiries that are under way at once.
 const MAX_BATCHES: usize = 4;
 /// The time after which a batch without an answer makes room for the next. The clock reports its leases again then.
@@ -128,8 +160,6 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_SHARED_ENTRY: usize = 512;
 /// The leases of one batch that are revoked at once if each has its own entry.
 const MAX_REVOKING: usize = 128;
-/// A restart gives a lease at most two of these intervals more than it had.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

@@ -11,4 +11,5 @@ pub(crate) mod priority;
 pub(crate) mod readiness;
 pub(crate) mod renewals;
 pub(crate) mod space;
+pub(crate) mod stalled_renewals;
 pub(crate) mod tasks;

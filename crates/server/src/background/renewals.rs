@@ -44,7 +44,7 @@ struct Asked {
 }
 
 /// The lease's time to live in seconds; `None` if the lease does not exist.
-type Renewed = Result<Option<i64>, Status>;
+pub(crate) type Renewed = Result<Option<i64>, Status>;
 
 impl Renewals {
     /// Starts the task that renews leases. It ends when the last clone of the returned handle is dropped.

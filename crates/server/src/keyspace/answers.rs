@@ -41,6 +41,7 @@ impl KvMachine {
                 Answer::Leases(permitted.map(|()| (revision, self.shared.leases.lock().by_expiry())))
             }
             Query::ExpiredLeases => Answer::ExpiredLeases(self.expired_leases()),
+            Query::GuaranteedTtl(caller, id) => Answer::GuaranteedTtl(self.guaranteed_ttl(&caller, id)),
             Query::Lease(id) => Answer::Lease(Ok((revision, self.lease_view(id)))),
             Query::LeaseWithKeys(caller, id) => {
                 let permitted = self.keyspace.permit(&caller, Action::LeaseKeys(id));
@@ -132,6 +133,12 @@ impl KvMachine {
             return Answer::ReadAhead(Ok(()));
         };
         Answer::Later(Box::new(move || Answer::ReadAhead(values.try_read())))
+    }
+
+    fn guaranteed_ttl(&self, caller: &Caller, id: LeaseId) -> Option<i64> {
+        let renewal = Command::LeaseRenew { ids: vec![id] };
+        self.keyspace.permit(caller, Action::Apply(&renewal)).ok()?;
+        self.shared.leases.lock().guaranteed_ttl(&self.keyspace, id)
     }
 
     fn lease_view(&self, id: LeaseId) -> Option<LeaseView> {

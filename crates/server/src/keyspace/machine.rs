@@ -75,7 +75,7 @@ impl Shared {
         Shared {
             budget: Budget::new(memory.resources(0), Arc::clone(hub.memory())),
             watches: Mutex::new(hub),
-            leases: Mutex::new(LeaseClock::new()),
+            leases: Mutex::new(LeaseClock::tied_to_log()),
             sessions: Mutex::new(TokenTable::new(token_ttl).with_max_bytes(memory.token_bytes())),
             auth: watch::Sender::new(Keyspace::new().auth().status()),
             revision: AtomicI64::new(Revision::FIRST.0),

@@ -96,7 +96,7 @@ impl Meter {
             | Answer::ExpiredLeases(_) => {
                 return;
             }
-            Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) => return,
+            Answer::Nothing | Answer::Leases(_) | Answer::Lease(_) | Answer::GuaranteedTtl(_) => return,
             Answer::Password(_) | Answer::May(_) | Answer::Unwatchable(_) => return,
             Answer::User(_) | Answer::Users(_) | Answer::Role(_) | Answer::Roles(_) => return,
             Answer::Members(_)

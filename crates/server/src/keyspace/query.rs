@@ -38,6 +38,8 @@ pub(crate) enum Query {
     Leases(Caller),
     /// Takes the next batch of leases whose end is to be proposed.
     ExpiredLeases,
+    /// Reads the seconds that a lease is guaranteed to have left, for a caller who may renew it.
+    GuaranteedTtl(Caller, LeaseId),
     /// Reads one lease without its keys, which needs no rights.
     Lease(LeaseId),
     /// Reads one lease with its keys, on behalf of a caller.
@@ -98,6 +100,7 @@ pub(crate) enum Answer {
     HashSome((Revision, HashProgress, Result<HashStep, Error>)),
     Leases(Result<(Revision, Vec<LeaseId>), Error>),
     ExpiredLeases(Vec<(LeaseId, LeaseEpoch)>),
+    GuaranteedTtl(Option<i64>),
     Lease(Result<(Revision, Option<LeaseView>), Error>),
     Password((AuthStatus, Option<PasswordHash>)),
     May(Result<(), Error>),

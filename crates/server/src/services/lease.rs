@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::auth::{Session, session};
 use crate::background::leases::LeaseIds;
 use crate::background::renewals::Renewals;
+use crate::background::stalled_renewals::keep_alive;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::services::{RpcResult, StreamTermination, unexpected};
@@ -114,7 +115,7 @@ impl LeaseRpc for Lease {
             let (node, renewals, session) = (Arc::clone(&node), renewals.clone(), session.clone());
             async move {
                 let id = request?.id;
-                let renew = |caller| renewals.renew(caller, LeaseId(id));
+                let renew = |caller| keep_alive(&node, &renewals, caller, LeaseId(id));
                 let renewed = session.act_now(&node, renew).await?;
                 Ok(LeaseKeepAliveResponse {
                     header: Some(node.header_now()),

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_kv::{
-    AuthSwitch, Caller, Change, Command, DeferredReads, Error, KeyRange, Keyspace, LeaseClock, Projection,
-    Proposal, Range, Response, Revision, RevokeCause, Storage, WatchHub,
+    AuthSwitch, Change, DeferredReads, Error, ExpiryProbe, KeyRange, Keyspace, LeaseClock, LogEntry,
+    Projection, Proposal, Range, Response, Revision, Storage, WatchHub,
 };
 use quorate_node::machine::{ApplyError, RestoreError};
 use quorate_raft::{Index, NodeId};
@@ -36,8 +36,12 @@ pub(crate) struct Member {
     pub(super) index: Index,
     /// The revisions that watchers needed while they were damaged and no member sent them.
     pub(super) unreadable: Vec<Revision>,
+    pub(super) leases: LeaseClock,
+    /// The probe that this member waits for, and the time at which it was proposed.
+    pub(super) probe: Option<(ExpiryProbe, Duration)>,
+    /// The time at which an entry or a snapshot was last applied.
+    pub(super) applied_at: Duration,
     storage: Option<Storage>,
-    leases: LeaseClock,
     changes: Vec<Change>,
     unchecked: Vec<Unchecked>,
     is_restored: bool,
@@ -59,7 +63,9 @@ impl Member {
             index: Index::ZERO,
             unreadable: Vec::new(),
             storage: None,
-            leases: LeaseClock::new(),
+            leases: LeaseClock::tied_to_log(),
+            probe: None,
+            applied_at: now,
             changes: Vec::new(),
             unchecked: Vec::new(),
             is_restored: false,
@@ -76,7 +82,24 @@ impl Member {
     }
 
     pub(crate) fn apply(&mut self, index: Index, command: Bytes) -> Result<(), ApplyError> {
-        let proposal = Proposal::decode(command).map_err(|error| ApplyError(error.to_string()))?;
+        self.applied_at = self.now;
+        match LogEntry::decode(command).map_err(|error| ApplyError(error.to_string()))? {
+            LogEntry::Proposal(proposal) => self.apply_proposal(index, proposal),
+            LogEntry::Checkpoint(checkpoint) => {
+                self.keyspace.apply_checkpoint(index.0, checkpoint);
+                self.leases.observe_checkpoint(&self.keyspace, self.now);
+                Ok(())
+            }
+            LogEntry::Expiries(_) => unreachable!("simulated leaders propose each expiry separately"),
+        }
+    }
+
+    fn apply_proposal(&mut self, index: Index, proposal: Proposal) -> Result<(), ApplyError> {
+        if proposal == ExpiryProbe::proposal()
+            && let Some((probe, _)) = self.probe.take()
+        {
+            self.leases.confirm(probe);
+        }
         let (applied, deferred) = self.keyspace.apply_deferring(proposal.clone());
         if let Err(error @ Error::StorageFailed(_)) = &applied.result {
             return Err(ApplyError(error.to_string()));
@@ -107,7 +130,8 @@ impl Member {
         self.keyspace = Keyspace::restore_on(storage, chunks)
             .map_err(|error| RestoreError::Invalid(error.to_string()))?;
         self.changes.clear();
-        self.leases.restart(self.keyspace.leases(), self.now);
+        self.leases.restore(&self.keyspace, self.now);
+        self.applied_at = self.now;
         self.hub.restored(self.keyspace.revision());
         self.is_restored = true;
         Ok(())
@@ -116,27 +140,6 @@ impl Member {
     /// Ends all streams. Their unread events keep old segments on the disk.
     pub(crate) fn close_streams(&mut self) {
         self.hub = WatchHub::new(self.sizes.watches, self.keyspace.revision(), Arc::new(|| {}));
-    }
-
-    /// The commands by which a leader ends the leases whose time is over.
-    pub(crate) fn expiries(&mut self, model: &Model) -> Result<Vec<Proposal>, Violation> {
-        self.leases.resume(self.now);
-        let mut proposals = Vec::new();
-        for (id, epoch) in self.leases.expired(self.now, usize::MAX) {
-            let deadline = model.deadlines[&epoch];
-            KeyLeases.require(self.now >= deadline, || {
-                format!(
-                    "{} ends the lease {id}, which lasts until {deadline:?}",
-                    self.node
-                )
-            })?;
-            let cause = RevokeCause::Expired { epoch };
-            proposals.push(Proposal {
-                caller: Caller::Member,
-                command: Command::LeaseRevoke { id, cause },
-            });
-        }
-        Ok(proposals)
     }
 
     /// Compares the new responses, and the state at `index`, with the model. No record is read, so that no damage is
@@ -163,6 +166,7 @@ impl Member {
             }
         }
         self.index = index;
+        model.last_applied = model.last_applied.max(index);
         let (state, keyspace) = (model.at(index), &self.keyspace);
         let found = (keyspace.revision(), keyspace.compacted());
         let expected = (state.revision, state.compacted);

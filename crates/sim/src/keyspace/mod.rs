@@ -5,9 +5,10 @@
 //!
 //! [`member`] is the keyspace of one process, and [`peers`] its way to other members' records, and [`fetch`] to
 //! their snapshots. [`workload`] draws requests.
-//! [`model`] and [`rights`] know the right answers. [`reads`] and [`watches`] compare.
+//! [`model`] and [`rights`] know the right answers. [`reads`], [`watches`] and [`leases`] compare.
 
 mod fetch;
+mod leases;
 mod member;
 mod model;
 mod peers;

@@ -28,6 +28,8 @@ pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<usize>>,
     /// The earliest time at which each epoch of a lease may expire.
     pub(super) deadlines: BTreeMap<LeaseEpoch, Duration>,
+    /// The highest index that any member has applied.
+    pub(super) last_applied: Index,
 }
 
 /// Everything but the keys, at one index of the log.
@@ -66,6 +68,7 @@ impl Model {
             events: Vec::new(),
             keys: BTreeMap::new(),
             deadlines: BTreeMap::new(),
+            last_applied: Index::ZERO,
         }
     }
 

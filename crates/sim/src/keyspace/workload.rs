@@ -109,7 +109,7 @@ impl Workload {
         match self.rng.below(30) {
             0..=1 => Command::LeaseGrant {
                 id,
-                ttl_secs: *self.rng.pick(&[1, 2, 60]),
+                ttl_secs: *self.rng.pick(&[1, 2, 4, 60]),
             },
             2 => Command::LeaseRenew { ids: vec![id] },
             3 => Command::LeaseRevoke {

@@ -1,11 +1,13 @@
 //! The clients of the keyspace, and the work that a server does beside its apply thread.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_kv::Proposal;
 use quorate_node::driver::DriverInput;
-use quorate_raft::{NodeId, RoleKind};
+use quorate_raft::NodeId;
 
 use super::{ScheduledEvent, World};
 use crate::digest::Digest;
@@ -110,8 +112,12 @@ impl World {
             self.fill_or_empty(node, rng)?;
         } else if self.is_managed() && self.has_rot() {
             // No member that runs may have the value that a command would need.
-        } else if !self.are_faults_over() && rng.below(6) == 0 {
-            self.propose_commands(node, rng.between(1, 8))?;
+        } else if !self.are_faults_over() {
+            if rng.below(6) == 0 {
+                self.propose_commands(node, rng.between(1, 8))?;
+            } else {
+                self.maintain_leases(node)?;
+            }
         }
         self.background_step(node, rng)
     }
@@ -144,35 +150,63 @@ impl World {
     }
 
     pub(super) fn propose_commands(&mut self, node: NodeId, count: u64) -> Result<(), Violation> {
+        self.maintain_leases(node)?;
+        let Some((_, run, _)) = self.keyspace_of(node) else {
+            return Ok(());
+        };
+        let proposals = Vec::from_iter((0..count).map(|_| run.workload.proposal(&run.model)));
+        proposals
+            .iter()
+            .try_for_each(|proposal| self.propose(node, proposal))
+    }
+
+    /// Keeps a node's lease time. A leader also proposes checkpoints, probes and expiries.
+    fn maintain_leases(&mut self, node: NodeId) -> Result<(), Violation> {
         let process = self.servers[&node].process.as_ref();
-        let leads = process.is_some_and(|process| process.role() == RoleKind::Leader);
+        let leader = process.and_then(|process| process.view().leader);
         let Some((member, run, marks)) = self.keyspace_of(node) else {
             return Ok(());
         };
-        let mut proposals = if leads {
-            member.expiries(&run.model)?
-        } else {
-            Vec::new()
-        };
+        member.follow_leader(leader);
+        member.promise_ttls(&mut run.model);
+        if leader != Some(node) {
+            return Ok(());
+        }
+        let mut proposals = member.expiries(&run.model)?;
         proposals.iter().for_each(|_| marks.reach(Mark::KeyLeaseExpired));
-        proposals.extend((0..count).map(|_| run.workload.proposal(&run.model)));
+        proposals.extend(member.due_probe());
+        if let Some(checkpoint) = member.due_checkpoint() {
+            self.propose_entry(node, &checkpoint, |_| Replicated::encode_checkpoint(checkpoint))?;
+        }
         proposals
             .iter()
             .try_for_each(|proposal| self.propose(node, proposal))
     }
 
     pub(super) fn propose(&mut self, node: NodeId, proposal: &Proposal) -> Result<(), Violation> {
+        self.propose_entry(node, &proposal.command, |nonce| {
+            Replicated::encode_proposal(proposal, nonce)
+        })
+    }
+
+    /// Proposes the entry that `encode` makes from a nonce. The trace shows `content`.
+    fn propose_entry(
+        &mut self,
+        node: NodeId,
+        content: &dyn Debug,
+        encode: impl FnOnce(u64) -> Bytes,
+    ) -> Result<(), Violation> {
         let life = self.servers[&node].life;
         let Some(outbox) = self.process(node, life).map(|process| process.outbox.clone()) else {
             return Ok(());
         };
         let request = self.clients.nobody_asks(node);
         let line = || {
-            let command = format!("{:?}", proposal.command);
+            let command = format!("{content:?}");
             format!("{node} takes {request:?}: {command:.120}")
         };
         self.trace.add(self.now(), Digest::EMPTY.number(request.0), line);
-        let command = Replicated::encode_proposal(proposal, request.0);
+        let command = encode(request.0);
         if command.len() > MAX_REQUEST_BYTES {
             return Ok(());
         }

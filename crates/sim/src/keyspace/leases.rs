@@ -1,0 +1,76 @@
+//! A member's work on leases, and the checks that no lease expires early or because of an outage.
+
+use std::time::Duration;
+
+use quorate_kv::{Caller, Command, ExpiryProbe, LeaseCheckpoint, Proposal};
+use quorate_raft::NodeId;
+
+use super::{Member, Model};
+use crate::invariant::Invariant::KeyLeases;
+use crate::invariant::Violation;
+
+impl Member {
+    /// Lets lease time run only while this member knows a leader.
+    pub(crate) fn follow_leader(&mut self, leader: Option<NodeId>) {
+        match leader {
+            Some(_) => self.leases.resume(self.now),
+            None => self.leases.suspend(self.now),
+        }
+    }
+
+    /// Promises each lease the TTL that a keep-alive would get in a stall, if a linearizable read could see this state.
+    ///
+    /// The promise is repeated for as long as nothing commits, so it is broken if any member counts that time.
+    pub(crate) fn promise_ttls(&self, model: &mut Model) {
+        if self.index < model.last_applied {
+            return;
+        }
+        for (id, lease) in self.keyspace.leases() {
+            if let Some(ttl_secs) = self.leases.guaranteed_ttl(&self.keyspace, id)
+                && let Some(deadline) = model.deadlines.get_mut(&lease.epoch)
+            {
+                let promised = self.now + Duration::from_secs(ttl_secs.unsigned_abs());
+                *deadline = promised.max(*deadline);
+            }
+        }
+    }
+
+    /// The checkpoint that a leader proposes now.
+    pub(crate) fn due_checkpoint(&mut self) -> Option<LeaseCheckpoint> {
+        self.leases.due_checkpoint(self.now)
+    }
+
+    /// The probe that a leader proposes now, unless it still waits for one.
+    pub(crate) fn due_probe(&mut self) -> Option<Proposal> {
+        if self
+            .probe
+            .is_some_and(|(_, sent)| self.now < sent + PROBE_TIMEOUT)
+        {
+            return None;
+        }
+        self.probe = Some((self.leases.probe(self.now)?, self.now));
+        Some(ExpiryProbe::proposal())
+    }
+
+    /// The commands by which a leader ends the leases whose time is over.
+    pub(crate) fn expiries(&mut self, model: &Model) -> Result<Vec<Proposal>, Violation> {
+        let node = self.node;
+        let mut proposals = Vec::new();
+        for (id, epoch) in self.leases.expired_batch(&self.keyspace, self.now) {
+            let deadline = model.deadlines[&epoch];
+            KeyLeases.require(self.now >= deadline, || {
+                format!("{node} ends the lease {id}, which lasts until {deadline:?}")
+            })?;
+            KeyLeases.require(self.applied_at >= deadline, || {
+                format!("{node} ends the lease {id}, but has applied nothing since its deadline {deadline:?}")
+            })?;
+            proposals.push(Proposal {
+                caller: Caller::Member,
+                command: Command::expiry((id, epoch)),
+            });
+        }
+        Ok(proposals)
+    }
+}
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
