@@ -3,11 +3,13 @@
 
     tests/e2e/lease_outages.py target/release/quorate [SCENARIO...]
 
-The binary can also be etcd, for comparison. Needs etcdctl, and strace with permission to attach to a process.
+Needs etcdctl and a C compiler. The binary can also be etcd, for comparison. For etcd and for static binaries, disks
+are stalled with strace, which needs permission to attach and a machine that is not overloaded.
 Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
 """
 
 import argparse
+import fcntl
 import itertools
 import signal
 import subprocess
@@ -41,6 +43,7 @@ from launcher import (
 TTL_SECONDS = 10
 OUTAGE_SECONDS = 12
 HOLDERS = 6
+STALL_LIBRARY = "stall_syncs.so"
 
 
 @contextmanager
@@ -54,6 +57,19 @@ def running(command: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 @contextmanager
 def stalled_disk(cluster: Cluster, node: Node) -> Iterator[None]:
+    stall_file = node.folder / "stall"
+    if stall_file.exists():
+        with stall_file.open() as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            yield
+    else:
+        with delayed_by_strace(cluster, node):
+            yield
+
+
+@contextmanager
+def delayed_by_strace(cluster: Cluster, node: Node) -> Iterator[None]:
+    """Stalls the syncs of a process that does not call the C library for them. It slows all other system calls too."""
     assert node.process
     log = node.folder / "strace"
     delay = ["-etrace=fsync,fdatasync", "-einject=fsync,fdatasync:delay_enter=600s"]
@@ -152,8 +168,13 @@ def etcdctl_holder(cluster: Cluster, node: Node) -> Iterator[int]:
     """Holds a lease with etcd's Go client, which stops renewing after a whole TTL without a response."""
     lease = grant(cluster)
     log = node.folder / "etcdctl"
-    with running(["etcdctl", "--endpoints", node.client_url, "lease", "keep-alive", f"{lease:x}"], log):
-        cluster.wait("the first keep-alive of etcdctl", lambda: "keepalived" in log.read_text())
+    command = ["etcdctl", "--dial-timeout=60s", "--endpoints", node.client_url, "lease", "keep-alive", f"{lease:x}"]
+    with running(command, log):
+        # On a busy machine, etcdctl can take longer than the TTL to start.
+        with repeated_calls(cluster, "lease/keepalive", {"ID": lease}, 1):
+            output = cluster.wait("the first output of etcdctl", log.read_text)
+        if "keepalived" not in output:
+            raise Failure(f"etcdctl cannot renew its lease: {output}")
         yield lease
 
 
@@ -170,7 +191,9 @@ def cause_outage(cluster: Cluster, scenario: Scenario, seconds: float) -> None:
 
 def check(cluster: Cluster, scenario: Scenario) -> None:
     cluster.is_managed = False
-    cluster.enlist("abc"[: scenario.members])
+    library = cluster.folder.parent / STALL_LIBRARY
+    for node in cluster.enlist("abc"[: scenario.members]):
+        node.wrapper = ["env", f"LD_PRELOAD={library}", f"STALL_FILE={node.folder / 'stall'}"]
     cluster.start_all()
     cluster.settle()
     with ExitStack() as holders:
@@ -223,6 +246,8 @@ def main() -> int:
         if name not in SCENARIOS:
             parser.error(f"unknown scenario {name!r}; choose from {', '.join(SCENARIOS)}")
     with temporary_folder("lease-outages") as folder, ThreadPoolExecutor(4) as pool:
+        source = Path(__file__).with_name("stall_syncs.c")
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", folder / STALL_LIBRARY, source], check=True)
         results = list(pool.map(lambda name: run(options.binary.resolve(), folder, name), options.scenarios))
     print(f"{results.count('ok')} passed, {results.count('FAILED')} failed")
     return int("FAILED" in results)

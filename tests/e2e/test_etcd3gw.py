@@ -141,8 +141,8 @@ def watches(etcd, others):
 
 def watch_of_a_large_revision(etcd: etcd3gw.Etcd3Client, others: list[etcd3gw.Etcd3Client]) -> None:
     prefix = f"{PREFIX}/large/"
-    for number in range(8):
-        etcd.put(f"{prefix}{number}", "v" * 2**20)
+    for number in range(20):
+        etcd.put(f"{prefix}{number}", "v" * 300_000)
     start = int(etcd.status()["header"]["revision"]) + 1
     events, cancel = others[-1].watch(prefix, range_end=f"{prefix}~", prev_kv=True, start_revision=start)
     # Canceling ends the iterator, so a silent watcher fails the test instead of blocking it.
@@ -151,10 +151,10 @@ def watch_of_a_large_revision(etcd: etcd3gw.Etcd3Client, others: list[etcd3gw.Et
     try:
         etcd.delete_prefix(prefix)
         etcd.put(f"{prefix}later", "1")
-        kinds = [event.get("type", "PUT") for event in itertools.islice(events, 9)]
+        kinds = [event.get("type", "PUT") for event in itertools.islice(events, 21)]
     finally:
         timer.cancel()
-    assert kinds == ["DELETE"] * 8 + ["PUT"], kinds
+    assert kinds == ["DELETE"] * 20 + ["PUT"], kinds
     cancel()
 
 

@@ -280,7 +280,8 @@ async fn a_watch_is_a_stream_of_lines() {
 #[tokio::test]
 async fn a_large_revision_is_one_chunk_even_while_another_watcher_does_not_read() {
     let (cluster, mut client) = Cluster::start_with_client(1).await;
-    client.put_many("a", 6, &"v".repeat(1 << 20)).await;
+    // With this many events, the response reaches the gateway in several pieces.
+    client.put_many("a", 20, &"v".repeat(300_000)).await;
     let create = json!({"create_request": {"key": "YQ==", "range_end": "Yg==", "prev_kv": true}});
     let mut connections = Vec::new();
     for _ in 0..2 {
@@ -293,7 +294,7 @@ async fn a_large_revision_is_one_chunk_even_while_another_watcher_does_not_read(
     ok(&cluster, "/v3/kv/deleterange", keys).await;
     client.put("a", "later").await;
     for connection in connections.iter_mut().rev() {
-        for events in [6, 1] {
+        for events in [20, 1] {
             let line = connection.json_piece().await;
             assert_eq!(line["result"]["events"].as_array().unwrap().len(), events);
         }
