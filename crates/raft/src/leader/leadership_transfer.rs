@@ -113,8 +113,10 @@ impl Leader {
             Outcome::Rejected(Rejection::BadTransferee)
         });
         match self.handover.take().map(|handover| handover.cause) {
+            // The successor's disk may have stalled too, and then no member could win an election. A leader that
+            // stays still confirms reads, and hands over as soon as a voter keeps up.
+            Some(Cause::StepsDown(StepDown::StalledDisk) | Cause::Preference) | None => Next::Stay,
             Some(Cause::StepsDown(reason)) => Next::StepDown(reason),
-            Some(Cause::Preference) | None => Next::Stay,
         }
     }
 
