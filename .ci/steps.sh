@@ -41,7 +41,7 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py} benches/{stores,comparison/tls.py} packaging/{train,notices}.py)
+    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py,e2e/lease_outages.py} benches/{stores,comparison/tls.py} packaging/{train,notices}.py)
     local javascript=(tests/browser/{daily-use,lint,pictures,incidents,kubernetes}.mjs
         crates/dashboard/page/{changes,clients,events,focus,reports,space,watch}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
@@ -299,6 +299,12 @@ step_full_disks() {
     needs_namespaces && needs etcdctl:etcd-client && build_release || return
     check "full disks" timeout 600 tests/space/full_disks.py "$quorate"
     check "full disks of managed members" timeout 600 tests/space/full_disks.py "$quorate" --managed
+}
+
+# Renewed leases survive stalled disks, frozen processes and quorum loss, and abandoned ones still expire.
+step_lease_outages() {
+    needs etcdctl:etcd-client && build_release || return
+    check "leases during outages" timeout 900 tests/e2e/lease_outages.py "$quorate"
 }
 
 # Watchers miss no event while a member is killed.

@@ -216,6 +216,9 @@ mutants! {
     M160 Limping "The leader does not clear the space alarm of a member that stores no entries.";
     M161 Limping "A leader with a full disk does not hand over.";
     M162 Limping "Health does not report a full disk until entries wait for it.";
+    M163 Keyspace "Lease time runs on while the log does not commit.";
+    M164 Keyspace "A lease expires although nothing was committed after its deadline.";
+    M165 Keyspace "Several new revisions share one watch response.";
     M167 Snapshot "A node that stops cleanly does not rewrite its deleted files.";
     M168 Snapshot "Deleted snapshot files go unnoticed.";
     M169 Snapshot "A file that another program has replaced counts as present.";
