@@ -38,7 +38,9 @@ import mistakes
 import outages
 import owners
 import providers
+import replaced
 import restores
+import settings
 import times
 from azurite import Azurite, AzuriteError
 from launcher import Failure, Skipped, claim_network, interrupted
@@ -78,6 +80,20 @@ KINDS = {
         Kind(honesty.unmounted, [FOLDER], (FOLDER,)),
         Kind(honesty.swapped, [FOLDER], (FOLDER,)),
         Kind(honesty.restarted, [BUCKET], (BUCKET,)),
+        Kind(replaced.replaced_while_down, []),
+        Kind(replaced.moved_one, [], (FOLDER,)),
+        Kind(replaced.moved_three, [FOLDER], (FOLDER,)),
+        Kind(replaced.moved_as_documented, [], (FOLDER,)),
+        Kind(replaced.base_truncated, [FOLDER], (FOLDER,)),
+        Kind(replaced.base_overwritten, [FOLDER], (FOLDER,)),
+        Kind(replaced.foreign_log, [], (FOLDER,)),
+        Kind(replaced.verified_once, [], (FOLDER,)),
+        Kind(settings.retention_differs, [FOLDER], (FOLDER,)),
+        Kind(settings.settings_differ, [], (FOLDER,)),
+        Kind(settings.misread_keys, [FOLDER], (FOLDER,)),
+        Kind(settings.key_removed, [FOLDER], (FOLDER,)),
+        Kind(settings.group_refused, [], (FOLDER,)),
+        Kind(clouds.throttled, [FOLDER], (FOLDER,)),
         Kind(clouds.true_causes, [FOLDER], (FOLDER,)),
         Kind(clouds.overwriting, [FOLDER], (FOLDER,)),
         Kind(clouds.undeletable, [FOLDER], (FOLDER,)),
@@ -174,7 +190,7 @@ def chosen(options: argparse.Namespace, place: str) -> list[tuple[str, int]]:
 
 
 def parse_options() -> argparse.Namespace:
-    kinds = "\n".join(f"  {name:16}{kind.play.__doc__}" for name, kind in KINDS.items())
+    kinds = "\n".join(f"  {name:21}{kind.play.__doc__}" for name, kind in KINDS.items())
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"kinds of trials:\n{kinds}", formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -272,3 +272,22 @@ def hiccups(trial: Trial) -> None:
     cloud.fault = flaky
     if (found := restored_revision(cluster)) != last:
         raise Failure(f"the revision {found} was restored instead of {last}")
+
+
+def throttled(trial: Trial) -> None:
+    """A restore retries the temporary errors whose status is not that of a server error."""
+    cluster, cloud = in_cloud(trial)
+    cluster.begin("a")
+    cluster.put("key")
+    last = cluster.wait_until_safe()
+    cluster.kill_all()
+    answers = [
+        error(400, "KMS.ThrottlingException"),
+        error(400, "ThrottlingException"),
+        error(403, "RequestLimitExceeded"),
+        error(409, "OperationAborted"),
+        error(499, "ClientClosedRequest"),
+    ]
+    cloud.fault = lambda request: answers.pop() if answers and ".part-" in request.name else None
+    if (found := restored_revision(cluster)) != last or answers:
+        raise Failure(f"revision {found} was restored instead of {last}, or these errors were not sent: {answers}")

@@ -21,7 +21,7 @@ use crate::objects::{BaseEnd, LogObject, Part, Writer};
 #[debug("Archive {{ .. }}")]
 pub struct Archive {
     pub(crate) bucket: Arc<dyn Bucket>,
-    keys: Keys,
+    pub(crate) keys: Keys,
 }
 
 /// The bytes that a long call has read from the bucket, and those that it expects to read.
@@ -197,11 +197,11 @@ impl Archive {
             .collect())
     }
 
-    /// Stores contents under a name, unless that is taken. Returns the object as a listing would show it.
+    /// Stores contents under a name, unless that is taken.
     pub(crate) fn create(&self, name: String, contents: &[u8]) -> Result<(Creation, Object), ArchiveError> {
         let sealed = self.keys.seal(&name, contents)?;
         let bytes = sealed.len() as u64;
-        Ok((self.bucket.create(&name, sealed)?, Object { name, bytes }))
+        Ok((self.bucket.create(&name, sealed)?, Object::unlisted(name, bytes)))
     }
 
     /// Begins to read these objects, in this order.
@@ -269,6 +269,11 @@ impl Base {
             Some(part) => Err(missing(part)),
             None => Ok(end),
         }
+    }
+
+    /// The name of its last listed object, which stands for the base in messages.
+    pub(crate) fn label(&self) -> &str {
+        self.pieces.values().next_back().map_or("", |object| &object.name)
     }
 
     pub(crate) fn parts(&self) -> impl Iterator<Item = &Object> {

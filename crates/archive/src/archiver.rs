@@ -19,6 +19,7 @@ use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
+use crate::agreement::BackupSettings;
 use crate::archive::Archive;
 use crate::base_manager::Policy;
 use crate::objects::Point;
@@ -52,6 +53,8 @@ pub struct Setup {
     pub url: String,
     /// Its sizes and times.
     pub policy: Policy,
+    /// True if a cluster without data restores it automatically. The members compare this setting.
+    pub auto_restore: bool,
     /// The member.
     pub identity: Identity,
     /// The kind of its machine.
@@ -73,8 +76,13 @@ impl Archiver {
         // Without this file the shipper only recognizes less as its own.
         let predecessor = Predecessor::read(disk).ok().flatten();
         let timeline = saved.map(Timeline::from).unwrap_or_default();
+        let settings = BackupSettings {
+            retention_seconds: setup.policy.retention.as_secs(),
+            key: setup.archive.keys.ids().next(),
+            auto_restore: setup.auto_restore,
+        };
         Self {
-            tracker: Mutex::new(Tracker::new(setup.url.clone(), timeline, predecessor)),
+            tracker: Mutex::new(Tracker::new(setup.url.clone(), settings, timeline, predecessor)),
             setup,
             log: storage.reader(),
             snapshots: storage.snapshots(),
@@ -120,6 +128,7 @@ impl Archiver {
             .zip(tracker.inherited(status))
             .map(|(own, earlier)| own.max(earlier));
         present.inspect(|present| tracker.timeline.note(*present, committed));
+        tracker.agreement.observe(verdict, status, self.uptime());
         *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
         // This machine's clock may have been set back since the points were saved.
         let is_unknown = time.is_none() && tracker.timeline.oldest().is_some();

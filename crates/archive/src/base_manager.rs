@@ -7,6 +7,7 @@
 //!   even if a copy of the cluster writes there too.
 //! - The newest base that is older than the retention stays, with everything after it. So each moment of the retention
 //!   can be restored, and the latest state never expires. The lineages of other clusters never expire.
+//! - Nothing expires while the members' settings differ (`agreement`).
 //! - A step moves one part of a base at most. If the bucket fails, only that step is repeated.
 
 use std::io;
@@ -19,12 +20,14 @@ use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::Outgoing;
 use quorate_raft::{Index, SnapshotMeta};
 
+use crate::agreement::Expiry;
 use crate::archive::{Archive, Base};
 use crate::check::Check;
 use crate::error::{ArchiveError, or_damage};
 use crate::names::{BaseName, Cursor, Piece};
 use crate::objects::{Answer, BaseEnd, LogObject, Part, Point, distance};
 use crate::shipper::Head;
+use crate::verifier::{VerifiedBackup, Verifier};
 
 /// The sizes and times of an archive.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +69,8 @@ pub(crate) struct BaseManager {
     archive: Archive,
     policy: Policy,
     check: Option<Check>,
+    verifier: Verifier,
+    expiry: Expiry,
     /// The present job, and the time at which it began.
     job: Option<(Job, SystemTime)>,
     /// The time at which it last deleted what had expired, unless it has finished a base since.
@@ -126,8 +131,12 @@ impl Policy {
     }
 
     /// The age at which a base is replaced. The oldest data is this much older than the retention at most.
-    fn base_every(&self) -> Duration {
-        Duration::from_secs(86_400).min(self.retention / 2)
+    fn base_every(&self, expiry: Expiry) -> Duration {
+        match expiry {
+            Expiry::Allowed => DAY.min(self.retention / 2),
+            // A retention that is too short by mistake must not fill the bucket with bases that cannot expire.
+            Expiry::Paused => DAY,
+        }
     }
 }
 
@@ -138,6 +147,8 @@ impl BaseManager {
             archive,
             policy,
             check: None,
+            verifier: Verifier::default(),
+            expiry: Expiry::Paused,
             job: None,
             tidied: None,
             failure: None,
@@ -152,10 +163,23 @@ impl BaseManager {
     /// Gives up the present job, and makes the next check begin anew, because others may have changed the bucket.
     pub(crate) fn forget(&mut self) {
         (self.check, self.job, self.tidied, self.failure) = (None, None, None, None);
+        self.verifier = Verifier::default();
+    }
+
+    /// Allows or pauses the deletion of expired history. A pause also cancels a deletion that is being prepared.
+    pub(crate) fn set_expiry(&mut self, expiry: Expiry) {
+        self.expiry = expiry;
+        self.job
+            .take_if(|(job, _)| expiry == Expiry::Paused && matches!(job, Job::Expire { .. }));
     }
 
     /// Checks the bucket, if that is due. It forgets everything if `head` is no longer the end of its lineage.
-    pub(crate) fn check(&mut self, head: &Head, now: SystemTime) -> Result<(), ArchiveError> {
+    pub(crate) fn check(
+        &mut self,
+        head: &Head,
+        now: SystemTime,
+        inherited: Option<VerifiedBackup>,
+    ) -> Result<(), ArchiveError> {
         if self
             .check
             .as_ref()
@@ -168,7 +192,9 @@ impl BaseManager {
             .as_ref()
             .is_none_or(|last| last.is_due(head, now, &self.policy))
         {
-            self.check = self.archive.check(head, now, self.check.as_ref())?;
+            self.check = self
+                .archive
+                .check(head, now, self.check.as_ref(), &mut self.verifier, inherited)?;
         }
         if self.check.is_none() {
             self.forget();
@@ -244,6 +270,8 @@ impl BaseManager {
         let is_due = self.is_base_due(check, head, now);
         // A copy of the cluster must not delete history before the original has noticed it.
         let may_expire = distance(now, check.first) >= head.inherited_lease * 2
+            && self.expiry == Expiry::Allowed
+            && !check.is_verifying()
             && self
                 .tidied
                 .is_none_or(|at| distance(now, at) >= self.policy.check_every);
@@ -270,8 +298,8 @@ impl BaseManager {
 
     fn is_base_due(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
         check.base.is_none_or(|(base, bytes)| {
-            let is_old =
-                distance(now, base.point.time) >= self.policy.base_every() && head.last > base.point.index;
+            let is_old = distance(now, base.point.time) >= self.policy.base_every(self.expiry)
+                && head.last > base.point.index;
             let since = head.next.bytes.saturating_sub(base.log.bytes);
             // Each check lists these objects, and a restore reads them.
             let objects = head.next.object.saturating_sub(base.log.object);
@@ -301,7 +329,7 @@ impl BaseManager {
             } => {
                 if pending.is_none() && answers.peek().is_none() {
                     *job = Job::Finish {
-                        base: base.clone(),
+                        base: self.as_listed(base)?,
                         end: end.clone(),
                         read: 0,
                     };
@@ -315,10 +343,11 @@ impl BaseManager {
                 true => {}
                 false if base.name.point.index > head.last => return Ok(Some(Work::Pause)),
                 false => {
-                    let (base, bytes) = self.finish_base(base.clone(), end, head)?;
+                    let (name, bytes) = self.finish_base(base.clone(), end, head)?;
+                    self.verifier = Verifier::of_uploaded(base);
                     self.check
                         .iter_mut()
-                        .for_each(|check| check.note_base(base, bytes));
+                        .for_each(|check| check.note_base(name, bytes));
                     self.tidied = None;
                     return Ok(None);
                 }
@@ -417,6 +446,19 @@ impl BaseManager {
         Ok(true)
     }
 
+    /// The uploaded parts of a base with their current versions. It fails if one of them is missing.
+    fn as_listed(&self, base: &Base) -> Result<Base, ArchiveError> {
+        let mut bases = self.archive.bases(base.name.lineage)?.into_iter();
+        let mut listed = bases
+            .find(|listed| listed.name == base.name)
+            .ok_or(ArchiveError::Stopped)?;
+        listed.pieces.retain(|piece, _| base.pieces.contains_key(piece));
+        if listed.pieces.len() < base.pieces.len() {
+            return Err(ArchiveError::Stopped);
+        }
+        Ok(listed)
+    }
+
     /// Writes the last object of a base, unless what it relies on has changed. Returns its name and its bytes.
     fn finish_base(
         &self,
@@ -424,14 +466,7 @@ impl BaseManager {
         end: &BaseEnd,
         head: &Head,
     ) -> Result<(BaseName, u64), ArchiveError> {
-        let listed = self.archive.bases(base.name.lineage)?;
-        let has_parts = |listed: &Base| base.pieces.keys().all(|part| listed.pieces.contains_key(part));
-        if !listed
-            .iter()
-            .any(|listed| listed.name == base.name && has_parts(listed))
-        {
-            return Err(ArchiveError::Stopped);
-        }
+        self.as_listed(&base)?;
         // If the end of the log was deleted and written again, its objects end at other entries.
         let Cursor { object: next, bytes } = base.name.log;
         let listed = self.archive.log(base.name.lineage, next - 1..next)?;
@@ -485,6 +520,7 @@ const MANY_OBJECTS: u64 = 4096;
 /// A larger base is replaced once the number of later log objects reaches its size divided by this.
 const BYTES_AN_OBJECT: u64 = 8 << 10;
 pub(crate) const LONGEST_BEAT: Duration = Duration::from_secs(40);
+const DAY: Duration = Duration::from_secs(86_400);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -76,6 +76,20 @@ pub struct Object {
     pub name: String,
     /// Its size.
     pub bytes: u64,
+    /// An opaque value that changes when the object is rewritten, such as its entity tag.
+    pub version: String,
+}
+
+impl Object {
+    /// An object that is known by its name, and not from a listing. Its version is empty.
+    #[must_use]
+    pub fn unlisted(name: String, bytes: u64) -> Self {
+        Self {
+            name,
+            bytes,
+            version: String::new(),
+        }
+    }
 }
 
 /// The failure of a call.

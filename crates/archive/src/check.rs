@@ -1,18 +1,19 @@
 //! Finds out whether a restore would still give the latest state of a lineage, and whether a second history has begun.
 //! A *lineage* is one cluster's history without a gap: after a gap, the same cluster begins another.
 //!
-//! A check lists every object that such a restore needs, and reads the log objects that are new since the last check.
+//! A check lists every object that such a restore needs, and the [`Verifier`] reads those that are new or have changed.
 
 use std::time::{Duration, SystemTime};
 
 use quorate_raft::Index;
 
-use crate::archive::{Archive, LogListing};
+use crate::archive::Archive;
 use crate::base_manager::Policy;
-use crate::error::{ArchiveError, or_damage};
+use crate::error::ArchiveError;
 use crate::names::{BaseName, Lineage};
-use crate::objects::{LogObject, Point, distance};
+use crate::objects::{Point, distance};
 use crate::shipper::Head;
+use crate::verifier::{Verification, VerifiedBackup, Verifier};
 
 /// The result of a check.
 #[derive(Clone, Debug)]
@@ -21,10 +22,14 @@ pub(crate) struct Check {
     /// The times of this check, and of the first one of this leader.
     at: SystemTime,
     pub(crate) first: SystemTime,
-    /// The last entry of the head. `None` if a base was finished since, whose log has not been checked.
+    /// The last entry of the head. `None` while objects remain to be verified, as after a new base.
     last: Option<Index>,
-    /// The log objects before this one were read back.
-    read_back: u64,
+    /// The objects that were found restorable, for the next leader.
+    pub(crate) verified: Option<VerifiedBackup>,
+    /// The bases that existed when the latest state was last found unrestorable. They are not read again.
+    rejected: Vec<BaseName>,
+    /// True if requests cost nothing, so that an idle cluster checks as often as a busy one.
+    is_free: bool,
     /// The newest base from which the log leads to the head, and its bytes. Without one, a new base is due.
     pub(crate) base: Option<(BaseName, u64)>,
     /// The last state that can be restored while there is no such base.
@@ -32,6 +37,8 @@ pub(crate) struct Check {
     lineages: Vec<Lineage>,
     /// Another lineage that is open. Health then warns that two clusters share the backup.
     pub(crate) rival: Option<Lineage>,
+    /// The time of the last search for a rival.
+    searched: SystemTime,
 }
 
 impl Check {
@@ -41,7 +48,7 @@ impl Check {
         age >= policy.check_every
             || self
                 .last
-                .is_none_or(|last| head.last > last && age >= WHILE_WRITING)
+                .is_none_or(|last| (head.last > last || self.is_free) && age >= WHILE_WRITING)
     }
 
     /// True if the entries up to `head` count as safe: restorable from the backup.
@@ -50,85 +57,94 @@ impl Check {
         self.lineage == head.lineage && self.base.is_some() && self.last.is_some_and(is_recent)
     }
 
+    /// True if there is a base, but it or its log has not been read completely yet.
+    pub(crate) fn is_verifying(&self) -> bool {
+        self.last.is_none()
+    }
+
     /// Records a new base. It counts after the next check, which rereads the log objects written during its upload.
     pub(crate) fn note_base(&mut self, base: BaseName, bytes: u64) {
         (self.base, self.last) = (Some((base, bytes)), None);
-        self.read_back = self.read_back.min(base.log.object);
+        // The base may have been listed while the request that finished it appeared to have failed.
+        self.rejected.retain(|rejected| *rejected != base);
     }
 }
 
 impl Archive {
-    /// Checks the lineage of `head`. Returns `None` if that is no longer its end.
+    /// Checks the lineage of `head`. Returns `None` if that is no longer its end. `inherited` is what an earlier leader
+    /// has verified.
     pub(crate) fn check(
         &self,
         head: &Head,
         now: SystemTime,
         last: Option<&Check>,
+        verifier: &mut Verifier,
+        inherited: Option<VerifiedBackup>,
     ) -> Result<Option<Check>, ArchiveError> {
         let (lineage, next) = (head.lineage, head.next.object);
-        let (lineages, bases) = (self.lineages()?, self.bases(lineage)?);
+        let (lineages, mut bases) = (self.lineages()?, self.bases(lineage)?);
         if bases.iter().any(|base| base.is_beyond(head.last, next)) {
             return Ok(None);
         }
-        let whole = bases.into_iter().filter(|base| base.end().is_ok());
-        let base = whole.max_by_key(|base| base.name.log.object);
-        let from = base.as_ref().map_or(next, |base| base.name.log.object);
+        bases.retain(|base| base.end().is_ok());
+        let mut rejected = last.map(|last| last.rejected.clone()).unwrap_or_default();
+        // A restore begins with the newest base too.
+        let mut base = bases.iter().rfind(|base| !rejected.contains(&base.name));
+        let from = base.map_or(next, |base| base.name.log.object);
         let log = self.log(lineage, from.min(next - 1)..next)?;
         if !log.contains_key(&(next - 1)) {
             return Ok(None);
         }
-        // Heartbeats are not read back, because that would double the requests of an idle cluster.
-        let unread = last
-            .filter(|last| Some(head.last) > last.last)
-            .map_or(next, |last| last.read_back);
-        let mut is_sound = self.are_readable(&log, unread.max(from))?;
-        if let (None, Some(base)) = (last, &base) {
-            is_sound &= is_readable(self.base_end(base))?;
+        if let (None, Some(base), Some(inherited)) = (last, base, inherited) {
+            verifier.inherit(self, base, &log, inherited);
         }
-        // Damage that an earlier check has found is not read again.
-        let given_up = last.filter(|last| last.base.is_none());
-        let base =
-            base.filter(|_| is_sound && given_up.is_none() && (from..next).all(|it| log.contains_key(&it)));
-        let limit = match given_up {
+        let verification = match base {
+            Some(base) => verifier.verify(self, base, &log, head)?,
+            None => Verification::Missing,
+        };
+        // Listings show how far a restore gets only if no listed object is invalid.
+        let is_listing_reliable =
+            verification == Verification::Missing && (base.is_some() || bases.is_empty());
+        let limit = match last.filter(|last| last.base.is_none()) {
             Some(last) => last.limit,
-            None if base.is_none() && is_sound => self.last_restorable(lineage, &lineages)?,
+            None if is_listing_reliable => self.last_restorable(lineage, &lineages)?,
             None => None,
         };
-        let rival = match last.filter(|last| last.lineages == lineages && last.rival.is_none()) {
-            // A rival would have created a lineage, and the list of lineages has not changed.
+        if matches!(verification, Verification::Missing | Verification::Invalid) {
+            base = None;
+            rejected = bases.iter().map(|base| base.name).collect();
+        }
+        // A rival usually creates a lineage. But replacing the object that closed an old lineage also reopens that one.
+        let recent_search = last.filter(|last| {
+            last.lineages == lineages && last.rival.is_none() && distance(now, last.searched) < SEARCH_EVERY
+        });
+        let rival = match recent_search {
             Some(_) => None,
-            None if lineages.len() == 1 => None,
-            None => {
-                let mut open = self.tips(&lineages)?.into_iter().filter(|tip| tip.is_open);
-                open.find(|tip| tip.lineage != lineage).map(|tip| tip.lineage)
-            }
+            None => self.rival_of(lineage, &lineages)?,
         };
         Ok(Some(Check {
             lineage,
             at: now,
             first: last.map_or(now, |last| last.first),
-            last: Some(head.last),
-            // The last leader's newest objects wait for the second check, because nothing is safe before the first.
-            read_back: match last {
-                None => next.saturating_sub(INHERITED),
-                Some(last) if last.last == Some(head.last) => {
-                    last.read_back.max(next.saturating_sub(INHERITED))
-                }
-                Some(_) => next,
-            },
+            last: (verification != Verification::Incomplete).then_some(head.last),
+            verified: (verification == Verification::Restorable).then(|| verifier.summary(self)),
+            rejected,
+            is_free: self.bucket.is_file_system(),
             base: base.map(|base| (base.name, base.bytes())),
             limit,
             lineages,
             rival,
+            searched: recent_search.map_or(now, |last| last.searched),
         }))
     }
 
-    /// True if the listed objects from `first` on can be read.
-    fn are_readable(&self, log: &LogListing, first: u64) -> Result<bool, ArchiveError> {
-        let mut reading = self.reading(log.range(first..).map(|(_, object)| object));
-        log.range(first..).try_fold(true, |are, _| {
-            Ok(are & is_readable(reading.next_as(LogObject::decode))?)
-        })
+    /// An open lineage other than `own`.
+    fn rival_of(&self, own: Lineage, lineages: &[Lineage]) -> Result<Option<Lineage>, ArchiveError> {
+        if lineages.len() == 1 {
+            return Ok(None);
+        }
+        let mut open = self.tips(lineages)?.into_iter().filter(|tip| tip.is_open);
+        Ok(open.find(|tip| tip.lineage != own).map(|tip| tip.lineage))
     }
 
     /// The last state that a restore can give of a lineage, or else of the one before it.
@@ -142,17 +158,9 @@ impl Archive {
     }
 }
 
-/// False if a restore with this member's keys could not use the object.
-fn is_readable<T>(read: Result<T, ArchiveError>) -> Result<bool, ArchiveError> {
-    match read {
-        Err(ArchiveError::WrongKey) => Ok(false),
-        read => Ok(or_damage(read)?.is_ok()),
-    }
-}
-
 /// The interval of the checks while there are writes.
 const WHILE_WRITING: Duration = Duration::from_secs(15);
 /// A check older than this makes no further writes safe. With the 10 seconds of tolerated lag, health warns after 30.
 const TRUSTED_FOR: Duration = Duration::from_secs(20);
-/// The number of log objects that a new leader reads back: those since the last leader's check, and more.
-const INHERITED: u64 = 30;
+/// The interval at which checks also read the ends of the other lineages.
+const SEARCH_EVERY: Duration = Duration::from_secs(60);

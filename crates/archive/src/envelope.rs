@@ -22,8 +22,15 @@ impl Keys {
     /// A few digits by which people can tell whether two members encrypt with the same key.
     #[must_use]
     pub fn fingerprint(&self) -> Option<String> {
-        let (_, check) = derive(self.0.first()?, &[0; SALT_BYTES]);
-        Some(format!("{:08x}", u64::from_be_bytes(check) >> 32))
+        self.ids().next().map(|id| format!("{id:08x}"))
+    }
+
+    /// The fingerprints of all keys as numbers, beginning with the key that encrypts.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().map(|key| {
+            let (_, check) = derive(key, &[0; SALT_BYTES]);
+            u32::from_be_bytes(std::array::from_fn(|at| check[at]))
+        })
     }
 
     /// The bytes of the object with this name and these contents.

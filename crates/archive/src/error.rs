@@ -151,6 +151,22 @@ impl ArchiveError {
 }
 
 impl Damage {
+    /// True if the object is intact, but the given keys do not match its encryption.
+    #[must_use]
+    pub fn is_key_mismatch(&self) -> bool {
+        self.key_error().is_some()
+    }
+
+    /// The error that [`or_unreadable`] has turned into this value, if it was about keys.
+    pub(crate) fn key_error(&self) -> Option<ArchiveError> {
+        match self.problem {
+            WRONG_KEY => Some(ArchiveError::WrongKey),
+            NEEDS_KEY => Some(ArchiveError::NeedsKey),
+            NOT_ENCRYPTED => Some(ArchiveError::NotEncrypted),
+            _ => None,
+        }
+    }
+
     pub(crate) fn new(object: &str, problem: &'static str) -> Self {
         let object = object.to_owned();
         Self { object, problem }
@@ -175,3 +191,22 @@ pub(crate) fn or_damage<T>(outcome: Result<T, ArchiveError>) -> Result<Result<T,
         Err(error) => Err(error),
     }
 }
+
+/// As [`or_damage`], but a key mismatch also costs only this object. Never use it to decide on a deletion: the object
+/// is intact, and another key file can read it.
+pub(crate) fn or_unreadable<T>(
+    name: &str,
+    outcome: Result<T, ArchiveError>,
+) -> Result<Result<T, Damage>, ArchiveError> {
+    let problem = match outcome {
+        Err(ArchiveError::WrongKey) => WRONG_KEY,
+        Err(ArchiveError::NeedsKey) => NEEDS_KEY,
+        Err(ArchiveError::NotEncrypted) => NOT_ENCRYPTED,
+        outcome => return or_damage(outcome),
+    };
+    Ok(Err(Damage::new(name, problem)))
+}
+
+const WRONG_KEY: &str = "is encrypted with another key, which is not in the key file";
+const NEEDS_KEY: &str = "is encrypted, and no key file was given";
+const NOT_ENCRYPTED: &str = "is not encrypted, although a key file was given";

@@ -1,9 +1,14 @@
 //! Parses a key file, tolerating comments, PEM blocks, byte order marks and UTF-16.
 //!
 //! - Only a key encrypts: a line of random characters, or random bytes. A title or the frame of a PEM file is public.
-//! - Everything decrypts that release 0.2.0 would have encrypted with: any long line, and a whole file that is no UTF-8.
+//! - A line above the first key that may be meant as a key is an error, because skipping it would leave a retired key in
+//!   use. That includes a key with a comment after it: earlier releases read such a line differently, so they could not
+//!   decrypt what this one wrote with the same file.
+//! - Everything decrypts that an earlier release would have encrypted with: any long line, and a whole file that is no UTF-8.
 
 use std::sync::Arc;
+
+use crate::key_line::{KeyLine, SHORTEST, embedded_keys, is_random};
 
 /// The keys of an archive. The first one encrypts, and any of them decrypts. Without one, nothing is encrypted.
 #[derive(Clone, Default, derive_more::Debug)]
@@ -13,7 +18,7 @@ pub struct Keys(pub(crate) Arc<[Vec<u8>]>);
 /// The reason why a file cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeysError {
-    /// It is empty, or has a line that is too short to be safe.
+    /// It is empty, or too short to be safe.
     #[error(
         "each of its lines must be a key of at least 32 characters: make one with `openssl rand -hex 32`"
     )]
@@ -24,6 +29,30 @@ pub enum KeysError {
          backup was written with it"
     )]
     NoKey,
+    /// The line with this number is too short to be safe.
+    #[error(
+        "line {0} is too short, and each line must be a key of at least 32 characters: make one with \
+         `openssl rand -hex 32`, or begin a comment with #"
+    )]
+    ShortLine(usize),
+    /// The line with this number has a key and other text.
+    #[error(
+        "line {0} has a comment, a label or spaces in addition to a key: put the key alone on the first line, and keep \
+         this line below it if a backup was written with this file"
+    )]
+    KeyWithText(usize),
+    /// The line with this number names a secret instead of containing it.
+    #[error(
+        "line {0} is an unresolved reference to a secret, not a random key: put the secret's value or the output of \
+         `openssl rand -hex 32` on the first line, and keep this line below it if a backup was written with this file"
+    )]
+    Reference(usize),
+    /// The line with this number is a word that could be guessed.
+    #[error(
+        "line {0} looks like a name, a path or a placeholder, not a random key: put the output of `openssl rand -hex 32` \
+         on the first line, and keep this line below it if a backup was written with this file"
+    )]
+    Guessable(usize),
 }
 
 impl Keys {
@@ -32,7 +61,7 @@ impl Keys {
     /// # Errors
     /// If there is no key, or one is too short to be safe.
     pub fn parse(file: &[u8]) -> Result<Self, KeysError> {
-        let (mut keys, others) = read(file)?;
+        let KeyFile { mut keys, others, .. } = read(file)?;
         keys.extend(others);
         Ok(Self(keys.into()))
     }
@@ -40,18 +69,77 @@ impl Keys {
     /// As [`Self::parse`], for a member.
     ///
     /// # Errors
-    /// Also if nothing in the file is fit to encrypt.
+    /// Also if nothing in the file is fit to encrypt, or it is unclear which key should.
     pub fn for_writing(file: &[u8]) -> Result<Self, KeysError> {
-        read(file)?.0.first().ok_or(KeysError::NoKey)?;
+        let parsed = read(file)?;
+        if let Some(mistake) = parsed.mistake {
+            return Err(mistake);
+        }
+        parsed.keys.first().ok_or(KeysError::NoKey)?;
         Self::parse(file)
     }
 }
 
-type Secrets = Vec<Vec<u8>>;
+/// The contents of a key file.
+struct KeyFile {
+    /// The keys that are fit to encrypt, in their order.
+    keys: Vec<Vec<u8>>,
+    /// Everything else that may decrypt.
+    others: Vec<Vec<u8>>,
+    /// The first line above all keys that may have been meant as a key.
+    mistake: Option<KeysError>,
+}
 
-/// The keys in their order, and what else may decrypt.
-fn read(file: &[u8]) -> Result<(Secrets, Secrets), KeysError> {
-    let (mut keys, mut others) = (Vec::new(), Vec::new());
+/// Classifies the lines of `text`, which is the decoded `file`.
+fn read_lines(file: &[u8], text: &str) -> Result<KeyFile, KeysError> {
+    let is_utf8 = str::from_utf8(file).is_ok();
+    let is_text = !text.contains(char::REPLACEMENT_CHARACTER);
+    let mut parsed = KeyFile {
+        keys: Vec::new(),
+        others: Vec::new(),
+        mistake: None,
+    };
+    let mut is_framed = false;
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if is_framed || line.starts_with("-----BEGIN") {
+            is_framed = !line.starts_with("-----END");
+            continue;
+        }
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let embedded = Vec::from_iter(embedded_keys(line).map(Vec::from));
+        let mistake = if line.len() < SHORTEST {
+            if is_utf8 {
+                return Err(KeysError::ShortLine(number));
+            }
+            is_text.then_some(KeysError::ShortLine(number))
+        } else if !is_utf8 && !line.is_ascii() {
+            // These are random bytes, or text in an encoding such as Latin-1.
+            (!embedded.is_empty()).then_some(KeysError::KeyWithText(number))
+        } else {
+            match KeyLine::of(line) {
+                KeyLine::Key => {
+                    parsed.keys.push(Vec::from(line));
+                    None
+                }
+                KeyLine::Title => None,
+                KeyLine::KeyWithText => Some(KeysError::KeyWithText(number)),
+                KeyLine::Reference => Some(KeysError::Reference(number)),
+                KeyLine::Guessable => Some(KeysError::Guessable(number)),
+            }
+        };
+        if parsed.keys.is_empty() {
+            parsed.mistake = parsed.mistake.or(mistake);
+        }
+        parsed
+            .others
+            .extend(embedded.into_iter().filter(|key| key != line.as_bytes()));
+    }
+    Ok(parsed)
+}
+
+fn read(file: &[u8]) -> Result<KeyFile, KeysError> {
     let is_utf8 = str::from_utf8(file).is_ok();
     // Keys are ASCII. To read UTF-16, drop its zero bytes and its byte order mark, whose bytes never occur in UTF-8.
     let unpadded = Vec::from_iter(
@@ -64,7 +152,11 @@ fn read(file: &[u8]) -> Result<(Secrets, Secrets), KeysError> {
     // Trim Unicode whitespace too, as release 0.2.0 did.
     let lines_of = |text: &str| Vec::from_iter(text.lines().map(|line| line.trim().to_owned()));
     let is_blank = |line: &String| line.is_empty() || line.starts_with('#');
-    let (mut is_framed, mut is_doubtful) = (false, false);
+    let KeyFile {
+        mut keys,
+        mut others,
+        mistake,
+    } = read_lines(file, &text)?;
     // The lines as release 0.2.0 has read them, and as they are meant.
     let as_read = str::from_utf8(file).unwrap_or_default();
     for text in [as_read.trim_start_matches('\u{feff}'), &text] {
@@ -73,20 +165,6 @@ fn read(file: &[u8]) -> Result<(Secrets, Secrets), KeysError> {
             .filter(|line| !is_blank(line) && line.len() >= SHORTEST);
         others.extend(long.filter(|line| is_utf8 || line.is_ascii()).map(Vec::from));
     }
-    for line in lines_of(&text).into_iter().filter(|line| !is_blank(line)) {
-        is_framed |= line.starts_with("-----BEGIN");
-        let is_end = line.starts_with("-----END");
-        match line.len() {
-            ..SHORTEST if is_utf8 && !is_framed => return Err(KeysError::Short),
-            ..SHORTEST => {}
-            _ if !is_utf8 && !line.is_ascii() => {}
-            _ if is_random(&line) && !is_framed => keys.push(Vec::from(line)),
-            // It may be meant as a new key, and the next line must not encrypt in its place.
-            _ => is_doubtful |= keys.is_empty() && !is_framed && !line.contains(' '),
-        }
-        is_framed &= !is_end;
-    }
-    keys.retain(|_| !is_doubtful);
     if !is_utf8 {
         // Lines may have been added before and after random bytes, or after any file of release 0.2.0.
         let is_key = |line: &&[u8]| {
@@ -110,21 +188,13 @@ fn read(file: &[u8]) -> Result<(Secrets, Secrets), KeysError> {
         );
     }
     (keys.len() + others.len() > 0)
-        .then_some((keys, others))
+        .then_some(KeyFile {
+            keys,
+            others,
+            mistake,
+        })
         .ok_or(KeysError::Short)
 }
-
-/// True for hexadecimal digits, and for one word in which small letters, capitals and digits take turns as by chance.
-fn is_random(line: &str) -> bool {
-    let kind = |byte: &u8| byte.is_ascii_alphanumeric().then_some(byte >> 5);
-    let kinds = Vec::from_iter(line.as_bytes().iter().filter_map(kind));
-    let turns = kinds.windows(2).filter(|pair| pair[0] != pair[1]).count();
-    let is_hexadecimal = line.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    line.bytes().all(|byte| byte.is_ascii_graphic())
-        && turns >= if is_hexadecimal { 1 } else { line.len() / 6 }
-}
-
-const SHORTEST: usize = 32;
 
 #[cfg(test)]
 mod tests {
@@ -174,6 +244,74 @@ mod tests {
                 Keys::parse(&file).unwrap().0.iter().any(|key| key == old),
                 "{lines:?}"
             );
+        }
+    }
+
+    fn decrypts(keys: &Keys, secret: &str) -> bool {
+        keys.0.iter().any(|key| key == secret.as_bytes())
+    }
+
+    #[test]
+    fn key_with_other_text_is_rejected_on_top_and_decrypts_below() {
+        for line in [
+            format!("{HEX}  # since January"),
+            format!("{HEX}\t# new"),
+            format!("{HEX} (new)"),
+            format!("{HEX}; new"),
+            format!("{HEX}  -"),
+            format!("key: \"{HEX}\""),
+            format!("export BACKUP_KEY={HEX}"),
+        ] {
+            let file = format!("# keys\r\n{line}\r\n{BASE64}\r\n");
+            let error = Keys::for_writing(file.as_bytes()).err();
+            assert_eq!(error, Some(KeysError::KeyWithText(2)), "{line}");
+            let below = Keys::for_writing(format!("{BASE64}\n{line}").as_bytes());
+            for keys in [Keys::parse(file.as_bytes()).unwrap(), below.unwrap()] {
+                assert!(
+                    [HEX, BASE64, &line].iter().all(|it| decrypts(&keys, it)),
+                    "{line}"
+                );
+            }
+        }
+        let latin1 = [HEX.as_bytes(), b" # cl\xe9\n", BASE64.as_bytes()].concat();
+        assert_eq!(Keys::for_writing(&latin1).err(), Some(KeysError::KeyWithText(1)));
+    }
+
+    #[test]
+    fn references_and_placeholders_decrypt_but_never_encrypt() {
+        for line in [
+            "op://Production/Quorate/BackupKey",
+            "\"op://Team Vault/Cluster One/Key Material\"",
+            "ref+vault://kv/Team1/Cluster2#/Key3x",
+            "arn:aws:ssm:eu-west-1:123456789012:parameter/Key-a1B2c3",
+            "@Microsoft.KeyVault(VaultName=Kv1;SecretName=Key2)",
+            "ENC[AES256_GCM,data:n4bQgYhMfWWaLqgxVrQFaOTxsrC4Is0V1s,type:str]",
+            "{{ lookup('env', 'THE_KEY_OF_THE_CLUSTER') }}",
+            "${KeyOfTheClusterInEuWest1AndUsEast2}",
+            "/run/secrets/KeyOfTheClusterInEuWest1",
+            "ReplaceMeWithARealKeyBeforeGoingLive",
+        ] {
+            for file in [line.to_owned(), format!("{line}\n{HEX}")] {
+                let error = Keys::for_writing(file.as_bytes()).unwrap_err().to_string();
+                assert!(
+                    error.starts_with("line 1 ") && !error.contains(line),
+                    "{line}: {error}"
+                );
+                assert!(decrypts(&Keys::parse(file.as_bytes()).unwrap(), line));
+            }
+            let rotated = Keys::for_writing(format!("{HEX}\n{line}").as_bytes()).unwrap();
+            assert!(decrypts(&rotated, line));
+        }
+    }
+
+    #[test]
+    fn random_words_that_earlier_releases_accepted_still_encrypt_unchanged() {
+        for line in [
+            &format!("BACKUP_KEY={HEX}"),
+            &format!("\"{HEX}\""),
+            "x7#Kq$2m{Zr9:/Tb4!nW8&cY1(pL5;vD3",
+        ] {
+            assert_eq!(Keys::for_writing(line.as_bytes()).unwrap().0[0], line.as_bytes());
         }
     }
 

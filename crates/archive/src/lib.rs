@@ -24,9 +24,9 @@
 //! - A restore gives the state that was asked for, or an error.
 //!
 //! Reading order: `archiver` is one member's part, whose `loops` run the rest. `shipper` writes the log, `base_manager` the bases,
-//! and `expiry` deletes old ones. `check` looks whether both are still there, `tracker` says what is safe, and `timeline`
-//! dates the entries. `replay` restores the lineage that `history` finds, and `survey` lists and verifies. Below them are
-//! `archive`, `names`, `objects`, `envelope` and `keys`.
+//! and `expiry` deletes old ones if `agreement` allows it. `check` and `verifier` confirm that the latest state can be
+//! restored, `tracker` says what is safe, and `timeline` dates the entries. `replay` restores the lineage that `history`
+//! finds, and `survey` lists and verifies. Below them are `archive`, `provenance`, `names`, `objects`, `envelope` and `keys`.
 //! `docs/internals/formats/archive.md` describes the formats.
 //!
 //! Left out: threads, clocks and the protocols of the clouds. This crate is a part of `quorate`. What that crate does not
@@ -34,6 +34,7 @@
 
 #![forbid(unsafe_code)]
 
+mod agreement;
 mod archive;
 mod archiver;
 mod base_manager;
@@ -45,15 +46,18 @@ mod expiry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
+mod key_line;
 mod keys;
 mod loops;
 mod names;
 mod objects;
+mod provenance;
 mod replay;
 mod shipper;
 mod survey;
 mod timeline;
 mod tracker;
+mod verifier;
 
 pub use archive::{Archive, Progress, Watch};
 pub use archiver::{Archiver, Hurry, Setup};

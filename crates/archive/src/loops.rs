@@ -144,6 +144,8 @@ impl BaseLoop {
     pub fn step(&mut self, member: &Archiver, save: &dyn Fn()) -> Duration {
         let (bases, tracker) = (&mut self.bases, member.tracker.lock());
         let (term, head) = (tracker.term(), tracker.head());
+        let inherited = tracker.verified;
+        bases.set_expiry(tracker.agreement.expiry(member.uptime()));
         drop(tracker);
         if self.checking.term != term {
             bases.forget();
@@ -161,7 +163,7 @@ impl BaseLoop {
             return TICK;
         };
         if member.uptime() >= self.checking.due {
-            let error = bases.check(&head, member.now()).err();
+            let error = bases.check(&head, member.now(), inherited).err();
             match error {
                 Some(_) => self.checking.fail(member.uptime()),
                 None => self.checking.succeed(Duration::ZERO),

@@ -3,7 +3,7 @@
 //! - The lineage that has the moment is used, and its newest base up to that moment. If several have it, the caller
 //!   must choose.
 //! - A time is restored only if the backup shows that the state lacks no write from before it.
-//! - If that base is damaged, an earlier one and more of the log take its place.
+//! - If that base is unreadable, or the log does not continue it, an earlier one and more of the log take its place.
 //! - A damaged log object does no harm if the base has all its entries.
 //! - The machine's segments are written to a disk, so the state need not fit into memory.
 
@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate_node::Machine;
 use quorate_node::apply::ApplyFailure;
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{SNAPSHOTS_DIR, Snapshots, StorageError};
@@ -23,10 +24,11 @@ use quorate_segments::Segments;
 use quorate_wal::Disk;
 
 use crate::archive::{Archive, Base, LogListing, Meter, Tip, Watch, bytes_of};
-use crate::error::{ArchiveError, Damage, or_damage};
+use crate::error::{ArchiveError, Damage, or_unreadable};
 use crate::history::{History, not_kept};
 use crate::names::NUMBER_LIMIT;
 use crate::objects::{BaseEnd, LogObject, Point, rfc3339, time_at};
+use crate::provenance::Provenance;
 
 /// The state that a restore is to give.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -226,16 +228,30 @@ impl Archive {
             let log = self.log(name.lineage, base.name.log.object..NUMBER_LIMIT)?;
             let expected = log.range(..near_goal).map(|(_, object)| object);
             let mut meter = Meter::new(base.bytes().saturating_add(bytes_of(expected)), watch);
-            match or_damage(self.load(base, workspace, &mut meter))? {
-                Err(damage) => drop(failure.get_or_insert(damage)),
-                Ok(mut state) => {
-                    let has_moment = self.apply_log(&mut state, base, &log, moment, &mut meter)?
-                        || history.lasts(state.last().index, moment);
+            let mut state = match or_unreadable(base.label(), self.load(base, workspace, &mut meter))? {
+                Ok(state) => state,
+                Err(damage) => {
+                    failure.get_or_insert(damage.key_error().unwrap_or(damage.into()));
+                    continue;
+                }
+            };
+            match self.apply_log(&mut state, base, &log, moment, &mut meter) {
+                Ok(is_reached) => {
+                    let has_moment = is_reached || history.lasts(state.last().index, moment);
                     return Ok(has_moment.then_some(state));
                 }
+                // The base may come from a copy of the backup whose log objects are numbered differently.
+                Err(error @ ArchiveError::Broken { .. }) if state.last().index == base.name.point.index => {
+                    failure.get_or_insert(error);
+                }
+                Err(error @ ArchiveError::Broken { .. }) => {
+                    let later_break = failure.filter(|it| matches!(it, ArchiveError::Broken { .. }));
+                    return Err(later_break.unwrap_or(error));
+                }
+                Err(error) => return Err(error),
             }
         }
-        failure.map_or(Ok(None), |damage| Err(damage.into()))
+        failure.map_or(Ok(None), Err)
     }
 
     fn load<M: Machine>(
@@ -323,6 +339,7 @@ impl Archive {
         meter: &mut Meter<'_, '_>,
     ) -> Result<bool, ArchiveError> {
         let mut reading = self.reading(log.values());
+        let mut provenance = Provenance::new(ClusterId(state.cluster));
         // For a time, entries wait here until a point says that they are early enough.
         let mut waiting: Vec<Entry> = Vec::new();
         // The damage since the last sound object. The next sound one shows whether the state needs those entries.
@@ -339,7 +356,9 @@ impl Archive {
             expected = number + 1;
             meter.count(listed)?;
             let last = waiting.last().map_or(state.last(), |entry| entry.id);
-            let object = match or_damage(reading.next_as(LogObject::decode))?.map(|it| rest_after(it, last)) {
+            let read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
+            let read = read.and_then(|object| provenance.admit(&listed.name, object));
+            let object = match read.map(|it| rest_after(it, last)) {
                 Ok(Some(object)) => object,
                 Ok(None) => {
                     skipped.get_or_insert(Damage::new(&listed.name, NOT_CONTINUED));
@@ -384,8 +403,7 @@ impl Archive {
             until = until.max(object.as_of);
         }
         if let Some(damage) = skipped {
-            let reached = state.point;
-            return Err(ArchiveError::Broken { damage, reached });
+            return Err(state.stopped_by(damage));
         }
         Ok(match moment {
             Moment::Revision(revision) => state.revision() == revision,
@@ -443,6 +461,14 @@ impl<M: Machine> Replayed<M> {
             }),
             false => Ok(()),
         }
+    }
+
+    /// The error of a restore that cannot get past an object.
+    fn stopped_by(&self, damage: Damage) -> ArchiveError {
+        let reached = self.point;
+        damage
+            .key_error()
+            .unwrap_or(ArchiveError::Broken { damage, reached })
     }
 
     fn has_reached(&self, moment: Moment) -> bool {

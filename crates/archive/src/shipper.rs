@@ -19,6 +19,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{LogReader, StorageError};
 use quorate_raft::entry::weight_of;
@@ -55,6 +56,7 @@ pub(crate) struct Shipper {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) lineage: Lineage,
+    pub(crate) cluster: ClusterId,
     pub(crate) next: Cursor,
     /// The index of its last entry, and its last point.
     pub(crate) last: Index,
@@ -109,9 +111,27 @@ pub(crate) enum Shipment {
 }
 
 impl Head {
-    fn after(lineage: Lineage, number: u64, object: &LogObject) -> Self {
+    /// True if `object` is what a shipper with this head could have written next. The point has a time in milliseconds,
+    /// so this also tells apart two histories whose indexes and sizes coincide.
+    pub(crate) fn is_continued_by(&self, object: &LogObject) -> bool {
+        object.writer.cluster == self.cluster
+            && object.after == self.last
+            && object.bytes_before == self.next.bytes
+            && object.start == self.reached
+            && object.recent == self.recent.after(&object.entries)
+    }
+
+    /// True if the same objects continue both heads.
+    pub(crate) fn is_same_end(&self, other: &Self) -> bool {
+        let end = |head: &Self| (head.cluster, head.next, head.last, head.reached, head.recent);
+        end(self) == end(other)
+    }
+
+    /// The end of a lineage whose last object is this one.
+    pub(crate) fn after(lineage: Lineage, number: u64, object: &LogObject) -> Self {
         Self {
             lineage,
+            cluster: object.writer.cluster,
             next: Cursor {
                 object: number + 1,
                 bytes: object.bytes_through(),
@@ -135,10 +155,7 @@ impl Archive {
             (it.last(), it.recent, millis_of(it.as_of)) == (head.last, head.recent, millis_of(head.as_of))
         };
         Ok(self
-            .log_object(&Object {
-                name,
-                bytes: READ_BYTES,
-            })?
+            .log_object(&Object::unlisted(name, READ_BYTES))?
             .is_ok_and(is_same))
     }
 }

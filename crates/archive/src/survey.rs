@@ -1,15 +1,16 @@
 //! Finds out which spans of history an archive can restore, from its listings or by reading every object.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::SystemTime;
 
 use quorate_raft::Index;
 
 use crate::archive::{Archive, Base, LogListing, Meter, Tip, Watch, bytes_of};
-use crate::error::{ArchiveError, Damage, or_damage};
+use crate::error::{ArchiveError, Damage, or_unreadable};
 use crate::names::{Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER};
 use crate::objects::{LogObject, Point};
+use crate::provenance::Provenance;
 
 /// What an archive can restore, and what it has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,7 +18,8 @@ use crate::objects::{LogObject, Point};
 pub struct Survey {
     /// The spans that can be restored, the oldest first.
     pub spans: Vec<Span>,
-    /// The objects that are damaged or missing. Of several missing ones in a row, the first is named.
+    /// The objects that are damaged or missing. Of several missing ones in a row, the first is named. Of the objects
+    /// that the given keys cannot decrypt, one in each lineage is named.
     pub damage: Vec<Damage>,
     /// The spans that this damage costs, and the lineages that have entries and no base.
     pub losses: Vec<Loss>,
@@ -68,6 +70,8 @@ struct Contents {
     /// The finished bases, each with whether it is sound.
     bases: Vec<(Base, bool)>,
     log: LogListing,
+    /// The entries in each log object. Only a verification knows them.
+    extents: BTreeMap<u64, Extent>,
     /// The number after that of the last log object, damaged or not.
     end: u64,
     /// The last entry of the log, and the last time at which that was the latest.
@@ -77,11 +81,45 @@ struct Contents {
     damage: Vec<Damage>,
 }
 
+/// The range of entries in a log object.
+#[derive(Clone, Copy)]
+struct Extent {
+    after: Index,
+    last: Index,
+    reached: Point,
+}
+
+impl Contents {
+    /// Follows consecutive log objects from the number `from`, and advances `last` and `point` over those that were read.
+    /// Returns the number of the first object that is missing or skips entries.
+    fn follow(&mut self, from: u64, last: &mut Index, point: &mut Point) -> u64 {
+        let mut number = from;
+        while let Some(listed) = self.log.get(&number) {
+            if let Some(extent) = self.extents.get(&number) {
+                if extent.after > *last {
+                    // The object stays in the log, because it may continue a later base.
+                    self.damage.push(Damage::new(
+                        &listed.name,
+                        "does not continue the object before it",
+                    ));
+                    break;
+                }
+                *last = extent.last.max(*last);
+                if extent.reached.index > point.index {
+                    *point = extent.reached;
+                }
+            }
+            number += 1;
+        }
+        number
+    }
+}
+
 impl Archive {
     /// Finds the spans from the names of the objects, and reads only a few. It finds missing objects, but not all damage.
     ///
     /// # Errors
-    /// If the bucket fails, or the key is wrong.
+    /// If the bucket fails, or the keys decrypt nothing that can be restored.
     pub fn list(&self) -> Result<Survey, ArchiveError> {
         self.list_of(&self.lineages()?)
     }
@@ -97,6 +135,10 @@ impl Archive {
     /// As [`Self::list`], and if `watch` stops it. Damage is no error.
     pub fn verify(&self, watch: &mut Watch<'_>) -> Result<Survey, ArchiveError> {
         let (mut all, survey) = self.contents(&self.lineages()?)?;
+        if all.iter().all(|contents| contents.tip.is_none()) {
+            // Report a wrong key file before downloading the whole backup.
+            self.list()?;
+        }
         let mut meter = Meter::new(survey.bytes, watch);
         for contents in &mut all {
             self.read_all(contents, &mut meter)?;
@@ -142,6 +184,7 @@ impl Archive {
                 tip: tip.and_then(Tip::object).map(|it| (it.last(), it.as_of)),
                 bases,
                 log,
+                extents: BTreeMap::new(),
                 end,
                 lacks_base,
                 damage,
@@ -151,28 +194,38 @@ impl Archive {
     }
 
     fn read_all(&self, contents: &mut Contents, meter: &mut Meter<'_, '_>) -> Result<(), ArchiveError> {
+        // The cluster of each readable base, by the number of its first log object.
+        let mut starts = BTreeMap::new();
         for (base, is_sound) in &mut contents.bases {
-            let read = self
-                .base_end(base)
-                .and_then(|_| self.read_parts(base, |object, _| meter.count(object)));
-            if let Err(damage) = or_damage(read)? {
+            let read = self.base_end(base).and_then(|end| {
+                self.read_parts(base, |object, _| meter.count(object))?;
+                starts.insert(base.name.log.object, end.cluster);
+                Ok(())
+            });
+            if let Err(damage) = or_unreadable(base.label(), read)? {
                 *is_sound = false;
                 contents.damage.push(damage);
             }
         }
-        let (mut reading, mut previous) = (self.reading(contents.log.values()), None);
+        let mut reading = self.reading(contents.log.values());
+        let mut provenance = None;
         for (number, listed) in std::mem::take(&mut contents.log) {
-            let read = or_damage(reading.next_as(LogObject::decode))?.and_then(|object| match previous {
-                Some((before, last)) if before + 1 == number && last < object.after => Err(Damage::new(
-                    &listed.name,
-                    "does not continue the object before it",
-                )),
-                Some(_) | None => Ok(object.last()),
-            });
+            while let Some(start) = starts.first_entry().filter(|start| *start.key() <= number) {
+                provenance = Some(Provenance::new(start.remove()));
+            }
+            let mut read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
+            if let Some(provenance) = &mut provenance {
+                read = read.and_then(|object| provenance.admit(&listed.name, object));
+            }
             meter.count(&listed)?;
             match read {
-                Ok(last) => {
-                    previous = Some((number, last));
+                Ok(object) => {
+                    let extent = Extent {
+                        after: object.after,
+                        last: object.last(),
+                        reached: object.reached(),
+                    };
+                    contents.extents.insert(number, extent);
                     contents.log.insert(number, listed);
                 }
                 Err(damage) => contents.damage.push(damage),
@@ -205,7 +258,16 @@ impl Archive {
     fn survey(&self, all: Vec<Contents>, mut survey: Survey) -> Result<Survey, ArchiveError> {
         for mut contents in all {
             self.add_spans(&mut contents, &mut survey)?;
-            survey.damage.append(&mut contents.damage);
+            // One missing key can affect thousands of objects.
+            let (locked, damaged): (Vec<_>, Vec<_>) =
+                contents.damage.into_iter().partition(Damage::is_key_mismatch);
+            survey.damage.extend(damaged);
+            survey.damage.extend(locked.into_iter().take(1));
+        }
+        if survey.spans.is_empty()
+            && let Some(error) = survey.damage.iter().find_map(Damage::key_error)
+        {
+            return Err(error);
         }
         for (earlier, later) in survey.spans.iter().zip(survey.spans.iter().skip(1)) {
             let is_apart = match earlier.cluster == later.cluster {
@@ -222,6 +284,7 @@ impl Archive {
             }
         }
         survey.damage.sort_by(|a, b| a.object.cmp(&b.object));
+        survey.damage.dedup();
         Ok(survey)
     }
 
@@ -243,7 +306,7 @@ impl Archive {
                 }
                 continue;
             }
-            let cluster = match or_damage(self.base_end(base))? {
+            let cluster = match or_unreadable(base.label(), self.base_end(base))? {
                 Ok(end) => end.cluster.0,
                 Err(damage) => {
                     contents.damage.push(damage);
@@ -303,9 +366,7 @@ impl Archive {
     ) -> Result<(u64, Point, SystemTime), ArchiveError> {
         let (mut last, mut point, mut until) = (base.index, base, base.time);
         loop {
-            let run = from..(from..NUMBER_LIMIT)
-                .find(|number| !contents.log.contains_key(number))
-                .unwrap_or(from);
+            let run = from..contents.follow(from, &mut last, &mut point);
             let mut end = from;
             if let Some((number, object)) = self.first_sound(run.rev(), contents)? {
                 (end, last) = (number + 1, last.max(object.last()));
@@ -337,7 +398,8 @@ impl Archive {
         contents: &mut Contents,
     ) -> Result<Option<(u64, LogObject)>, ArchiveError> {
         for number in numbers {
-            match self.log_object(&contents.log[&number])? {
+            let listed = &contents.log[&number];
+            match or_unreadable(&listed.name, self.reading([listed]).next_as(LogObject::decode))? {
                 Ok(object) => return Ok(Some((number, object))),
                 Err(damage) => {
                     contents.log.remove(&number);

@@ -11,11 +11,13 @@ use quorate_node::health::{BackupReport, Cause, Effect, Finding, Span, Verdict};
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{EntryId, Index, NodeId, Status, Term};
 
+use crate::agreement::{Agreement, BackupSettings};
 use crate::check::Check;
 use crate::error::ArchiveError;
 use crate::objects::distance;
 use crate::shipper::{Head, Shipper};
 use crate::timeline::Timeline;
+use crate::verifier::VerifiedBackup;
 
 /// One member's knowledge of the backup.
 #[derive(Debug)]
@@ -26,6 +28,10 @@ pub(crate) struct Tracker {
     pub(crate) predecessor: Option<Predecessor>,
     /// The reason why this member, as a follower, does not find the backup at its path.
     pub(crate) unseen: Option<ArchiveError>,
+    /// The other members' settings.
+    pub(crate) agreement: Agreement,
+    /// The objects that the current or the previous leader has verified.
+    pub(crate) verified: Option<VerifiedBackup>,
     /// An early entry of the present term. A new leader ships nothing until it has applied this entry.
     inherited: EntryId,
     url: String,
@@ -57,11 +63,18 @@ pub(crate) enum Task {
 
 impl Tracker {
     /// The tracker of a member that does not lead.
-    pub(crate) fn new(url: String, timeline: Timeline, predecessor: Option<Predecessor>) -> Self {
+    pub(crate) fn new(
+        url: String,
+        settings: BackupSettings,
+        timeline: Timeline,
+        predecessor: Option<Predecessor>,
+    ) -> Self {
         Self {
             timeline,
             predecessor,
             unseen: None,
+            agreement: Agreement::new(Self::place(&url), settings),
+            verified: None,
             inherited: EntryId::ZERO,
             url,
             leading: None,
@@ -147,6 +160,9 @@ impl Tracker {
         };
         let since = leading.errors[number].take().map_or(now, |(_, since)| since);
         leading.errors[number] = error.map(|error| (error, since));
+        if let Some(check) = &leading.check {
+            self.verified = check.verified;
+        }
         match (&leading.check, leading.head) {
             (Some(check), Some(head)) if check.covers(&head, now) => self.timeline.note_safe(head.last, now),
             (Some(check), _) if check.base.is_none() => {
@@ -163,6 +179,11 @@ impl Tracker {
             place: Some(Self::place(&self.url)),
             lag: self.timeline.lag(now),
             predecessor: self.predecessor,
+            retention_seconds: Some(self.agreement.own.retention_seconds),
+            key: self.agreement.own.key,
+            auto_restore: self.agreement.own.auto_restore,
+            verified_objects: self.verified.map_or(0, |it| it.log_objects),
+            verified_digest: self.verified.map(|it| it.digest),
         }
     }
 
@@ -179,6 +200,10 @@ impl Tracker {
             self.predecessor = self.predecessor.or(member.backup.predecessor);
             if leader == Some(*node) {
                 self.timeline.note_safe(member.archived_index, now);
+                self.verified = member.backup.verified_digest.map(|digest| VerifiedBackup {
+                    log_objects: member.backup.verified_objects,
+                    digest,
+                });
             }
             // A member that is new, or that was down, has not seen the oldest of the writes.
             if leader == Some(*node) || member.archived_index == self.timeline.safe() {
@@ -210,7 +235,12 @@ impl Tracker {
         let finding = |(cause, detail): (_, Option<String>)| {
             Some(Finding::new(verdict.node, cause, Effect::Warning, detail?))
         };
-        details.into_iter().filter_map(finding).collect()
+        let mut findings = Vec::from_iter(details.into_iter().filter_map(finding));
+        // A member has one finding for each cause, and a failing backup is the more urgent one.
+        if self.leading.is_some() && findings.iter().all(|it| it.cause != Cause::BackupBehind) {
+            findings.extend(self.agreement.finding(verdict.node));
+        }
+        findings
     }
 
     /// The reason why writes do not reach the backup, if they do not.
@@ -247,6 +277,7 @@ impl Tracker {
             ));
         };
         let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
+        let is_verifying = leading.head.is_some() && leading.check.as_ref().is_none_or(Check::is_verifying);
         let failure = leading
             .errors
             .iter()
@@ -258,6 +289,7 @@ impl Tracker {
                 let verb = ["write", "check", "renew or expire"][if has_base { task } else { SHIP }];
                 Some(format!("cannot {verb} the backup: {error}"))
             }
+            (None, Some(late)) if is_verifying => Some(format!("{late}: it is still verifying {}", self.url)),
             (None, Some(late)) if has_base => Some(format!("{late}: {} is too slow", self.url)),
             (None, Some(late)) => Some(format!("{late}: it is still writing a full copy to {}", self.url)),
             (_, None) => None,

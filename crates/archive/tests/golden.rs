@@ -170,7 +170,7 @@ impl Bucket for Files {
             let bytes = path.metadata().unwrap().len();
             match path.is_dir() {
                 true => listing.folders.push(name),
-                false => listing.objects.push(Object { name, bytes }),
+                false => listing.objects.push(Object::unlisted(name, bytes)),
             }
         }
         Ok(listing)

@@ -8,8 +8,9 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
+use std::sync::Once;
 
-use quorate_archive::Creation;
+use quorate_archive::{Creation, Object};
 
 /// Creates a folder in one that exists, unless it is there.
 pub(crate) fn create_folder(root: &Path, folder: &Path) -> io::Result<()> {
@@ -58,6 +59,29 @@ pub(crate) fn create(root: &Path, name: &str, bytes: &[u8]) -> io::Result<Creati
     }
 }
 
+/// Sets the versions of listed objects, and leaves out those that have been deleted since.
+///
+/// Copying tools preserve the modification time, but cannot set the change time. The inode number is left out, because
+/// some network and FUSE file systems do not keep it stable.
+pub(crate) fn with_versions(root: &Path, objects: Vec<Object>) -> io::Result<Vec<Object>> {
+    let mut present = Vec::with_capacity(objects.len());
+    for object in objects {
+        let file = match fs::metadata(root.join(&object.name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            file => file?,
+        };
+        let version = format!(
+            "{}.{} {}.{}",
+            file.mtime(),
+            file.mtime_nsec(),
+            file.ctime(),
+            file.ctime_nsec()
+        );
+        present.push(Object { version, ..object });
+    }
+    Ok(present)
+}
+
 fn write_new(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
@@ -77,18 +101,55 @@ fn rename_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Opens a new file or folder to the root's group and to all others, if they may write to the root.
+///
+/// If that fails, the file stays private and the process logs one warning. Failing the write would leave a cluster whose
+/// members all run as one user without a backup.
 fn share(root: &Path, file: &File, bits: u32) -> io::Result<()> {
-    let (root, mut mode) = (fs::metadata(root)?, 0o700);
+    static WARNING: Once = Once::new();
+    let folder = fs::metadata(root)?;
     // In a folder such as /tmp, everyone writes and nobody is trusted.
-    let writers = if root.mode() & STICKY == 0 { root.mode() } else { 0 };
-    if writers & 0o002 != 0 {
-        mode = 0o777;
-    } else if writers & 0o020 != 0 && fchown(file, None, Some(root.gid())).is_ok() {
-        mode = 0o770;
+    let writers = if folder.mode() & STICKY == 0 {
+        folder.mode()
+    } else {
+        0
+    };
+    let shared = if writers & 0o002 != 0 {
+        set_mode(file, bits)
+    } else if writers & 0o020 != 0 {
+        set_group(file, folder.gid()).and_then(|()| set_mode(file, 0o770 & bits))
+    } else {
+        // It was created private.
+        Ok(())
+    };
+    if let Err(error) = shared {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                directory = %root.display(),
+                group = folder.gid(),
+                %error,
+                "cannot share backup files with the directory's group, so other users cannot continue or restore the \
+                 backup: add this user to the group, allow the fchown and fchmod system calls, and run `chgrp -R` and \
+                 `chmod -R g+rwX` on the directory"
+            );
+        });
     }
-    // Some file systems have one mode for all files.
-    let _ = file.set_permissions(Permissions::from_mode(mode & bits));
     Ok(())
+}
+
+fn set_group(file: &File, group: u32) -> io::Result<()> {
+    // A system call filter may refuse `fchown` even if it would change nothing.
+    if file.metadata()?.gid() == group {
+        return Ok(());
+    }
+    fchown(file, None, Some(group))
+}
+
+fn set_mode(file: &File, mode: u32) -> io::Result<()> {
+    match file.set_permissions(Permissions::from_mode(mode)) {
+        // Some file systems have one mode for all files.
+        Err(_) if file.metadata()?.mode() & mode == mode => Ok(()),
+        outcome => outcome,
+    }
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

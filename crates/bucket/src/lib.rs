@@ -13,6 +13,7 @@
 mod folder;
 mod location;
 mod problem;
+mod temporary;
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -180,7 +181,10 @@ impl Store {
                 .await
             {
                 Ok(_) => Ok(Creation::Created),
-                Err(Error::AlreadyExists { .. }) => Ok(Creation::Exists),
+                // `object_store` reports every status 409 in this way, including conflicts that stored nothing.
+                Err(error @ Error::AlreadyExists { .. }) if !problem::has_temporary_code(&error) => {
+                    Ok(Creation::Exists)
+                }
                 Err(error) => {
                     // A bucket with Object Lock demands a checksum, and some imitations of S3 refuse one.
                     if error.to_string().contains("Object Lock")
@@ -259,15 +263,26 @@ impl Bucket for Store {
         let listed = self.block_on(self.request(LISTING_BYTES, list))?;
         let object = |found: &object_store::ObjectMeta| {
             let (name, bytes) = (self.name(&found.location)?, found.size);
-            Some(Object { name, bytes })
+            let tag = found.e_tag.as_deref().unwrap_or_default();
+            let version = format!("{tag} {}", found.last_modified.timestamp_micros());
+            Some(Object { name, bytes, version })
         };
+        let mut objects = Vec::from_iter(listed.objects.iter().filter_map(object));
+        if self.is_file_system() && !objects.is_empty() {
+            let read_versions = async || {
+                let objects = objects.clone();
+                self.in_folder(move |root| folder::with_versions(root, objects))
+                    .await
+            };
+            objects = self.block_on(self.request(LISTING_BYTES, read_versions))?;
+        }
         Ok(Listing {
             folders: listed
                 .common_prefixes
                 .iter()
                 .filter_map(|path| self.name(path))
                 .collect(),
-            objects: listed.objects.iter().filter_map(object).collect(),
+            objects,
         })
     }
 
@@ -358,7 +373,7 @@ mod tests {
         assert_eq!(store.list("").unwrap().folders, ["a"]);
         let mut objects = store.list("a/b").unwrap().objects;
         let (name, bytes) = ("a/missing".to_owned(), 0);
-        objects.push(Object { name, bytes });
+        objects.push(Object::unlisted(name, bytes));
         assert_eq!(store.read(&objects).unwrap(), [Some("first".into()), None]);
         store
             .delete(&["a/b/c".to_owned(), "a/missing".to_owned()])

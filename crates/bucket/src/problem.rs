@@ -11,6 +11,7 @@ use object_store::Error;
 use quorate_archive::BucketError;
 
 use crate::location::{Cloud, Location, LocationKind};
+use crate::temporary::{CODES, is_temporary_code, is_temporary_status};
 
 pub(crate) fn lasting(problem: String) -> BucketError {
     BucketError {
@@ -82,29 +83,59 @@ pub(crate) fn of_call(location: &Location, error: &Error) -> BucketError {
     }
 }
 
+/// True if the service's code in this error asks for a retry.
+pub(crate) fn has_temporary_code(error: &Error) -> bool {
+    code_of(&error.to_string()).is_some_and(is_temporary_code)
+}
+
 fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io::Error>) -> BucketError {
-    let (credentials, endpoint) = (cloud.credentials(), cloud.endpoint());
-    let status = text
-        .split_once("status code: ")
-        .and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
+    // For one key of a batch deletion, Azure gives a status in place of a code.
+    let status = status_after("status code: ", text).or_else(|| status_after("(code: ", text));
     let code = code_of(text);
-    let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
     // Without credentials in the environment, the machine's own identity is asked for, at one of these.
     if ["169.254.", "metadata.google.internal"]
         .iter()
         .any(|host| text.contains(&format!("//{host}")))
     {
-        return lasting(format!(
-            "there are no credentials for {location}: set {credentials}"
+        // That service may be throttled or restarting when a token is renewed in the middle of a restore. Azure's
+        // answers 404 or 410 during an update.
+        let is_temporary = status.is_none_or(|it| is_temporary_status(it) || matches!(it, 404 | 410));
+        return BucketError {
+            problem: format!(
+                "there are no credentials for {location}: set {}",
+                cloud.credentials()
+            ),
+            is_lasting: !is_temporary,
+        };
+    }
+    let has_temporary_status = status.is_some_and(is_temporary_status);
+    if code.is_some_and(is_temporary_code) || has_temporary_status && code.and_then(cause_of).is_none() {
+        let answer = status.map_or("a temporary error".to_owned(), |status| {
+            format!("status {status}")
+        });
+        let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
+        return passing(format!(
+            "{location} answers with {answer}{said}: check the service"
         ));
     }
+    let mut error = of_failure(location, cloud, text, system);
+    // For example, a quota on the request rate comes with status 429.
+    error.is_lasting &= !has_temporary_status;
+    error
+}
+
+/// Finds the cause of a failure that is not just a busy service.
+fn of_failure(location: &Location, cloud: Cloud, text: &str, system: Option<&io::Error>) -> BucketError {
+    let (credentials, endpoint) = (cloud.credentials(), cloud.endpoint());
+    let status = status_after("status code: ", text);
+    let code = code_of(text);
+    let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
     // Azure tells a wrong clock, and its emulator a wrong key, only in words.
     let meant = match text.contains("Request date header too") {
         true => Some(SKEWED),
         false => code.filter(|_| !text.contains("failed to authenticate")),
     };
-    let is_meant = |(words, _): &&(&str, _)| meant.is_some_and(|code| code.contains(words));
-    if let Some((_, cause)) = CAUSES.iter().find(is_meant) {
+    if let Some(cause) = meant.and_then(cause_of) {
         return lasting(format!("{location} refuses requests{said}, because {cause}"));
     }
     match (status, system) {
@@ -122,22 +153,15 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
         _ if text.contains("invalid peer certificate") => lasting(format!(
             "the certificate of {location} is for another name, or not valid now: check it, this machine's clock, and {endpoint}"
         )),
-        (None, _) if text.contains("(code: ") && !matches!(code, Some("InternalError" | "SlowDown")) => {
-            lasting(format!(
-                "{location} refuses to delete objects{said}: allow the credentials that, and check its locks and policies"
-            ))
-        }
+        (None, _) if text.contains("(code: ") => lasting(format!(
+            "{location} refuses to delete objects{said}: allow the credentials that, and check its locks and policies"
+        )),
         (Some(401 | 403), _) => lasting(format!(
             "{location} refuses the credentials{said}: check {credentials}, and that they may list, read, create and delete objects there"
         )),
         (Some(404), _) => lasting(format!(
             "the bucket of {location} does not exist{said}: create it, or correct the URL"
         )),
-        (Some(status), _) if matches!(status, 408 | 429 | 500..) || code == Some("RequestTimeout") => {
-            passing(format!(
-                "{location} answers with status {status}{said}: check the service"
-            ))
-        }
         (Some(status), _) if code.is_some_and(|code| !WRONG_PLACE.contains(&code)) => lasting(format!(
             "{location} answers with status {status}{said}: look that code up in the service's manual"
         )),
@@ -156,6 +180,15 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
     }
 }
 
+fn status_after(label: &str, text: &str) -> Option<u16> {
+    text.split_once(label)?.1.get(..3)?.parse().ok()
+}
+
+fn cause_of(code: &str) -> Option<&'static str> {
+    let (_, cause) = CAUSES.iter().find(|(words, _)| code.contains(words))?;
+    Some(cause)
+}
+
 /// The service's code for an error.
 fn code_of(text: &str) -> Option<&str> {
     let between = |(before, after)| Some(text.rsplit_once(before)?.1.split_once(after)?.0);
@@ -169,7 +202,8 @@ fn code_of(text: &str) -> Option<&str> {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphabetic() || byte == b'.')
     };
-    code.filter(is_word)
+    // Text with digits could be a secret, unless it is a known code.
+    code.filter(|code| is_word(code) || CODES.contains(code))
 }
 
 /// Parts of the clouds' codes for errors, each with its cause and its cure.
@@ -227,6 +261,30 @@ const WRONG_PLACE: [&str; 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn temporary_errors_are_retried_whatever_their_status() {
+        let location = "s3://b/f".parse().unwrap();
+        for (text, is_lasting) in [
+            ("status code: 400 <Code>KMS.ThrottlingException</Code>", false),
+            ("status code: 400 <Code>Md5Mismatch</Code>", false),
+            ("status code: 400 <Code>IDPCommunicationError</Code>", false),
+            ("status code: 409 <Code>OperationAborted</Code>", false),
+            ("status code: 429 <Code>QuotaExceeded</Code>", false),
+            ("status code: 500 <Code>KeyVaultInternalError</Code>", false),
+            ("failed for key a (code: ServiceUnavailable)", false),
+            ("failed for key a (code: 503)", false),
+            ("//metadata.google.internal status code: 503", false),
+            ("//metadata.google.internal status code: 403", true),
+            ("status code: 400 <Code>KMS.DisabledException</Code>", true),
+            ("status code: 403 <Code>QuotaExceeded</Code>", true),
+            ("failed for key a (code: AccessDenied)", true),
+            ("failed for key a (code: 409)", true),
+        ] {
+            let error = of_request(&location, Cloud::S3, text, None);
+            assert_eq!(error.is_lasting, is_lasting, "{text}: {error}");
+        }
+    }
 
     #[test]
     fn nothing_of_a_request_or_a_response_but_status_and_code_is_told() {

@@ -229,6 +229,8 @@ mutants! {
     M174 Snapshot "A cleanly stopped copy is accepted although newer data remains beside it.";
     M175 Snapshot "A directory with only its identity starts empty.";
     M176 Snapshot "A foreign file among the snapshots is taken for the node's own.";
+    M187 Backup "A log object that was verified is not read again after it is replaced.";
+    M188 Backup "A log object with a valid checksum is accepted even if it does not continue the previous one.";
 }
 
 impl fmt::Display for Mutant {

@@ -12,7 +12,7 @@ use quorate_ctl::{BackupQuery, UndoTarget, output};
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_server::Archived;
 use quorate_server::archive::{
-    Archive, ArchiveConfig, ArchiveError, Goal, Moment, Progress, Scratch, Survey, rfc3339,
+    Archive, ArchiveConfig, ArchiveError, Damage, Goal, Moment, Progress, Scratch, Survey, rfc3339,
 };
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
@@ -89,9 +89,14 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 .show(|archive| archive.verify(&mut watch(&AtomicBool::new(false))))
                 .await?;
             ensure!(
+                survey.damage.is_empty() || !survey.damage.iter().all(Damage::is_key_mismatch),
+                "a part of the backup needs another key, and only what is listed above was verified: add that key to the \
+                 key file, or delete the folder of an old lineage that you no longer need"
+            );
+            ensure!(
                 survey.damage.is_empty() && survey.losses.is_empty(),
-                "the backup is damaged, and only what is listed above can be restored: if the latest state is not, give the \
-                 cluster another folder"
+                "the backup is damaged, and only what is listed above can be restored: if the latest state is not, see \
+                 docs/3-run/backups.md#repairing-a-backup"
             );
             let until = survey.spans.last().ok_or(ArchiveError::Empty)?.until;
             ensure!(

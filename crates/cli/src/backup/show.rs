@@ -3,7 +3,7 @@
 use crate::snapshot::Output;
 use quorate_ctl::Table;
 use quorate_ctl::output::size;
-use quorate_server::archive::{Loss, Point, Span, Survey, rfc3339};
+use quorate_server::archive::{Damage, Loss, Point, Span, Survey, rfc3339};
 use serde_json::{Value, json};
 
 pub(super) fn survey(survey: &Survey, output: Output) -> String {
@@ -64,6 +64,9 @@ fn text(survey: &Survey) -> String {
     }
     if let Some(span) = survey.spans.last() {
         text += &format!("It was last known to be current at {}.\n", rfc3339(span.until));
+    }
+    if survey.damage.iter().any(Damage::is_key_mismatch) {
+        text += "To restore what was encrypted with another key, add that key to the key file.\n";
     }
     if !survey.damage.is_empty() && survey.losses.is_empty() {
         text += "No revision is lost, because other objects cover the damaged ones.\n";

@@ -145,7 +145,7 @@ causes! {
     /// A listed address leads to a member of another cluster.
     OtherCluster = "other_cluster", "The data of both clusters is kept. Look at the keys of each before you choose: either may have the only copy of the real data. Then stop the members of the cluster that you do not want, and move their directories away. If one was recovered from the other, a member of the old one that restarts waits until then.";
     /// The continuous backup cannot restore a part of the history.
-    BackupGap = "backup_gap", "`quorate backup verify` shows what can be restored. Find out what has deleted objects, or why the backup was out of reach for so long.";
+    BackupGap = "backup_gap", "`quorate backup verify` shows what can be restored. Find out what has deleted or replaced objects, or why the backup was out of reach for so long.";
     /// Two clusters write their histories to one continuous backup.
     BackupShared = "backup_shared", "Both are kept, and a restore asks which is meant. Stop the cluster that does not belong there or give it another folder, and delete the folder of its lineage.";
     /// A library's member hashes, encodes or fetches a large state.

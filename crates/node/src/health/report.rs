@@ -65,6 +65,16 @@ pub struct BackupReport {
     pub lag: Duration,
     /// The earlier cluster whose backup this cluster may take over.
     pub predecessor: Option<Predecessor>,
+    /// The member's retention. Releases before 0.2.2 report neither this field nor the following ones.
+    pub retention_seconds: Option<u64>,
+    /// The fingerprint of the key with which the member encrypts, if it has one.
+    pub key: Option<u32>,
+    /// True if the member has auto-restore turned on.
+    pub auto_restore: bool,
+    /// The number of log objects after the newest full backup that a leader has read and found restorable.
+    pub verified_objects: u64,
+    /// A hash of the names, sizes and versions of those objects and of that full backup.
+    pub verified_digest: Option<u64>,
 }
 
 /// What a member hears of another.
@@ -106,6 +116,11 @@ impl Report {
             can_rewind: self.program.is_some_and(|program| program.can_rewind),
             backup_place: self.backup.place,
             backup_lag: micros(self.backup.lag),
+            backup_retention_seconds: self.backup.retention_seconds,
+            backup_key: self.backup.key,
+            backup_auto_restore: self.backup.auto_restore,
+            backup_verified_objects: self.backup.verified_objects,
+            backup_verified_digest: self.backup.verified_digest,
             predecessor: self.backup.predecessor.map_or(Vec::new(), |it| {
                 let end = it.end.into_iter().flat_map(<[u64; 2]>::from);
                 std::iter::once(it.cluster.0).chain(end).collect()
@@ -165,6 +180,11 @@ impl Report {
             archived_index: Index(wire.archived_index),
             backup: BackupReport {
                 place: wire.backup_place,
+                retention_seconds: wire.backup_retention_seconds,
+                key: wire.backup_key,
+                auto_restore: wire.backup_auto_restore,
+                verified_objects: wire.backup_verified_objects,
+                verified_digest: wire.backup_verified_digest,
                 lag: Duration::from_micros(wire.backup_lag),
                 predecessor: wire.predecessor.split_first().map(|(cluster, end)| Predecessor {
                     cluster: ClusterId(*cluster),
@@ -219,7 +239,17 @@ struct WireReport {
     /// The id of the cluster, and the two numbers of its end if it has one.
     #[prost(uint64, repeated, tag = "20")]
     predecessor: Vec<u64>,
-    #[prost(message, optional, tag = "30")]
+    #[prost(uint64, optional, tag = "21")]
+    backup_retention_seconds: Option<u64>,
+    #[prost(fixed32, optional, tag = "22")]
+    backup_key: Option<u32>,
+    #[prost(bool, tag = "23")]
+    backup_auto_restore: bool,
+    #[prost(uint64, tag = "24")]
+    backup_verified_objects: u64,
+    #[prost(fixed64, optional, tag = "25")]
+    backup_verified_digest: Option<u64>,
+    #[prost(message, optional, tag = "26")]
     disk_space: Option<WireDiskSpace>,
 }
 

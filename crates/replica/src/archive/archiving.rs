@@ -46,6 +46,7 @@ impl Archiving {
             archive: Archive::new(Arc::clone(&store) as _, keys),
             url: url.clone(),
             policy: Policy::keeping(settings.retention),
+            auto_restore: settings.auto_restore,
             identity,
             kind,
             disk: Arc::clone(disk),

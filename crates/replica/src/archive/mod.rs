@@ -78,7 +78,7 @@ impl ArchiveConfig {
     }
 
     /// Sets the time for which every moment can be restored: 7 days by default, and 2 seconds at least. The latest state
-    /// never expires.
+    /// never expires, and nothing expires while the members' settings differ.
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
         self.retention = retention.max(Duration::from_secs(2));

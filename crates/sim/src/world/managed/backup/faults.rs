@@ -18,6 +18,9 @@ impl World {
         shared.lock().now = now;
         shared.lock().land();
         self.judge_changes()?;
+        if super::relocation::is_planned(self.seed, self.scenario) && self.keyspace.is_none() {
+            self.begin_relocation();
+        }
         // Each run has some kinds of trouble, so that most of them keep the promises that harm ends.
         let kind = rng.below(8);
         let is_drawn = Rng::new(self.seed ^ kind << 48, Stream::Bucket).chance(Chance::percent(40));
@@ -44,6 +47,7 @@ impl World {
     /// Ends all faults of the bucket.
     pub(in crate::world::managed) fn mend_bucket(&mut self) {
         self.swap_back();
+        self.finish_relocation();
         let mut store = self.managed.bucket.store.lock();
         (store.failures, store.outage.0) = (Chance::NEVER, self.schedule.now());
     }

@@ -11,7 +11,6 @@ use quorate_node::health::{Cause, Finding, Verdict};
 use quorate_raft::{Index, NodeId, RoleKind, Status, Term};
 
 use super::super::{Checked, HealingMark, World, machine};
-use super::RETENTION;
 use super::restores::Restored;
 use super::store::{Change, log_number};
 use crate::clock::FIRST_DAY;
@@ -33,7 +32,6 @@ pub(super) struct Ledger {
     filled: Option<Time>,
     /// The last time at which a fault or the person has changed the bucket.
     pub(super) harmed_at: Option<Time>,
-    pub(super) harmed: BTreeSet<String>,
     pub(super) is_swapped: bool,
     /// The time at which each cluster that may continue another one's backup was made, and whether from that backup.
     pub(super) heirs: BTreeMap<ClusterId, (Time, bool)>,
@@ -129,7 +127,6 @@ impl World {
         self.reach(mark);
         self.note(format!("{} {name}", HealingMark::NAMES[mark as usize]));
         let (now, ledger) = (self.now(), &mut self.managed.bucket.ledger);
-        ledger.harmed.insert(name.to_owned());
         (ledger.harmed_at, ledger.filled) = (Some(now), None);
         self.note_contents();
     }
@@ -287,17 +284,40 @@ impl World {
             .last()
             .zip(led)
             .map(|((_, write), led)| write.applied.max(led));
-        // Only `verify` finds damage in an object that was read back before.
-        let is_refused = bucket.ledger.restorable.iter().all(BTreeSet::is_empty);
-        let is_hidden = is_refused
-            && bucket.ledger.harmed.iter().any(|it| {
-                bucket.store.lock().places[0]
-                    .objects
-                    .get(it)
-                    .is_some_and(|(_, made)| *made <= harmed)
-            });
+        let is_hidden = self.has_hidden_damage();
         has_finding.then(|| self.reach(HealingMark::LossReported));
         has_finding || is_hidden || since.is_none_or(|since| self.now() < since + NOTICED_WITHIN)
+    }
+
+    /// True if a flipped bit may be why a restore fails. Only `verify` finds that in an object that was read back before.
+    fn has_hidden_damage(&self) -> bool {
+        let bucket = &self.managed.bucket;
+        let place = &bucket.store.lock().places[0];
+        let is_still_rotten = |name: &String| {
+            let object = place.objects.get(name);
+            object.is_some_and(|(_, made)| Some(*made) <= bucket.ledger.harmed_at)
+        };
+        let is_refused = bucket.ledger.restorable.iter().all(BTreeSet::is_empty);
+        is_refused && place.rotten.iter().any(is_still_rotten)
+    }
+
+    /// Long after the last fault, a backup that is reported as current can be restored, even if the cluster is idle.
+    fn judge_repair(&mut self, leader: usize, safe: Index) -> Checked {
+        let applier = &self.running(machine(leader)).apply.applier;
+        let state = applier.machine().machine().state().value();
+        let newest = self
+            .managed
+            .bucket
+            .ledger
+            .history(state)
+            .find(|(_, write)| write.index <= safe);
+        let Some((claimed, write)) = newest else {
+            return Ok(());
+        };
+        let is_true = self.can_restore(claimed)? || self.has_hidden_damage();
+        ServiceRule::SafeMeansRestorable.require_of(leader, is_true, || {
+            format!("still calls {safe} safe after the faults, and a restore lacks {write:?}")
+        })
     }
 
     /// True once the backup has caught up with a cluster that has been whole since `since`, and has let old bases go.
@@ -317,6 +337,7 @@ impl World {
         } else if now < since + CAUGHT_UP_WITHIN {
             return Ok(false);
         } else if is_whole {
+            self.judge_repair(leader, safe)?;
             self.judge_bases(cluster)?;
             return self.judge_bucket().map(|()| true);
         }
@@ -347,7 +368,8 @@ impl World {
     /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
     fn judge_bases(&self, cluster: ClusterId) -> Checked {
         let (ledger, store) = (&self.managed.bucket.ledger, self.managed.bucket.store.lock());
-        let (place, is_old) = (&store.places[0], |made: Time| made + 2 * RETENTION < self.now());
+        let retention = self.managed.bucket.policy.retention;
+        let (place, is_old) = (&store.places[0], |made: Time| made + 2 * retention < self.now());
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
         let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && self.now() < *heard + LEASE;
         let is_alive = !is_plain || place.owners.values().any(is_heard);

@@ -3,15 +3,18 @@
 //! ```text
 //! store      the bucket
 //! faults     what happens to it, and the other clusters that a person points at it
+//! relocation a move of the backup that replaces objects
 //! judge      what must be true of each verdict, each change of the bucket, and the end of a run
 //! restores   what must be true of each restore and survey
 //! ```
 //!
 //! A step of a loop takes no time, and the next one waits as long as its calls would have taken. Steps of other loops run
 //! between its calls. The retention is 20 seconds, and all intervals follow from that as in production.
+//! Runs that move the backup keep it for an hour, because frequent bases would hide a broken log.
 
 mod faults;
 mod judge;
+mod relocation;
 mod restores;
 mod store;
 
@@ -49,6 +52,7 @@ pub(super) struct Bucket {
     /// The steps of how many loops in a hundred other steps interrupt.
     interleaving: Chance,
     ledger: Ledger,
+    relocation: Option<relocation::Relocation>,
     rng: Rng,
 }
 
@@ -116,10 +120,16 @@ impl Bucket {
             policy: Policy {
                 object_bytes: *rng.pick(&[200, 4_000, 1 << 20]) * if has_records(seed) { 20 } else { 1 },
                 base_after_bytes: *rng.pick(&[1, 1 << 20]),
+                retention: if relocation::is_planned(seed, scenario) {
+                    Duration::from_secs(3600)
+                } else {
+                    RETENTION
+                },
                 ..Policy::keeping(RETENTION)
             },
             interleaving: Chance::percent(*rng.pick(&[0, 20, 80])),
             ledger: Ledger::default(),
+            relocation: None,
             rng,
         }
     }
@@ -177,6 +187,7 @@ impl World {
             } else {
                 bucket.policy
             },
+            auto_restore: bucket.with_data == Backup::Restorable,
             identity,
             kind: None,
             disk: self.servers[&node].shared_disk(),
@@ -234,6 +245,7 @@ impl World {
         let applied = node.apply.applier.applied().index;
         let now = self.now();
         self.after(TICK, host, Local::Archive);
+        self.continue_relocation();
         loops.archiver.note_applied(applied, applied.0);
         self.make_backup_verdict(host, &loops, &status)?;
         let store = Arc::clone(&self.managed.bucket.store);

@@ -46,6 +46,8 @@ pub(super) struct BucketContents {
     pub(super) folders: BTreeSet<String>,
     /// The cluster that has begun each lineage, and the time at which it last added to its log.
     pub(super) owners: BTreeMap<u64, (ClusterId, Time)>,
+    /// The objects in which a bit has flipped, which no listing shows.
+    pub(super) rotten: BTreeSet<String>,
     /// The objects whose creation has timed out, and may still take effect.
     late: Vec<(String, Bytes, ClusterId)>,
 }
@@ -105,12 +107,16 @@ impl Store {
 
     /// Deletes an object, flips one of its bits, or cuts it short.
     pub(super) fn harm(&mut self, name: &str) {
-        let (objects, rng) = (&mut self.places[0].objects, &mut self.rng);
+        let BucketContents { objects, rotten, .. } = &mut self.places[0];
+        let rng = &mut self.rng;
         let (bytes, time) = objects.remove(name).expect("it was just listed");
         let mut bytes = bytes.to_vec();
         let at = rng.index(bytes.len().max(1));
         match (rng.below(4), bytes.get_mut(at)) {
-            (0, Some(byte)) => *byte = byte.wrapping_add(1 << rng.below(8)),
+            (0, Some(byte)) => {
+                *byte = byte.wrapping_add(1 << rng.below(8));
+                rotten.insert(name.to_owned());
+            }
             (1, _) => bytes.truncate(at),
             _ => return,
         }
@@ -188,12 +194,13 @@ impl Bucket for Client {
             let (place, mut listing) = (&store.places[self.place], Listing::default());
             let mut folders =
                 BTreeSet::from_iter(place.folders.iter().map(|it| &**it).filter(|_| folder.is_empty()));
-            for (name, (bytes, _)) in place.objects.iter().rev() {
+            for (name, (bytes, created)) in place.objects.iter().rev() {
                 match name.strip_prefix(prefix).map(|rest| rest.find('/')) {
                     Some(Some(end)) => _ = folders.insert(&name[..prefix.len() + end]),
                     Some(None) => listing.objects.push(Object {
                         name: name.clone(),
                         bytes: bytes.len() as u64,
+                        version: created.since(Time::START).as_nanos().to_string(),
                     }),
                     None => {}
                 }

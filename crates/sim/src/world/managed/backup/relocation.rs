@@ -1,0 +1,108 @@
+//! The fault that replaces objects: an operator moves the backup while the cluster runs.
+//!
+//! The operator copies the backup, points the cluster at the copy, and copies again to pick up the rest. By then both
+//! locations have log objects with the same numbers, so the second copy replaces objects with others that are valid too.
+
+use std::time::Duration;
+
+use super::super::{HealingMark, World};
+use super::store::BucketContents;
+use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
+use crate::schedule::Time;
+
+/// A move that is in progress.
+pub(super) struct Relocation {
+    next: Step,
+    due: Time,
+    /// The location that the cluster is not using.
+    other: BucketContents,
+}
+
+enum Step {
+    ChangeUrl,
+    CopyAgain,
+}
+
+/// True if the operator moves the backup in this run.
+pub(super) fn is_planned(seed: u64, scenario: Scenario) -> bool {
+    scenario == Scenario::Backup && Rng::new(seed ^ (9 << 48), Stream::Bucket).chance(Chance::percent(15))
+}
+
+impl World {
+    /// Makes the first copy, unless a move is in progress.
+    pub(super) fn begin_relocation(&mut self) {
+        if self.managed.bucket.relocation.is_none() {
+            self.note("the operator copies the backup".to_owned());
+            let copy = self.managed.bucket.store.lock().places[0].clone();
+            self.schedule_relocation(Step::ChangeUrl, copy);
+        }
+    }
+
+    /// Performs the next step of the move, if it is due.
+    pub(super) fn continue_relocation(&mut self) {
+        let now = self.now();
+        if let Some(relocation) = self.managed.bucket.relocation.take_if(|it| it.due <= now) {
+            self.relocate(relocation);
+        }
+    }
+
+    /// Performs the remaining steps at once.
+    pub(super) fn finish_relocation(&mut self) {
+        while let Some(relocation) = self.managed.bucket.relocation.take() {
+            self.relocate(relocation);
+        }
+    }
+
+    fn relocate(&mut self, relocation: Relocation) {
+        let Relocation { next, mut other, .. } = relocation;
+        let bucket = &self.managed.bucket;
+        let mut store = bucket.store.lock();
+        let used = &mut store.places[0];
+        // The checker knows one owner and one history for each lineage, so this fault does not mix two clusters.
+        let mut owners = used
+            .owners
+            .values()
+            .chain(other.owners.values())
+            .map(|(owner, _)| *owner);
+        let has_one_owner = owners
+            .next()
+            .is_some_and(|first| owners.all(|owner| owner == first));
+        if !has_one_owner || bucket.ledger.has_copy || bucket.ledger.is_swapped {
+            return;
+        }
+        used.owners = other
+            .owners
+            .clone()
+            .into_iter()
+            .chain(used.owners.clone())
+            .collect();
+        used.folders.extend(other.folders.iter().cloned());
+        used.rotten.extend(other.rotten.iter().cloned());
+        match next {
+            Step::ChangeUrl => {
+                std::mem::swap(&mut used.objects, &mut other.objects);
+                drop(store);
+                self.note_harm(HealingMark::BucketSwapped, "for its earlier copy");
+                self.schedule_relocation(Step::CopyAgain, other);
+            }
+            Step::CopyAgain => {
+                used.objects.extend(other.objects);
+                drop(store);
+                self.note_harm(
+                    HealingMark::ObjectHarmed,
+                    "by a second copy from the old location",
+                );
+            }
+        }
+    }
+
+    fn schedule_relocation(&mut self, next: Step, other: BucketContents) {
+        let longest = Duration::from_secs(match next {
+            Step::ChangeUrl => 6,
+            Step::CopyAgain => 25,
+        });
+        let due = self.now() + self.managed.bucket.rng.span(Duration::from_secs(2), longest);
+        self.managed.bucket.relocation = Some(Relocation { next, due, other });
+    }
+}
