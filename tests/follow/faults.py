@@ -108,15 +108,19 @@ def switch_under_faults(pair: Pair, chance: random.Random, count: int) -> str:
         switcher, outcomes = pair.tools.add("switch"), Counter[str]()
         with closing(Clients(pair)) as clients:
             clients.progress()
-            began = time.monotonic()
-            pair.switch()
-            usual = time.monotonic() - began
+            durations = {}
+            for target in ("new", "old"):
+                began = time.monotonic()
+                pair.switch()
+                durations[target] = time.monotonic() - began
             for kind in itertools.islice(itertools.cycle(KINDS), count):
                 # Each kind meets both directions.
                 if chance.random() < 0.3:
                     finish(pair)
                 pair.spawn(switcher, pair.words("switch", "--to", OTHER[pair.source]))
-                pair.tools.pause(chance.uniform(0, usual))
+                # A cutover from etcd ends with a long wait for the relays' leases. Most faults aim at the steps before it.
+                window = durations[OTHER[pair.source]] if chance.random() < 0.25 else durations["old"]
+                pair.tools.pause(chance.uniform(0, window))
                 harm(pair, kind, {"old": old, "new": new}, switcher, chance)
                 code = switcher.wait_for_exit()
                 outcomes["switched" if code == 0 else "refused" if code == 1 else "killed"] += 1

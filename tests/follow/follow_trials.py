@@ -17,6 +17,7 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path += [str(Path(__file__).resolve().parent.parent / folder) for folder in ("cluster", "healing")]
 
+from data_loss import DATA_LOSS_SCENARIOS
 from faults import switch_under_faults
 from launcher import temporary_folder
 from pairs import OTHER, Pair
@@ -63,7 +64,7 @@ def run(options: argparse.Namespace, folder: Path, name: str, members: int, tria
 
 
 def main() -> int:
-    situations = {situation.__name__: situation for situation in SITUATIONS}
+    situations = {situation.__name__: situation for situation in [*SITUATIONS, *DATA_LOSS_SCENARIOS]}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("quorate", type=Path, help="the program to test")
     parser.add_argument("old", type=Path, help="the program of the old cluster: etcd, with its tools beside it, or quorate")
@@ -77,7 +78,9 @@ def main() -> int:
     trials: list[tuple[str, int, Callable[[Pair], str | None]]] = []
     for seed in options.seeds if "faults" in options.only else []:
         trials.append((f"faults-{seed}", 3, partial(switch_under_faults, chance=random.Random(seed), count=options.faults)))
-    trials += [(name, 1, situations[name]) for name in options.only if name in situations]
+    for name in options.only:
+        if situation := situations.get(name):
+            trials.append((name, DATA_LOSS_SCENARIOS.get(situation, 1), situation))
     if "speed" in options.only:
         trials.append(("speed", 3, partial(speed, revisions=options.revisions)))
     with temporary_folder("follow") as folder, ThreadPoolExecutor(options.jobs) as pool:

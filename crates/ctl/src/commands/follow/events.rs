@@ -22,8 +22,6 @@ pub(super) struct Events<'a> {
     /// True if the last received revision may go on in the next message.
     is_fragment: bool,
     pub(super) next: i64,
-    /// The newest revision that the server has named.
-    pub(super) newest: i64,
 }
 
 impl<'a> Events<'a> {
@@ -49,7 +47,6 @@ impl<'a> Events<'a> {
             received: VecDeque::new(),
             is_fragment: false,
             next: first,
-            newest: 0,
         })
     }
 
@@ -73,7 +70,6 @@ impl<'a> Events<'a> {
                 };
                 return Err(transient!("{cluster} does not send revision {next}: {reason}"));
             }
-            self.newest = message.header.unwrap_or_default().revision;
             self.is_fragment = message.fragment;
             self.received
                 .extend(message.events.into_iter().filter_map(|event| event.kv));

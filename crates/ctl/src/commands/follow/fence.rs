@@ -1,12 +1,13 @@
 //! Closes the old cluster to clients, and opens it again.
 //!
 //! A Quorate gets a copy of the pairing. An etcd is closed in two steps. The alarm CORRUPT *freezes* it at once, with its
-//! leases. Then its users are closed and the alarm is lifted, so that the follower can write.
+//! leases. Then its users are closed. Once the relays' leases have expired, the alarm is lifted, so that the follower can write.
 //!
 //! Each alarm has the epoch that raised it in place of a member's id, so a late request cannot lift a later one.
 
 use super::cluster::Cluster;
 use super::problem::{Result, fatal, transient};
+use super::relay_lease;
 use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use quorate_etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use quorate_kv::follow::{Pairing, Side};
@@ -58,6 +59,10 @@ impl Cluster {
                 Side::New => users.closed(pairing.new_id),
             };
             self.apply(pairing.epoch, None, &users.changes(&goal)).await?;
+            if pairing.source() == Side::New {
+                // Only the alarm stops root. This delays no client, because the new cluster is already open.
+                relay_lease::wait_for_expiry().await;
+            }
         }
         self.unfreeze(pairing).await
     }

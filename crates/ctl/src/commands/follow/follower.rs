@@ -17,7 +17,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::select;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub(super) struct Follower<'a> {
     pub(super) pair: &'a Pair<'a>,
@@ -129,6 +129,10 @@ impl<'a> Follower<'a> {
         if phase == Phase::Draining || (phase == Phase::Preparing && !was_own) {
             phase = self.refuse(transient!("the follower was interrupted; try again"));
         }
+        if phase == Phase::Following {
+            // The stored lag may be hours old, and the first heartbeat would present it as current.
+            self.note("lag", self.measure_lag().await)?;
+        }
         loop {
             let entered = self.enter(phase).await?;
             let outcome = match phase {
@@ -155,7 +159,8 @@ impl<'a> Follower<'a> {
 
     /// Stops the writes, and exchanges source and target if the target gets all of them.
     async fn decide(&self) -> Result<Phase> {
-        // The relays let go of their clients first, which then wait instead of being refused.
+        // The relays let go of their clients first, which then wait instead of being refused. Safety does not depend
+        // on this pause: a relay that misses it is stopped by its lease.
         sleep(RELEASE_TIME).await;
         self.pairing.borrow_mut().is_closed = true;
         let entered = self.enter(Phase::Draining).await?;
@@ -196,7 +201,7 @@ impl<'a> Follower<'a> {
         let _ = self.pair.new.store(self.epoch(), last).await;
     }
 
-    /// Does work, and drops it as soon as another follower could take over.
+    /// Does work while publishing the lag, and drops it as soon as another follower could take over.
     async fn with_heartbeats(&self, mut sent: Instant, work: impl Future<Output = Result<()>>) -> Result<()> {
         let heartbeats = async {
             loop {
@@ -214,7 +219,20 @@ impl<'a> Follower<'a> {
             biased;
             outcome = heartbeats => outcome,
             outcome = Box::pin(work) => outcome,
+            problem = self.repeat("lag", LAG_INTERVAL, async || self.measure_lag().await) => Err(problem),
         }
+    }
+
+    /// Reads the source's revision for the next heartbeat. Replication cannot supply it: it may be blocked on the target,
+    /// and the headers of the queued watch responses are as old as their events.
+    async fn measure_lag(&self) -> Result<()> {
+        let (source, _) = self.source_and_target();
+        let revision = timeout(LAG_TIMEOUT, source.revision())
+            .await
+            .map_err(|_| transient!("the lag is unknown: {source} did not answer within {LAG_TIMEOUT:?}"))?
+            .map_err(|problem| transient!("the lag is unknown: {problem}"))?;
+        self.pairing.borrow_mut().source_revision = revision;
+        Ok(())
     }
 
     async fn heartbeat(&self, epoch: u64) -> Result<Instant> {
@@ -288,6 +306,9 @@ pub(super) fn is_stale(problem: &Problem) -> bool {
 
 /// The time in which a relay reads the pairing several times.
 const RELEASE_TIME: Duration = super::relay::POLL.saturating_mul(4);
+const LAG_INTERVAL: Duration = Duration::from_millis(200);
+/// The time without an answer from the source after which the lag is reported as unknown.
+const LAG_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
 /// The silence after which another follower takes over.
 pub(super) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -21,6 +21,7 @@ mod operator;
 mod pair;
 mod problem;
 mod relay;
+mod relay_lease;
 mod replay;
 mod revision;
 mod users;

@@ -25,6 +25,10 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
         sleep(POLL).await;
         now = new.pairing().await?;
     }
+    if now.source() == Side::New {
+        // This keeps the lag true while no replicator runs.
+        now.source_revision = new.revision().await?;
+    }
     let (source, target, lag) = (now.source(), now.source().other(), now.lag());
     let is_switching = now.phase() != Phase::Following;
     let mut lines = vec![match is_switching {
@@ -156,41 +160,52 @@ pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
 
 /// Opens one cluster, after an attempt to close the other.
 pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
-    let stored = match pair.pairing().await {
+    let mut stored = match pair.pairing().await {
         Err(problem) if problem.is_fatal || problem.is_of_login() || keep == Side::New => {
             return Err(problem);
         }
         stored => stored.unwrap_or_default(),
     };
-    let ((kept, other), end) = (pair.source_and_target(keep), ended(&stored, keep));
+    let (kept, other) = pair.source_and_target(keep);
     if has_partner(&stored) {
         pair.new.expect_id(stored.new_id)?;
         pair.old.expect_id(stored.old_id)?;
     }
+    let was_open = kept.is_open().await?;
     let revision = kept.revision().await?;
     if let Ok(newest) = other.revision().await {
         // A copy that is open, or a source that nobody follows, has a history of its own whatever its revision is.
         let is_copy = stored.source() == keep;
         let is_alone = if stored.is_active() { is_copy } else { !is_copy };
         if newest > revision || (is_alone && other.is_open().await?) {
-            return Err(fatal!(
-                "{other} runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up"
-            ));
-        } else if let (Ok(true), Ok(true)) = (other.is_open().await, kept.is_open().await) {
+            return Err(fatal!("{other} {HAS_LATER_WRITES}"));
+        } else if was_open && other.is_open().await.unwrap_or(false) {
             log(&format!("{other} is open too, and may have writes of its own"));
         }
+        let is_replicating = matches!(stored.phase(), Phase::Following | Phase::Preparing);
+        if is_replicating && !is_copy && !was_open {
+            stored = fence_source_if_copied(pair, stored).await?;
+        }
     }
+    let end = ended(&stored, keep);
     let closed = match keep {
         _ if !has_partner(&stored) => Err(fatal!("it does not answer, or was never paired")),
         Side::Old => pair.new.store(stored.epoch, end.clone()).await,
         Side::New => pair.old.freeze(&end).await,
     };
-    match closed {
+    let final_revision = match closed {
         Err(problem) if is_stale(&problem) => return Err(fatal!("the follower has just acted; try again")),
-        Err(problem) => log(&format!(
-            "{other} is not closed, so keep it stopped, and repeat this if it returns: {problem}"
-        )),
-        Ok(()) => {}
+        Err(problem) => {
+            log(&format!(
+                "{other} is not closed, so keep it stopped, and repeat this if it returns: {problem}"
+            ));
+            None
+        }
+        Ok(()) => other.revision().await.ok(),
+    };
+    let revision = kept.revision().await?;
+    if !was_open {
+        warn_of_missing_writes(&end, revision, final_revision);
     }
     match keep {
         Side::Old => pair.old.settle(&end).await?,
@@ -199,6 +214,62 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
     Ok(format!(
         "The {keep} cluster goes on alone, from revision {revision}. Restart the relays."
     ))
+}
+
+/// Fences a source that still accepts writes, and returns the pairing that this has stored. If the copy then lacks a
+/// write, it reopens the source and fails. Only a comparison after the fence can show that nothing is missing.
+///
+/// To a replicator this is the cutover of another one, which it undoes if this process dies.
+async fn fence_source_if_copied(pair: &Pair<'_>, stored: Pairing) -> Result<Pairing> {
+    let (source, target) = pair.source_and_target(stored.source());
+    let fenced = Pairing {
+        epoch: stored.epoch + 1,
+        is_closed: true,
+        phase: Phase::Draining.into(),
+        follower: Follower::new(pair).id,
+        heartbeats: stored.heartbeats + 1,
+        ..stored.clone()
+    };
+    pair.new.store(stored.epoch, fenced.clone()).await?;
+    let check = async {
+        if source.side == Side::Old {
+            source.freeze(&fenced).await?;
+        }
+        if source.revision().await? > target.revision().await? {
+            return Err(fatal!("{source} {HAS_LATER_WRITES}"));
+        }
+        Ok(())
+    };
+    let Err(problem) = check.await else {
+        return Ok(fenced);
+    };
+    let reopened = Pairing {
+        epoch: fenced.epoch + 1,
+        ..stored
+    };
+    // Neither cluster stays fenced because the other one has failed meanwhile.
+    let unfrozen = pair.old.unfreeze(&fenced).await;
+    pair.new.store(fenced.epoch, reopened).await?;
+    unfrozen.and(Err(problem))
+}
+
+/// Says which writes a forced end gives up by opening a copy at `revision`. `final_revision` is that of the other
+/// cluster after it was fenced. Without it, the last measured lag is only a lower bound.
+fn warn_of_missing_writes(end: &Pairing, revision: i64, final_revision: Option<i64>) {
+    let loss = match final_revision {
+        Some(last) if last <= revision => return,
+        Some(last) => format!("lacks {} revisions", last - revision),
+        None if end.source_revision > revision => {
+            format!("lacks at least {} revisions", end.source_revision - revision)
+        }
+        None => "may lack any number of revisions".to_owned(),
+    };
+    let kept = end.source();
+    let other = kept.other();
+    log(&format!(
+        "warning: the {kept} cluster {loss}. Writes that the {other} cluster acknowledged after revision {revision} \
+         exist only there, so keep its data directories: see docs/3-run/migrating.md#if-a-lost-cluster-returns"
+    ));
 }
 
 fn ended(stored: &Pairing, keep: Side) -> Pairing {
@@ -225,4 +296,5 @@ fn active(pairing: Pairing) -> Result<Pairing> {
     }
 }
 
+const HAS_LATER_WRITES: &str = "runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up";
 const NO_FOLLOWER: &str = "no follower runs: start `quorate ctl follow run`";

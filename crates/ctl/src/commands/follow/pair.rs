@@ -68,6 +68,8 @@ impl Pair<'_> {
             new_id,
             source: source.into(),
             phase: Phase::Settling.into(),
+            source_revision: self.source_and_target(source).0.revision().await?,
+            target_revision: revision,
             equal_revision: revision,
             equal_since: Some(unix_time()),
             compared_at: unix_time(),

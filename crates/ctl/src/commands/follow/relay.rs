@@ -2,10 +2,12 @@
 //!
 //! - It passes bytes on and reads none, so TLS and logins stay between the client and the member.
 //! - During a switch it closes its connections and lets new ones wait. Clients take that for the restart of a member.
-//! - If it lags, the other cluster refuses the writes by itself, except those of root at an etcd.
+//! - If it misses a cutover, a Quorate refuses the writes. An etcd would accept those of root, so traffic to and from the
+//!   old cluster needs a [`RelayLease`].
 
 use super::pair::Pair;
 use super::problem::{Result, fatal, log};
+use super::relay_lease::RelayLease;
 use crate::endpoint::{Target, staggered};
 use futures::StreamExt;
 use quorate_kv::follow::{Phase, Side};
@@ -14,20 +16,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::select;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tokio::{select, try_join};
 
 pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> {
     let listener =
         listen(address).map_err(|error| fatal!("cannot listen on {address}: {error}; change --listen"))?;
     log("clients wait until the new cluster is a copy of the old one, and only one of them accepts writes");
     let (mut route, mut last) = (None, None);
+    let lease = RelayLease::expired();
     loop {
         last = route.or(last);
         route = select! {
-            next = next_route(pair, route, last) => next?,
-            () = serve(pair, route, &listener) => route,
+            next = next_route(pair, &lease, route, last) => next?,
+            () = serve(pair, &lease, route, &listener) => route,
+            () = lease.renew_until_fenced(&pair.old), if route == Some(Side::Old) => None,
         };
         log(&route.map_or("clients wait".to_owned(), |side| {
             format!("clients go to the {side} cluster")
@@ -50,10 +54,15 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Waits until clients must go elsewhere. `None` means that they must wait. `last` is where they went last.
-async fn next_route(pair: &Pair<'_>, current: Option<Side>, last: Option<Side>) -> Result<Option<Side>> {
+async fn next_route(
+    pair: &Pair<'_>,
+    lease: &RelayLease,
+    current: Option<Side>,
+    last: Option<Side>,
+) -> Result<Option<Side>> {
     let mut logged = String::new();
     loop {
-        let route = match route_by_pairing(pair, current, last).await {
+        let route = match route_by_pairing(pair, lease, current, last).await {
             Ok(route) => route,
             // A relay that has clients outlives every error.
             Err(problem) if problem.is_fatal && current.is_none() => return Err(problem),
@@ -81,10 +90,15 @@ async fn next_route(pair: &Pair<'_>, current: Option<Side>, last: Option<Side>) 
 
 async fn route_by_pairing(
     pair: &Pair<'_>,
+    lease: &RelayLease,
     current: Option<Side>,
     last: Option<Side>,
 ) -> Result<Option<Side>> {
+    let read_start = Instant::now();
     let pairing = pair.pairing().await?;
+    if pairing.is_active() && pairing.source() == Side::Old {
+        lease.renew(read_start);
+    }
     let is_switching = current.is_none() && last.is_some();
     Ok(match (pairing.phase(), pairing.source()) {
         // A cluster that was lost during a switch returns with it, after the old one was opened by force.
@@ -106,7 +120,7 @@ async fn route_by_pairing(
 }
 
 /// Passes connections on. They all end when the future is dropped.
-async fn serve(pair: &Pair<'_>, route: Option<Side>, listener: &TcpListener) {
+async fn serve(pair: &Pair<'_>, lease: &RelayLease, route: Option<Side>, listener: &TcpListener) {
     let Some(side) = route else {
         return std::future::pending().await;
     };
@@ -115,7 +129,13 @@ async fn serve(pair: &Pair<'_>, route: Option<Side>, listener: &TcpListener) {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                drop(connections.spawn(forward(client, Arc::clone(&members), cluster.flags.dial_timeout)))
+                let lease = (side == Side::Old).then(|| lease.clone());
+                connections.spawn(forward(
+                    client,
+                    Arc::clone(&members),
+                    cluster.flags.dial_timeout,
+                    lease,
+                ));
             }
             Err(error) => {
                 log(&format!("cannot accept a client: {error}"));
@@ -127,7 +147,12 @@ async fn serve(pair: &Pair<'_>, route: Option<Side>, listener: &TcpListener) {
 }
 
 /// Connects a client to the first member that accepts. If anything fails, the client sees its connection end.
-async fn forward(mut client: TcpStream, members: Arc<[Target]>, dial_timeout: Duration) -> Option<()> {
+async fn forward(
+    mut client: TcpStream,
+    members: Arc<[Target]>,
+    dial_timeout: Duration,
+    lease: Option<RelayLease>,
+) -> Option<()> {
     let mut attempts = staggered(members.iter().map(Target::open_tcp));
     let mut member = loop {
         if let Ok(member) = timeout(dial_timeout, attempts.next()).await.ok()?? {
@@ -135,7 +160,14 @@ async fn forward(mut client: TcpStream, members: Arc<[Target]>, dial_timeout: Du
         }
     };
     drop(attempts);
-    copy_bidirectional(&mut client, &mut member).await.ok().map(drop)
+    let Some(lease) = lease else {
+        return copy_bidirectional(&mut client, &mut member).await.ok().map(drop);
+    };
+    let (from_client, to_client) = client.split();
+    let (from_member, to_member) = member.split();
+    let requests = lease.copy(from_client, to_member);
+    let responses = lease.copy(from_member, to_client);
+    try_join!(requests, responses).ok().map(drop)
 }
 
 /// The pause between two reads of the pairing.

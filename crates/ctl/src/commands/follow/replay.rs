@@ -68,7 +68,7 @@ impl<'a, 'p> Replay<'a, 'p> {
         let living = self.source.leases().await?;
         let gone = &self.leases - &living;
         let goal = self.source.revision().await?;
-        self.report(goal);
+        self.report_progress();
         while self.revision < goal {
             let changes = self.events.next().await?;
             self.send_from(changes).await?;
@@ -137,7 +137,7 @@ impl<'a, 'p> Replay<'a, 'p> {
             ));
         }
         self.revision = found;
-        self.report(self.events.newest);
+        self.report_progress();
         Ok(())
     }
 
@@ -149,10 +149,8 @@ impl<'a, 'p> Replay<'a, 'p> {
         self.follower.apply(&grants).await
     }
 
-    fn report(&self, source_revision: i64) {
-        let mut pairing = self.follower.pairing.borrow_mut();
-        pairing.source_revision = pairing.source_revision.max(source_revision);
-        pairing.target_revision = self.revision;
+    fn report_progress(&self) {
+        self.follower.pairing.borrow_mut().target_revision = self.revision;
     }
 }
 
