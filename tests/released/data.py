@@ -27,6 +27,7 @@ from nodes import (
     start_command,
     temporary_cluster,
 )
+from paired import resume_paired
 
 results: Counter[str] = Counter()
 
@@ -117,6 +118,11 @@ def check_managed(cluster: StoredCluster) -> None:
         cluster.node("a").stop()
 
 
+def check_paired(cluster: StoredCluster) -> None:
+    expected = json.loads((cluster.folder / "paired/expected.json").read_text())
+    check("the keys of the paired clusters", expected, resume_paired(cluster))
+
+
 def check_release(binary: Path, archive: Path) -> None:
     with temporary_cluster(binary) as cluster:
         subprocess.run(["tar", "-xJf", archive.resolve()], cwd=cluster.folder, check=True)
@@ -127,6 +133,9 @@ def check_release(binary: Path, archive: Path) -> None:
         if (cluster.folder / "managed").exists():
             print(f"{archive.name}: managed member and continuous backup", flush=True)
             check_managed(cluster)
+        if (cluster.folder / "paired").exists():
+            print(f"{archive.name}: paired clusters", flush=True)
+            check_paired(cluster)
 
 
 def main() -> None:

@@ -20,6 +20,8 @@ from nodes import (
     start_command,
     temporary_cluster,
 )
+from paired import write_paired
+from sqlite_store import write_store
 
 LEASES = [7001, 7002, 7003]
 ROLES = {
@@ -149,7 +151,7 @@ def write_data(cluster: StoredCluster) -> Json:
 
 def store(folder: Path, archive: Path) -> None:
     """Files of the same name are nearly equal, so they follow each other, within the reach of xz's dictionary."""
-    roots = [folder / name for name in ("a", "b", "d", "managed") if (folder / name).exists()]
+    roots = [folder / name for name in ("a", "b", "d", "managed", "paired", "quorate-notes") if (folder / name).exists()]
     paths = [path for root in roots for path in (root, *root.rglob("*"))]
     paths.sort(key=lambda path: (path.is_file(), path.name if path.is_file() else "", path))
     names = [str(path.relative_to(folder)) for path in paths]
@@ -161,12 +163,15 @@ def store(folder: Path, archive: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
+    parser.add_argument("notes", type=Path, help="the example `notes`, built from the same release")
     parser.add_argument("archive", type=Path, help="such as tests/released/0.2.0.tar.xz")
     arguments = parser.parse_args()
     if arguments.archive.exists():
         sys.exit(f"{arguments.archive} exists, and the data of a release never changes")
     with temporary_cluster(arguments.binary) as cluster:
         (cluster.folder / "expected.json").write_text(json.dumps(write_data(cluster), sort_keys=True))
+        write_paired(cluster)
+        write_store(arguments.notes, cluster.folder)
         store(cluster.folder, arguments.archive.resolve())
 
 
