@@ -4,7 +4,7 @@
 
 quorate=$target/release/quorate
 rig=$target/release/rig
-releases=(5410fcf 8922ebc 172da0d7)
+releases=(5410fcf 8922ebc 172da0d7 0c4710a5)
 # The other targets take minutes to build: docs/internals/fuzzing.md.
 fuzz_targets=(peer command wal bbolt snapshot stored store segments lab archive)
 
@@ -329,7 +329,10 @@ step_comparison() {
 
 # The data of earlier releases opens, whole.
 step_released_data() {
-    needs xz:xz-utils && build_release && check "data of earlier releases" timeout 600 tests/released/data.py "$quorate"
+    needs xz:xz-utils && build_release || return
+    check "data of earlier releases" timeout 600 tests/released/data.py "$quorate"
+    check "the example notes builds" cargo build --quiet --example notes &&
+        check "SQLite stores of earlier releases" timeout 600 tests/released/sqlite_store.py "$target/debug/examples/notes"
 }
 
 # Programs that were written against earlier releases compile.
@@ -361,6 +364,7 @@ step_upgrade() {
     check "upgrade from 0.1.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[0]}/quorate" "$quorate" --downgrade
     check "upgrade from 0.1.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[1]}/quorate" "$quorate"
     check "upgrade from 0.2.0" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[2]}/quorate" "$quorate"
+    check "upgrade from 0.2.1" timeout 600 tests/e2e/upgrade.py "$scratch/${releases[3]}/quorate" "$quorate"
 }
 
 # `cargo install --git` works.
@@ -478,12 +482,12 @@ for_arm64() (
 
 # The Debian package under a real systemd with control groups of version 2, in an emulated machine.
 step_systemd() {
-    local old=$scratch/${releases[2]} files=$scratch/vm
+    local old=$scratch/${releases[-1]} files=$scratch/vm
     needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs || return
     step_build_releases && build_release && packaging/build release && mkdir "$files" || return
     # The last release's own script packs the program that is built already.
     # shellcheck disable=SC2016  # that script expands it
-    sed -i 's|^program$|strip -o "$out/quorate" quorate|' "$old/packaging/build"
+    sed -i 's|^program ".*|strip -o "$out/quorate" quorate|' "$old/packaging/build"
     CARGO_TARGET_DIR=$old/target "$old/packaging/build" || return
     cp "$old"/target/packages/*.deb "$files/old.deb" && cp "$target"/packages/*.deb "$files/new.deb" &&
         cp "$rig" tests/systems/burst.py tests/e2e/lib.sh "$files" &&
