@@ -4,8 +4,11 @@
 //! - One request is under way at a time, which bounds the memory of both ends.
 //! - A snapshot cannot be compared with the log. So a node that has refused a leader takes none, even after a restart.
 //! - A full disk refuses the snapshot, and older snapshots give way, so that the next offer may succeed.
+//! - A leader change does not restart the transfer to a new member. The snapshot files of two members differ, so the new
+//!   leader cannot resume it. Its offers are refused while the former leader is still sending, and the next one is
+//!   answered with the finished snapshot. A voter switches to the new leader at once, because a quorum may be waiting.
 
-use quorate_raft::{EntryId, Envelope, IncompleteLeader, Index, Message, NodeId, SnapshotMeta};
+use quorate_raft::{EntryId, Envelope, IncompleteLeader, Index, Message, NodeId, SnapshotMeta, Term};
 
 use super::{TransferError, unexpected};
 use crate::codec::frame::SnapshotOffer;
@@ -19,6 +22,15 @@ pub struct Receiver {
     snapshots: Snapshots,
     progress: Option<ProgressFile>,
     partial: Option<Partial>,
+    finished: Option<Finished>,
+}
+
+/// The last snapshot that a leader has delivered. The core has ignored it if that leader's term had ended by then.
+#[derive(Debug)]
+struct Finished {
+    meta: SnapshotMeta,
+    /// The latest term in which it was announced to the core.
+    term: Term,
 }
 
 /// A stream on which snapshots arrive.
@@ -54,6 +66,8 @@ struct Partial {
     announcement: Envelope,
     state: State,
     body: Body,
+    /// The number of later leaders' offers that were refused since the last part arrived.
+    deferred_offers: u32,
 }
 
 /// The sender, the snapshot, and the number that tells its file from others of the same id.
@@ -83,6 +97,7 @@ impl Receiver {
             snapshots,
             progress: None,
             partial: None,
+            finished: None,
         }
     }
 
@@ -184,6 +199,11 @@ impl Receiver {
                 "another snapshot is being received",
             )));
         }
+        let is_new_member = stream.requested.is_none() && !meta.configuration.is_voter(self.own);
+        if is_new_member && let Some(answer) = self.keep_progress(&offer.announcement)? {
+            return Ok(answer);
+        }
+        self.finished = None;
         let source = (stream.peer, meta.id, offer.life);
         let can_resume = |partial: &mut Partial| {
             partial.source == source && matches!(partial.body, Body::Listed(_)) == is_listed
@@ -206,9 +226,39 @@ impl Receiver {
                 announcement: offer.announcement,
                 state: State::Arriving(stream),
                 body,
+                deferred_offers: 0,
             },
             next,
         )
+    }
+
+    /// Answers a leader's offer without a new transfer, if a former leader's snapshot is arriving or has arrived.
+    fn keep_progress(&mut self, offer: &Envelope) -> Result<Option<Received>, TransferError> {
+        let refuse = |reason: &str| Ok(Some(Received::Refuse(Refusal::because(reason))));
+        if let Some(partial) = &mut self.partial
+            && partial.defers(offer.term)
+        {
+            partial.deferred_offers += 1;
+            return refuse("the snapshot of a previous leader is still being received");
+        }
+        let Some(finished) = &mut self.finished else {
+            return Ok(None);
+        };
+        if offer.term < finished.term {
+            return refuse("a later leader has delivered a snapshot");
+        }
+        let stored = self.snapshots.ids().map_err(TransferError::Disk)?;
+        // A leader that offers again in the same term has compacted the entries that follow the finished snapshot.
+        if offer.term == finished.term || stored.last() != Some(&finished.meta.id) {
+            return Ok(None);
+        }
+        // A snapshot holds only committed entries, and every later leader has those (thesis §3.6.3). So this leader
+        // could have sent it. The core acknowledges the index that it really installs, and the leader continues there.
+        finished.term = offer.term;
+        Ok(Some(Received::Complete(Envelope {
+            message: Message::InstallSnapshot(finished.meta.clone()),
+            ..offer.clone()
+        })))
     }
 
     /// The snapshot that an offer announces, if its sender may offer it.
@@ -260,6 +310,7 @@ impl Receiver {
             self.partial = Some(partial);
             return Err(TransferError::Disk(self.give_up(id, error)));
         }
+        partial.deferred_offers = 0;
         self.go_on(partial, Received::Waiting)
     }
 
@@ -274,11 +325,18 @@ impl Receiver {
             self.partial = Some(partial);
             return Ok(next);
         }
+        let is_from_leader = partial.is_arriving_from_leader();
         let finished = match partial.body {
             Body::Whole { writer, .. } => writer.finish(),
             Body::Listed(incoming) => incoming.finish(),
         };
         finished.map_err(|error| TransferError::Disk(self.give_up(partial.source.1, error)))?;
+        if is_from_leader && let Message::InstallSnapshot(meta) = &partial.announcement.message {
+            self.finished = Some(Finished {
+                meta: meta.clone(),
+                term: partial.announcement.term,
+            });
+        }
         Ok(Received::Complete(partial.announcement))
     }
 
@@ -293,6 +351,16 @@ impl Receiver {
 }
 
 impl Partial {
+    fn is_arriving_from_leader(&self) -> bool {
+        matches!(self.state, State::Arriving(stream) if stream.requested.is_none())
+    }
+
+    /// True if the leader of `term` has to wait for this transfer from a former leader.
+    fn defers(&self, term: Term) -> bool {
+        let is_stalled = self.deferred_offers >= MOST_DEFERRED_OFFERS;
+        self.is_arriving_from_leader() && self.announcement.term < term && !is_stalled
+    }
+
     /// True if this transfer goes on, and the offer is refused. A stream can be dead for long before it is closed, so
     /// the offer wins unless it is that of an earlier leader, or was requested while a leader's is arriving.
     fn outranks(&self, stream: Stream, offer: &SnapshotOffer) -> bool {
@@ -304,3 +372,7 @@ impl Partial {
         }
     }
 }
+
+/// A transfer counts as stalled after this many offers without a part in between. A leader repeats a refused offer about
+/// 15 times per second, so a former leader that is frozen or partitioned delays a new member by about 8 seconds.
+const MOST_DEFERRED_OFFERS: u32 = 120;

@@ -37,6 +37,8 @@ pub struct Sender {
     lost: usize,
     /// The number of streams that have broken.
     failures: u32,
+    /// The bytes of all answers on the present stream.
+    answered_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +88,7 @@ impl Sender {
             exported: None,
             lost: 0,
             failures: 0,
+            answered_bytes: 0,
         })
     }
 
@@ -147,6 +150,7 @@ impl Sender {
     /// # Errors
     /// If the snapshot cannot be read, or `out` fails.
     pub fn offer(&mut self, version: u32, out: Out<'_>) -> Result<Sent, TransferError> {
+        self.answered_bytes = 0;
         let offer = self.offer.clone();
         let frame = if !self.has_data || !self.outgoing.is_listed() {
             self.form = Form::Whole;
@@ -172,7 +176,7 @@ impl Sender {
         Ok(Sent::Waiting)
     }
 
-    /// Takes the peer's next frame. The answer to a request has about `budget` bytes.
+    /// Takes the peer's next frame. The answer to a request has up to about `budget` bytes.
     ///
     /// # Errors
     /// If the peer refuses or breaks the protocol, the snapshot cannot be read, or `out` fails.
@@ -189,7 +193,13 @@ impl Sender {
                 exported.send(&self.outgoing, next, out)?;
             }
             (Frame::Fetch(fetch), Form::Listed { takes_losses }) => {
+                // An answer that is cut off is lost. Answers start small and grow with what has arrived, so that a
+                // slow link makes progress even if its senders keep failing.
+                let budget = budget.min(FIRST_ANSWER_BYTES.max(self.answered_bytes / 4));
                 let parts = self.answer(&fetch, budget, takes_losses)?;
+                self.answered_bytes = self
+                    .answered_bytes
+                    .saturating_add(parts.iter().map(Bytes::len).sum());
                 out(Frame::Fetched(parts)).map_err(TransferError::Broken)?;
             }
             (other, _) => return Err(unexpected(other)),
@@ -232,3 +242,5 @@ impl Sender {
             .map_err(|error| self.outgoing.unreadable(error))
     }
 }
+
+const FIRST_ANSWER_BYTES: usize = 256 << 10;

@@ -141,6 +141,55 @@ fn a_later_leader_takes_the_place_of_an_earlier_one_and_begins_anew() {
     later.finish(&mut receiver).unwrap();
 }
 
+/// A member with a snapshot after these commands, in which the receiver is not a voter.
+fn leader_of_new_member(commands: &[(u64, u64)]) -> Snapshots {
+    let mut member = Member::open(quorate_wal::MemDisk::new(), 2).unwrap();
+    for command in commands {
+        member.apply(*command).unwrap();
+    }
+    member.snapshot().unwrap();
+    member.snapshots
+}
+
+#[test]
+fn new_member_finishes_the_former_leaders_snapshot_and_installs_it_under_the_next() {
+    let former = leader_of_new_member(&HISTORY[..3]);
+    let next = leader_of_new_member(&HISTORY);
+    for version in [2, frame::VERSION] {
+        let (_member, mut receiver) = empty();
+        let offer = |receiver: &mut Receiver| Line::offer(&next, (2, 2), 2, version).step(receiver).unwrap();
+        let mut line = Line::offer(&former, (1, 1), 1, version);
+        while !matches!(line.step(&mut receiver).unwrap(), Received::Complete(_)) {
+            assert!(matches!(offer(&mut receiver), Received::Refuse(_)));
+        }
+        let Received::Complete(announcement) = offer(&mut receiver) else {
+            panic!("the finished snapshot is not used");
+        };
+        assert_eq!((announcement.from, announcement.term), (NodeId(2), Term(2)));
+        assert_eq!(
+            announcement.message,
+            Message::InstallSnapshot(former.newest().unwrap().unwrap())
+        );
+        // The leader offers again if its log does not reach back to that snapshot.
+        assert!(matches!(offer(&mut receiver), Received::Ask(_)));
+    }
+}
+
+#[test]
+fn new_member_switches_to_the_next_leader_if_the_former_one_stalls_or_disconnects() {
+    let snapshots = leader_of_new_member(&HISTORY);
+    for (is_closed, most_offers) in [(true, 1), (false, 200)] {
+        let (_member, mut receiver) = empty();
+        let mut line = Line::offer(&snapshots, (1, 1), 1, frame::VERSION);
+        line.step(&mut receiver).unwrap();
+        if is_closed {
+            receiver.on_closed(line.stream);
+        }
+        let mut offer = || Line::offer(&snapshots, (2, 2), 2, frame::VERSION).step(&mut receiver);
+        assert!((0..most_offers).any(|_| matches!(offer(), Ok(Received::Ask(_)))));
+    }
+}
+
 #[test]
 fn a_broken_transfer_that_nobody_resumes_is_removed() {
     let (sender, (member, mut receiver)) = (Member::with(&HISTORY), empty());
