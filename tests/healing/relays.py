@@ -13,6 +13,7 @@ from pathlib import Path
 from launcher import PEER_PORT, RELAY_PORT, Cluster, Node
 
 CHUNK_BYTES = 1 << 16
+METERED_BYTES_PER_SECOND = 1_000_000
 
 
 class Relays:
@@ -24,6 +25,9 @@ class Relays:
         self.cut_off: Node | None = None
         # This node receives only a few kilobytes a second on each connection.
         self.slow: Node | None = None
+        # The connections to this node are limited to METERED_BYTES_PER_SECOND each, and their bytes are counted.
+        self.metered: Node | None = None
+        self.metered_bytes = 0
         self.listeners: list[socket.socket] = []
 
     def serve(self, node: Node) -> None:
@@ -55,7 +59,11 @@ class Relays:
                 with self.changed:
                     self.changed.wait_for(lambda: self.cut_off is not node)
 
-        def pace() -> int:
+        def pace(sent: int) -> int:
+            if self.metered is target:
+                with self.changed:
+                    self.metered_bytes += sent
+                time.sleep(sent / METERED_BYTES_PER_SECOND)
             if self.slow is not target:
                 return CHUNK_BYTES
             time.sleep(0.05)
@@ -64,7 +72,7 @@ class Relays:
         with suppress(OSError), incoming:
             hold()
             with socket.create_connection((target.host, PEER_PORT)) as outgoing:
-                back = threading.Thread(target=copy, args=(outgoing, incoming, hold, lambda: CHUNK_BYTES), daemon=True)
+                back = threading.Thread(target=copy, args=(outgoing, incoming, hold, lambda _: CHUNK_BYTES), daemon=True)
                 back.start()
                 copy(incoming, outgoing, hold, pace)
                 back.join()
@@ -77,10 +85,12 @@ class Relays:
         return next((node for node in self.cluster.nodes if f"socket:[{inode}]" in open_files(node)), None)
 
 
-def copy(source: socket.socket, sink: socket.socket, hold: Callable[[], None], pace: Callable[[], int]) -> None:
+def copy(source: socket.socket, sink: socket.socket, hold: Callable[[], None], pace: Callable[[int], int]) -> None:
+    """`pace` gets the size of the previous chunk, and returns the limit for the next one."""
+    data = b""
     with suppress(OSError):
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while data := source.recv(pace()):
+        while data := source.recv(pace(len(data))):
             hold()
             sink.sendall(data)
     with suppress(OSError):

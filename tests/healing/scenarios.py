@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 
 import careless
+import membership
 from launcher import RELAY_PORT, Failure, Node
 from steps import (
     RECOVER_LINE,
@@ -288,5 +289,8 @@ SCENARIOS: dict[str, Callable[[Trial], None]] = {
         *(careless.old_majority, careless.survivor_put_back, careless.unmanaged_copies, careless.unmanaged_put_back),
         *(careless.on_anothers_copy, careless.old_majority_without_line, careless.mistyped_update),
         *(careless.deleted_files, careless.wrong_name_or_kind),
+        *(membership.leader_moves, membership.leader_moves_log, membership.leader_crashes),
+        *(membership.newcomer_freezes, membership.repeated_attempts),
+        *(membership.manual_changes, membership.manual_changes_one, membership.rename, membership.rename_one),
     )
 }

@@ -164,6 +164,9 @@ pub enum ReconfigureError {
     /// The change names a node that is not a member.
     #[error("{0} is not a member")]
     NotAMember(NodeId),
+    /// The cluster is [managed](crate::managed), and would undo the change. Change its list of members instead.
+    #[error(transparent)]
+    Managed(crate::managed::ListConflict),
     /// The change was not begun, or another change replaced it.
     #[error("the members were not changed: {0}")]
     Rejected(Rejection),

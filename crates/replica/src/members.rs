@@ -5,6 +5,7 @@
 //!   newcomers learn first, then the old and the new voters decide together, then the new voters alone (thesis
 //!   §4.3).
 //! - While newcomers learn, another change may replace this one, for example to give a newcomer up.
+//! - A [managed](crate::managed) node refuses a change that contradicts its list of members.
 //!
 //! [`Status::reconfiguration`] shows the progress of a change: see [`Replica::watch_status`].
 
@@ -193,6 +194,7 @@ impl<M: Machine> Replica<M> {
         target: Target,
         precondition: Precondition,
     ) -> Result<Reconfiguring<M>, ReconfigureError> {
+        self.check_against_list(&target, &precondition)?;
         let (sender, mut ended) = oneshot::channel();
         let mut status = self.watch_status();
         let deadline = Instant::now() + self.shared.request_timeout;
@@ -214,6 +216,25 @@ impl<M: Machine> Replica<M> {
             }
             () = in_runtime(|| sleep_until(deadline)) => Err(ReconfigureError::Unknown),
         }
+    }
+
+    /// Refuses a change that a managed cluster would undo.
+    fn check_against_list(
+        &self,
+        target: &Target,
+        precondition: &Precondition,
+    ) -> Result<(), ReconfigureError> {
+        let Some(list) = self.shared.list.get() else {
+            return Ok(());
+        };
+        let current = Arc::clone(&self.shared.status.borrow().configuration);
+        let members: &Configuration = match precondition {
+            Precondition::Current(members) => members,
+            Precondition::Any => &current,
+        };
+        list.get()
+            .check_change(members, target)
+            .map_err(ReconfigureError::Managed)
     }
 
     /// Waits for the end of a change to `target` that somebody else began.

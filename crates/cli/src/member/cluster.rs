@@ -13,7 +13,8 @@ use quorate_etcd_api::etcdserverpb::{
     MemberRemoveRequest, StatusRequest, StatusResponse,
 };
 use quorate_server::{Scheme, Url};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 use std::path::PathBuf;
@@ -31,6 +32,26 @@ pub(super) struct Cluster {
     flags: ClusterFlags,
     /// The token of the login, once an endpoint has accepted it.
     token: OnceCell<Token>,
+    witnesses: RefCell<Witnesses>,
+}
+
+/// The ids of the witnesses. `None` if the server does not report them: etcd, or Quorate before 0.2.2.
+#[derive(Clone, Default)]
+pub(super) struct Witnesses(Option<BTreeSet<u64>>);
+
+impl Witnesses {
+    fn of(metadata: &MetadataMap) -> Self {
+        let text = metadata
+            .get("quorate-witnesses")
+            .and_then(|value| value.to_str().ok());
+        let parse = |id| u64::from_str_radix(id, 16).ok();
+        Self(text.map(|text| text.split(',').filter_map(parse).collect()))
+    }
+
+    /// Whether a member is a witness, if that is known.
+    pub(super) fn contains(&self, member: &Member) -> Option<bool> {
+        self.0.as_ref().map(|ids| ids.contains(&member.id))
+    }
 }
 
 /// A member to add.
@@ -127,6 +148,7 @@ impl Cluster {
             targets,
             flags,
             token: OnceCell::new(),
+            witnesses: RefCell::default(),
         })
     }
 
@@ -148,11 +170,17 @@ impl Cluster {
         Ok(self.list().await?.0)
     }
 
+    /// The witnesses as of the last call that listed or added members.
+    pub(super) fn witnesses(&self) -> Witnesses {
+        self.witnesses.borrow().clone()
+    }
+
     /// The members, and the names of those that were never started.
     async fn list(&self) -> anyhow::Result<(Vec<Member>, UnstartedNames)> {
         let list = async |mut client: ClusterClient<AuthenticatedChannel>| {
             let request = MemberListRequest { linearizable: true };
             let response = client.member_list(request).await?;
+            self.witnesses.replace(Witnesses::of(response.metadata()));
             let names = UnstartedNames::of(response.metadata());
             Ok((response.into_inner().members, names))
         };
@@ -204,7 +232,9 @@ impl Cluster {
             {
                 metadata.insert("quorate-replaces", dead);
             }
-            Ok(client.member_add(request).await?.into_inner())
+            let response = client.member_add(request).await?;
+            self.witnesses.replace(Witnesses::of(response.metadata()));
+            Ok(response.into_inner())
         };
         self.ask(add).await
     }

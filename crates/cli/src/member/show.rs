@@ -1,22 +1,27 @@
 //! Members as text and as JSON.
 
 use super::Output;
-use super::cluster::NewMember;
+use super::cluster::{NewMember, Witnesses};
 use super::replace::Replaced;
 use comfy_table::{Table, presets};
 use quorate_etcd_api::etcdserverpb::{Member, MemberAddResponse};
 use serde_json::{Value, json};
 
 /// The members.
-pub(super) fn members(members: &[Member], output: Output) -> String {
+pub(super) fn members(members: &[Member], witnesses: &Witnesses, output: Output) -> String {
     match output {
-        Output::Text => format!("{}\n", table(members).trim_fmt()),
-        Output::Json => format!("{}\n", json!({ "members": values(members) })),
+        Output::Text => format!("{}\n", table(members, witnesses).trim_fmt()),
+        Output::Json => format!("{}\n", json!({ "members": values(members, witnesses) })),
     }
 }
 
 /// A member that was added, and how to start it.
-pub(super) fn added(new: &NewMember, added: &MemberAddResponse, output: Output) -> String {
+pub(super) fn added(
+    new: &NewMember,
+    added: &MemberAddResponse,
+    witnesses: &Witnesses,
+    output: Output,
+) -> String {
     let id = added.member.as_ref().map_or(0, |member| member.id);
     let start = start_command(new, &added.members);
     match output {
@@ -25,7 +30,7 @@ pub(super) fn added(new: &NewMember, added: &MemberAddResponse, output: Output) 
             new.name
         ),
         Output::Json => {
-            let members = values(&added.members);
+            let members = values(&added.members, witnesses);
             let id = format!("{id:016x}");
             format!(
                 "{}\n",
@@ -36,7 +41,7 @@ pub(super) fn added(new: &NewMember, added: &MemberAddResponse, output: Output) 
 }
 
 /// The result of a replacement.
-pub(super) fn replaced(replaced: &Replaced, output: Output) -> String {
+pub(super) fn replaced(replaced: &Replaced, witnesses: &Witnesses, output: Output) -> String {
     let Replaced {
         dead,
         new,
@@ -52,12 +57,12 @@ pub(super) fn replaced(replaced: &Replaced, output: Output) -> String {
             format!(
                 "{new:016x} has taken the place of {of_whom} after {:.1} s.\n\n{}\n",
                 took.as_secs_f64(),
-                table(members).trim_fmt()
+                table(members, witnesses).trim_fmt()
             )
         }
         Output::Json => {
             let (dead, new) = (dead.map(|dead| format!("{dead:016x}")), format!("{new:016x}"));
-            let (seconds, members) = (took.as_secs_f64(), values(members));
+            let (seconds, members) = (took.as_secs_f64(), values(members, witnesses));
             format!(
                 "{}\n",
                 json!({ "dead": dead, "new": new, "seconds": seconds, "members": members })
@@ -92,12 +97,15 @@ pub(super) fn start_command(new: &NewMember, members: &[Member]) -> String {
     )
 }
 
-fn table(members: &[Member]) -> Table {
+fn table(members: &[Member], witnesses: &Witnesses) -> Table {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
         .set_header(["id", "name", "for peers", "for clients", "votes"]);
     for member in members {
+        let votes = if member.is_learner { "no, learns" } else { "yes" };
+        let is_witness = witnesses.contains(member) == Some(true);
+        let kind = if is_witness { " (witness)" } else { "" };
         table.add_row([
             format!("{:016x}", member.id),
             match member.name.as_str() {
@@ -106,16 +114,13 @@ fn table(members: &[Member]) -> Table {
             },
             member.peer_ur_ls.join(","),
             member.client_ur_ls.join(","),
-            match member.is_learner {
-                true => "no, learns".to_string(),
-                false => "yes".to_string(),
-            },
+            format!("{votes}{kind}"),
         ]);
     }
     table
 }
 
-fn values(members: &[Member]) -> Vec<Value> {
+fn values(members: &[Member], witnesses: &Witnesses) -> Vec<Value> {
     let value = |member: &Member| {
         json!({
             "id": format!("{:016x}", member.id),
@@ -123,6 +128,7 @@ fn values(members: &[Member]) -> Vec<Value> {
             "peerURLs": member.peer_ur_ls,
             "clientURLs": member.client_ur_ls,
             "isLearner": member.is_learner,
+            "isWitness": witnesses.contains(member),
         })
     };
     members.iter().map(value).collect()
@@ -173,12 +179,13 @@ mod tests {
     #[test]
     fn members_are_shown_to_people_and_programs() {
         let members = [member("a", 10, "a"), member("", 11, "b")];
-        let text = super::members(&members, Output::Text);
+        let text = super::members(&members, &Witnesses::default(), Output::Text);
         assert!(
             text.contains("000000000000000a") && text.contains("(not started)"),
             "{text}"
         );
-        let json: Value = serde_json::from_str(&super::members(&members, Output::Json)).unwrap();
+        let json: Value =
+            serde_json::from_str(&super::members(&members, &Witnesses::default(), Output::Json)).unwrap();
         assert_eq!(json["members"][1]["isLearner"], true);
         assert_eq!(json["members"][0]["id"], "000000000000000a");
     }

@@ -166,6 +166,11 @@ fn a_witness_keeps_two_going_and_says_what_it_is() {
         assert_refused(cluster.client(2).put_until_answered("a", "2").await, &["witness"]);
         let listed = json(cluster, &[2], "list").await?;
         ensure!(names(&listed) == ["n1", "n2", "n3"], "{listed}");
+        for listed in [listed, json(cluster, &[leader], "list").await?] {
+            for member in listed["members"].as_array().into_iter().flatten() {
+                ensure!(member["isWitness"] == (member["name"] == "n3"), "{listed}");
+            }
+        }
         cluster.kill(leader)?;
         let other = 1 - leader;
         cluster.leader_among(&[other, 2]).await?;

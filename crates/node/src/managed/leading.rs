@@ -10,10 +10,13 @@
 //! 3. A voter without a listed address leaves if another node has taken over its name. If its name is not listed
 //!    either, it leaves once the list is steady and the voter agrees or is gone.
 //! 4. Nobody leaves if too few would remain, or too few that work.
+//! 5. A replacement continues under a new leader. It is reversed only for a node that has actually responded, or if the
+//!    new member has long been unreachable and blocks another change.
+//! 6. A member gets its listed name once it answers under that name at its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_raft::{MemberInfo, NodeId, Status, Target};
+use quorate_raft::{MemberInfo, NodeId, PeerMode, Status, Target};
 
 use super::reconciler::is_heard;
 use super::{Answers, Membership, State, Wanted, WantedMember};
@@ -22,6 +25,7 @@ use crate::codec::frame::ClusterId;
 use crate::roster::address_of;
 
 /// The knowledge of a leader in one round.
+#[derive(Clone)]
 pub(super) struct Round<'a> {
     /// The name of the leader's process.
     pub(super) name: &'a str,
@@ -46,12 +50,36 @@ impl Round<'_> {
         if members.is_joint() || self.status.configuration_index > self.status.commit_index {
             return None;
         }
+        let mut target = self.desired()?;
+        if !self.has_other_change(&target) {
+            // Dropping an unreachable newcomer would gain nothing, and would cost it its id and the data it has fetched.
+            let patient = Round {
+                gone: &self.gone - &members.newcomers(),
+                ..self.clone()
+            };
+            target = patient.desired()?;
+        }
+        (target != Target::of(members)).then_some(target)
+    }
+
+    /// True if `target` changes the voters or removes an unlisted learner. Both wait until all newcomers have caught up.
+    fn has_other_change(&self, target: &Target) -> bool {
+        let members = &self.status.configuration;
+        let list = self.list();
+        let is_removed =
+            |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, &list);
+        target.voters() != members.voters() || members.learners().iter().any(is_removed)
+    }
+
+    /// The members that follow from the list and the answers. Newcomers that are gone are left out.
+    fn desired(&self) -> Option<Target> {
+        let members = &*self.status.configuration;
         let (present, list) = (Target::of(members), self.list());
         let described = |node: &NodeId| (*node, members.info(*node));
         let placed = |place| self.occupant(place).map(|node| (node, self.info(node, place)));
         let mut voters: Voters = list.iter().filter_map(placed).collect();
-        let has_listed_address = |node: NodeId| list.iter().any(|place| self.at(place).any(|it| it == node));
-        let is_unplaced = |node: &&NodeId| !voters.contains_key(*node) && !has_listed_address(**node);
+        let is_unplaced =
+            |node: &&NodeId| !voters.contains_key(*node) && !self.has_listed_address(**node, &list);
         let learners = Vec::from_iter(present.learners().iter().filter(is_unplaced).map(described));
         let unplaced = members.voters().iter().filter(is_unplaced).copied();
         let (mut leaving, staying): (Vec<_>, Vec<_>) =
@@ -70,8 +98,11 @@ impl Round<'_> {
         voters
             .iter()
             .for_each(|(node, info)| self.assert_reachable(*node, info));
-        let target = Target::new(voters, learners).ok();
-        target.filter(|target| *target != present)
+        Target::new(voters, learners).ok()
+    }
+
+    fn has_listed_address(&self, node: NodeId, list: &[WantedMember]) -> bool {
+        list.iter().any(|place| self.at(place).any(|it| it == node))
     }
 
     /// The list that counts in this round.
@@ -111,14 +142,30 @@ impl Round<'_> {
             None => None,
         };
         let (voters, newcomers): (Vec<NodeId>, _) = self.at(place).partition(|node| members.is_voter(*node));
+        let present = Target::of(members);
+        let is_staying = |node: &NodeId| present.info().contains_key(node);
+        // A new leader counts every member as heard for one election timeout. That presumption may protect a member,
+        // but must not bring back an id that is being replaced.
+        let has_claim = |node: &NodeId| is_staying(node) || self.has_responded(*node);
         let heard = voters
             .iter()
             .chain(&newcomers)
             .copied()
-            .find(|node| is_heard(self.status, *node));
+            .find(|node| is_heard(self.status, *node) && has_claim(node));
         // Skip a non-voter that has long been silent: waiting for it to catch up would block the whole change.
-        let starting = newcomers.iter().copied().find(|node| !self.gone.contains(node));
+        let starting = newcomers
+            .iter()
+            .copied()
+            .find(|node| is_staying(node) && !self.gone.contains(node));
         heard.or(answered).or(starting).or(voters.first().copied())
+    }
+
+    /// True for the leader, and for a member that has responded to it in this term. Each term begins by probing with a
+    /// match index of zero, and only a response advances either.
+    fn has_responded(&self, node: NodeId) -> bool {
+        let progress = self.status.progress.get(&node);
+        node == self.status.id
+            || progress.is_some_and(|peer| peer.match_index.0 > 0 || peer.mode == PeerMode::Replicate)
     }
 
     /// True if the process that answers as `node` in a new place may run on a copy of that member's directory: the place
@@ -164,17 +211,25 @@ impl Round<'_> {
         (is_displaced && !is_here || self.moved.contains_key(&node)) && listed.contains(place)
     }
 
-    /// The description of a node in a place. One that has moved gets the new address.
+    /// The description of a node in a place. One that has moved or was renamed gets the new address or name.
     fn info(&self, node: NodeId, place: &WantedMember) -> MemberInfo {
         let members = &self.status.configuration;
         match (members.is_member(node), self.at(place).any(|other| other == node)) {
             (false, _) => place.info(),
+            (true, true) if self.is_renamed(node, place) => with_name(members.info(node), &place.name),
             (true, true) => members.info(node),
             (true, false) => MemberInfo {
                 context: place.info().context,
                 ..members.info(node)
             },
         }
+    }
+
+    /// True if the list and the process agree on a name that the log lacks. Either of them alone may be a typo.
+    fn is_renamed(&self, node: NodeId, place: &WantedMember) -> bool {
+        let is_there = self.answers.node_at(&place.address, self.cluster) == Some(node);
+        let has_listed_name = self.answers.of(place).is_some();
+        self.name_of(node) != place.name && is_there && has_listed_name
     }
 
     /// True if a voter without a listed address may be removed. A new list reaches the members at different times, so a
@@ -224,4 +279,15 @@ impl Round<'_> {
     fn name_of(&self, node: NodeId) -> String {
         MemberContext::of(&self.status.configuration.info(node)).name
     }
+}
+
+/// Changes the name in a description. In protobuf the last value of a field wins, so appending the name preserves the
+/// fields that the application has added.
+fn with_name(info: MemberInfo, name: &str) -> MemberInfo {
+    let name_only = MemberContext {
+        name: name.to_owned(),
+        addresses: Vec::new(),
+    };
+    let context = [&info.context[..], &name_only.encode()].concat().into();
+    MemberInfo { context, ..info }
 }

@@ -14,12 +14,13 @@
 //! - Data is moved or deleted only here, and only in the directory that the decision was about.
 //! - Nothing but the directory outlasts the process. After a crash it finds each reason again.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_raft::{NodeId, Status, Target};
+use quorate_raft::{Index, NodeId, Status, Target};
 
-use super::old_data::{Examination, OldData};
+use super::old_data::{Examination, OldData, superseded};
 use super::recovery::{RecoveryWatch, Stage};
 use super::{
     Action, Answers, Assignment, Backup, Directory, JoinDecision, Joiner, PriorData, ProcessStatus,
@@ -62,7 +63,7 @@ enum State {
     /// The process has drawn a new id, and waits to join or begin a cluster.
     Applying(Box<Applying>),
     /// A node starts in an empty directory.
-    Placed,
+    Placed(Placed),
     /// A new cluster is being made: of the backup, or of the old data by this line.
     Recovering(Option<Recovery>),
     Running(Box<Running>),
@@ -74,6 +75,15 @@ struct Applying {
     since: Duration,
     line: Option<Recovery>,
     wait: Option<Wait>,
+}
+
+/// What a process has learned when it joined. The first members of a cluster have the default.
+#[derive(Default)]
+struct Placed {
+    /// A commit index at which the new id is a member.
+    joined_at: Index,
+    /// The directories in `set-aside` to delete once the node runs, and so holds the lock on the data directory.
+    superseded: Vec<PathBuf>,
 }
 
 struct Running {
@@ -263,6 +273,7 @@ impl Lifecycle {
             self.unusable = None;
             return Ok(Some(Next::Retry));
         }
+        let mut placed = Placed::default();
         let next = match applying.joiner.decide(&inputs.wanted, answers) {
             JoinDecision::Wait(wait) => {
                 let has_waited = |time| wait != Wait::ForLeader && inputs.now >= applying.since + time;
@@ -288,19 +299,11 @@ impl Lifecycle {
             }
             JoinDecision::Begin(place) => Next::Begin(place),
             JoinDecision::Join(place) => {
-                assert!(
-                    place.members.is_member(place.node),
-                    "{} has no place to join",
-                    place.node
-                );
-                // If no data was found unusable, the directory was empty, and whatever is there now has not been judged.
-                if self.unusable.is_some() {
-                    self.directory.set_aside()?;
-                }
+                placed = self.prepare_join(&place, answers)?;
                 Next::Join(place)
             }
         };
-        (self.state, self.unusable) = (State::Placed, None);
+        (self.state, self.unusable) = (State::Placed(placed), None);
         Ok(Some(if self.directory.has_data() {
             Next::Retry
         } else {
@@ -400,16 +403,22 @@ impl Lifecycle {
         election_timeout: Duration,
         least_free: u64,
     ) -> Option<&'static str> {
-        let running = State::Running(Box::new(Running {
+        let is_new = matches!(self.state, State::Placed(_));
+        let placed = if let State::Placed(placed) = &mut self.state {
+            std::mem::take(placed)
+        } else {
+            Placed::default()
+        };
+        self.state = State::Running(Box::new(Running {
             cluster,
-            reconciler: Reconciler::new(&self.name, cluster, election_timeout),
+            reconciler: Reconciler::new(&self.name, cluster, election_timeout).joined_at(placed.joined_at),
             progress,
-            old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free),
+            old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
+                .with_superseded(placed.superseded),
             is_held: false,
         }));
         // The known survivor concerned the previous data, and must not hold back the new node.
         self.recovery.survivor = None;
-        let is_new = matches!(std::mem::replace(&mut self.state, running), State::Placed);
         // A node that was stopped before it received a configuration knows no peer that it could reply to.
         (!is_new && status.configuration.is_unknown()).then(|| match status.last.index.0 {
             0 => self.abandon(status),
@@ -506,6 +515,26 @@ impl Lifecycle {
         }
         // Even a member that is no longer listed may have to vote until it is removed.
         needs_id || running.is_held
+    }
+
+    /// Sets the old data aside, now that a committed configuration has the new id.
+    fn prepare_join(&self, place: &Assignment, answers: &Answers) -> Result<Placed, StorageError> {
+        assert!(
+            place.members.is_member(place.node),
+            "{} has no place to join",
+            place.node
+        );
+        // If no data was found unusable, the directory was empty, and whatever is there now has not been judged.
+        if self.unusable.is_some() {
+            self.directory.set_aside()?;
+        }
+        let informed = answers
+            .members()
+            .filter(|peer| peer.members.is_member(place.node));
+        Ok(Placed {
+            joined_at: informed.map(|peer| peer.commit_index).min().unwrap_or_default(),
+            superseded: superseded(&self.directory, place, answers),
+        })
     }
 
     fn abandon(&mut self, status: &Status) -> &'static str {

@@ -8,6 +8,9 @@
 //! 2. Two other voters keep the data and know of no damage in it. This is enough only if the disk has no room
 //!    for both copies, or the new id is a witness.
 //!
+//! A replacement that is interrupted repeatedly leaves one directory per attempt. The [`superseded`] ones are deleted
+//! when the next attempt starts, so that they cannot fill the disk.
+//!
 //! A round is one pass of the loop that manages the members (see [`ROUND`](super::ROUND)).
 //! Records are read in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
 //! The deletion itself, and the last look at the free space before it, are a part of a round.
@@ -18,10 +21,10 @@ use std::sync::Arc;
 use quorate_raft::{MemberKind, Status};
 use quorate_segments::{Position, Segments};
 
-use super::{Actions, Answers, Directory, Membership};
+use super::{Actions, Answers, Assignment, Directory, Membership};
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
-use crate::storage::Snapshots;
+use crate::storage::{Snapshots, identity};
 
 /// Decides when to delete the directories in `set-aside` that hold earlier data of this cluster.
 pub(super) struct OldData {
@@ -34,6 +37,8 @@ pub(super) struct OldData {
     exists: bool,
     /// The number of consecutive steps that found too little disk space to finish the new copy.
     rounds_in_the_way: u32,
+    /// The directories to delete in the first round.
+    superseded: Vec<PathBuf>,
 }
 
 /// The reading of the old data and the new, a part in each round. It deletes nothing.
@@ -83,7 +88,13 @@ impl OldData {
             rounds_away: None,
             exists: false,
             rounds_in_the_way: 0,
+            superseded: Vec::new(),
         }
+    }
+
+    /// Schedules the deletion of the [`superseded`] directories.
+    pub(super) fn with_superseded(self, superseded: Vec<PathBuf>) -> Self {
+        Self { superseded, ..self }
     }
 
     /// True if the answers of the others can allow the deletion (case 2 above). A witness keeps no copy, and its old
@@ -95,6 +106,11 @@ impl OldData {
     /// Ends a round: deletes the data if that is safe, and otherwise hands out the next step of the examination.
     pub(super) fn tend(&mut self, status: &Status, answers: &Answers, actions: &mut Actions) {
         if let Some(mut examined) = self.examination.take() {
+            let superseded = std::mem::take(&mut self.superseded);
+            if !superseded.is_empty() {
+                // After a failure they are deleted with the rest of the old data.
+                actions.not_deleted = examined.directory.forget(&superseded).err();
+            }
             // Damage may have become known since the step, and room may have been made.
             let is_elsewhere = self.needs_answers(status)
                 && self.whole_voters(status, answers) >= 2
@@ -239,6 +255,30 @@ impl Examination {
         }
         is_whole
     }
+}
+
+/// The directories in `set-aside` that unfinished replacements have left, except for the newest.
+///
+/// Their ids do not vote in the committed configuration of `place`, so no quorum relies on them. The data of the voter
+/// that is being replaced stays, with everything older. If there is no such directory, the oldest one stays. Nothing is
+/// superseded unless a voter reports an intact copy, because even a partial copy could repair a corrupted record.
+pub(super) fn superseded(directory: &Directory, place: &Assignment, answers: &Answers) -> Vec<PathBuf> {
+    let members = &place.members;
+    let has_intact_copy = |peer: &Membership| {
+        let is_full_voter = members.is_voter(peer.node) && members.kind(peer.node) == MemberKind::Full;
+        peer.cluster == place.cluster && is_full_voter && peer.is_whole
+    };
+    if !answers.members().any(has_intact_copy) {
+        return Vec::new();
+    }
+    let may_be_voter = |path: &PathBuf| {
+        let owner = identity::owner(directory.folder(path).as_ref());
+        owner.is_none_or(|owner| members.is_voter(owner.node))
+    };
+    let mut folders = directory.spare(place.cluster, members);
+    let last_kept = folders.iter().rposition(may_be_voter).unwrap_or(0);
+    folders.pop();
+    folders.into_iter().skip(last_kept + 1).collect()
 }
 
 /// True if a node knows of no damaged record.

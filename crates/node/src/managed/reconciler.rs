@@ -36,6 +36,8 @@ pub struct Reconciler {
     looked: Option<Duration>,
     /// The members that have answered only at their listed addresses, and not at those in the log.
     moved: BTreeMap<NodeId, String>,
+    /// A commit index at which this node was a member, if it has just joined. Its own log may not show that yet.
+    joined_at: Index,
 }
 
 /// What a member does after a round of questions.
@@ -67,7 +69,13 @@ impl Reconciler {
             list_since: None,
             looked: None,
             moved: BTreeMap::new(),
+            joined_at: Index::ZERO,
         }
+    }
+
+    /// The same reconciler for a node that was a member at this commit index.
+    pub(super) fn joined_at(self, joined_at: Index) -> Self {
+        Self { joined_at, ..self }
     }
 
     /// The addresses to ask in a round.
@@ -81,8 +89,15 @@ impl Reconciler {
         let known = addresses(&mut members.members().into_iter());
         let voting = addresses(&mut Target::of(members).voters().iter().copied());
         let is_leader = status.role == RoleKind::Leader;
-        let is_settled =
-            listed == voting && self.moved.is_empty() && Target::of(members).voters() == members.voters();
+        let has_listed_name = |node: &NodeId| {
+            let listed = wanted.named(&MemberContext::of(&members.info(*node)).name);
+            listed.map(|it| &it.address) == address_of(members, *node).as_ref()
+        };
+        let are_names_current = members.voters().iter().all(has_listed_name);
+        let is_settled = listed == voting
+            && are_names_current
+            && self.moved.is_empty()
+            && Target::of(members).voters() == members.voters();
         if is_leader && is_settled {
             let heard = members
                 .members()
@@ -97,8 +112,10 @@ impl Reconciler {
         }
         // Another process may have the address of a survivor, or of a member that is listed elsewhere.
         let is_listed_there = |own: &String| wanted.named(&self.name).is_some_and(|it| it.address == *own);
+        // A leader confirms its own new name in the same way as that of any other member.
+        let is_renamed = is_leader && !has_listed_name(&status.id);
         let own = address_of(members, status.id)
-            .filter(|own| is_listed_there(own) && !self.is_survivor(status, wanted));
+            .filter(|own| is_listed_there(own) && !is_renamed && !self.is_survivor(status, wanted));
         let asked = listed
             .union(&known)
             .filter(|address| Some(*address) != own.as_ref());
@@ -239,8 +256,12 @@ impl Reconciler {
         // Members that were added without a list may have no name in the log.
         let has_name = |node: &NodeId, name: &str| ["", name].contains(&&*name_of(node));
         let extra = wanted.members().iter().filter_map(|it| {
-            let problem = match voters.get(&it.address).filter(|node| has_name(node, &it.name)) {
+            let problem = match voters.get(&it.address) {
                 None => "is no voter",
+                Some(node) if !has_name(node, &it.name) => &format!(
+                    "is still named {:?} (restart it with the listed name, or correct the list)",
+                    name_of(node)
+                ),
                 Some(node) if *node == status.id && it.name != self.name => {
                     "is the owner of this directory, and the process was started under another name"
                 }
@@ -306,7 +327,9 @@ impl Reconciler {
     ) -> Option<Action> {
         let (members, cluster, stuck_since) = (&status.configuration, self.cluster, self.stuck_since.take());
         let peers = answers.members().filter(|peer| peer.cluster == cluster);
-        if is_left_out(status, peers.clone()) {
+        // A lagging peer has not heard of a new member yet, which does not mean that it was removed.
+        let informed = peers.clone().filter(|peer| peer.commit_index >= self.joined_at);
+        if is_left_out(status, informed) {
             return Some(Action::GiveUp("the cluster has replaced or removed it"));
         }
         if peers.clone().any(|peer| peer.has_leader) {

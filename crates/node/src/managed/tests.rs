@@ -1,5 +1,7 @@
 //! The list of members, the directory, and the encoding of process statuses. The simulator's profile `healing` tests the rest.
 
+mod membership;
+
 use std::path::Path;
 use std::sync::Arc;
 

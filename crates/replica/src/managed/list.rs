@@ -14,7 +14,7 @@ use quorate_node::timeouts::LOG_PERIOD;
 
 use super::blocking;
 
-pub(super) struct List {
+pub(crate) struct List {
     wanted: Mutex<Arc<Wanted>>,
     file: Option<PathBuf>,
     /// The last reading of the file. A list takes effect only when two readings in a row are equal.
@@ -37,7 +37,7 @@ impl List {
         }
     }
 
-    pub(super) fn get(&self) -> Arc<Wanted> {
+    pub(crate) fn get(&self) -> Arc<Wanted> {
         Arc::clone(&self.wanted.lock())
     }
 

@@ -37,7 +37,7 @@ use quorate_wal::{DirId, OsDisk};
 pub use launch::{Job, Launcher, Origin, Progress};
 #[doc(hidden)]
 pub use quorate_node::managed::Assignment;
-pub use quorate_node::managed::{Recovery, Wanted, WantedError, WantedMember};
+pub use quorate_node::managed::{ListConflict, Recovery, Wanted, WantedError, WantedMember};
 
 use crate::config::Config;
 use crate::error::{StartError, Stopped};
@@ -45,7 +45,7 @@ use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::{self, StorageError};
-use list::List;
+pub(crate) use list::List;
 
 #[doc(hidden)]
 #[deprecated(since = "0.2.1", note = "use `Assignment`")]
@@ -59,7 +59,7 @@ pub struct Managed {
 
 struct Shared {
     name: String,
-    list: List,
+    list: Arc<List>,
     /// The logic that decides what this process does, and the id of its data directory. `None` before the first start.
     lifecycle: Mutex<Option<(Lifecycle, Option<DirId>)>>,
     /// Set if the process runs in memory.
@@ -90,7 +90,7 @@ impl Managed {
     fn with(name: String, list: List) -> Self {
         let shared = Arc::new(Shared {
             name,
-            list,
+            list: Arc::new(list),
             lifecycle: Mutex::new(None),
             local: OnceLock::new(),
             waiting: Mutex::new(None),

@@ -45,6 +45,7 @@ impl Managed {
     #[doc(hidden)]
     pub fn start_reconciler<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
         let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
+        node.list.get_or_init(|| Arc::clone(&self.shared.list));
         let Some((lifecycle, examined)) = slot.as_mut() else {
             return;
         };

@@ -102,6 +102,8 @@ pub(crate) struct Running<M: Machine> {
     pub(crate) cluster: ClusterId,
     /// The id by which clients know a managed cluster, whose own id is random.
     pub(crate) cluster_alias: Option<ClusterId>,
+    /// The list of members, if the cluster is managed.
+    pub(crate) list: std::sync::OnceLock<Arc<crate::managed::List>>,
     pub(crate) incarnation: Incarnation,
     /// The kind of the machine, for the header of a backup.
     pub(crate) kind: Option<String>,
@@ -326,6 +328,7 @@ pub(crate) fn start<M: Machine>(
         node: config.node,
         cluster: identity.cluster,
         cluster_alias: config.cluster_alias,
+        list: std::sync::OnceLock::new(),
         incarnation: identity.incarnation,
         kind: machine_kind,
         metrics,

@@ -5,6 +5,8 @@
 //! - A learner may promote itself before its client asks for that. The first MemberPromote then succeeds all the
 //!   same: see [`promotion_mark`].
 //! - A change is refused if too few voters are active: see [`quorum_check`](super::quorum_check).
+//! - In a managed cluster only the members file makes a voter. A learner is therefore not promoted automatically, and
+//!   the replica refuses changes that contradict the file.
 //! - As in etcd, the limit on learners counts every member that does not vote yet, even if it will be
 //!   promoted automatically.
 //! - Information for which etcd's requests have no field is sent as metadata: the name of a new member,
@@ -31,7 +33,7 @@ use crate::config::LearnerPromotion;
 use crate::identity::peer_urls;
 use crate::node::Node;
 use crate::services::RpcResult;
-use crate::services::member_metadata::{NewMemberMetadata, name_unstarted};
+use crate::services::member_metadata::{NewMemberMetadata, name_unstarted, name_witnesses};
 use crate::services::quorum_check::QuorumCheck;
 use crate::translate;
 use crate::url::{Scheme, Url};
@@ -148,10 +150,15 @@ impl Cluster {
         if members.is_voter(node) {
             return self.clear_promotion_mark(node).await;
         }
-        self.check_ready(node).await?;
+        // A managed cluster refuses to promote an unlisted learner however far it has caught up, and says why.
+        if !self.node.is_managed || members.newcomers().contains(&node) {
+            self.check_ready(node).await?;
+        }
         let promoted = tokio::time::timeout(PROMOTION, self.node.replica().promote(node)).await;
         match promoted {
             Ok(outcome) => outcome.map_err(|error| translate::reconfigure_failed(&error))?,
+            // The member is listed, so its promotion continues.
+            Err(_elapsed) if self.node.is_managed => return Err(EtcdError::LearnerNotReady.into()),
             Err(_elapsed) => self.call_off_promotion(node).await?,
         }
         // Only now, because a client that gives up earlier asks again. A learner of an earlier release has no mark.
@@ -203,7 +210,9 @@ impl ClusterRpc for Cluster {
         }
         let members = self.listed().await?;
         let mut metadata = MetadataMap::new();
-        name_unstarted(&members, self.members().await?.as_ref(), &mut metadata);
+        let configuration = self.members().await?;
+        name_unstarted(&members, &configuration, &mut metadata);
+        name_witnesses(&configuration, &mut metadata);
         let list = MemberListResponse {
             header: Some(self.node.header_of_members()),
             members,
@@ -236,8 +245,8 @@ impl ClusterRpc for Cluster {
             None => self.census().await?,
         };
         let max_learners = self.node.config().limits.max_learners;
-        let stays_learner =
-            request.is_learner && self.node.config().learner_promotion == LearnerPromotion::ByHand;
+        let is_promoted_by_hand = self.node.config().learner_promotion == LearnerPromotion::ByHand;
+        let stays_learner = request.is_learner && (is_promoted_by_hand || self.node.is_managed);
         // Evaluated on the members that the change replaces, so no concurrent change can invalidate the
         // checks.
         let add = |members: &Configuration| -> Result<Target, Refused> {
@@ -267,11 +276,13 @@ impl ClusterRpc for Cluster {
         // not be promoted by the client.
         let added = members.iter_mut().filter(|member| member.id == new.0);
         added.for_each(|member| member.is_learner = request.is_learner);
-        Ok(Response::new(MemberAddResponse {
+        let mut response = Response::new(MemberAddResponse {
             header: Some(self.node.header_of_members()),
             member: members.iter().find(|member| member.id == new.0).cloned(),
             members,
-        }))
+        });
+        name_witnesses(&self.node.raft().configuration, response.metadata_mut());
+        Ok(response)
     }
 
     async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> RpcResult<MemberRemoveResponse> {

@@ -53,3 +53,16 @@ pub(super) fn name_unstarted(list: &[Member], members: &Configuration, metadata:
         }
     }
 }
+
+/// Adds the ids of the witnesses, separated by commas. The value is sent even if it is empty, so that a client can tell
+/// a cluster without witnesses from a server that does not report them.
+pub(super) fn name_witnesses(members: &Configuration, metadata: &mut MetadataMap) {
+    let witnesses = members
+        .members()
+        .into_iter()
+        .filter(|node| members.kind(*node) == MemberKind::Witness);
+    let ids: Vec<String> = witnesses.map(|node| format!("{:016x}", node.0)).collect();
+    if let Ok(value) = AsciiMetadataValue::try_from(ids.join(",")) {
+        metadata.insert("quorate-witnesses", value);
+    }
+}

@@ -107,6 +107,7 @@ pub(crate) fn reconfigure_failed(error: &ReconfigureError) -> Status {
             | Rejection::KindChange(_)
             | Rejection::Witness),
         ) => Status::failed_precondition(format!("quorate: {rejection}")),
+        ReconfigureError::Managed(conflict) => Status::failed_precondition(format!("quorate: {conflict}")),
         ReconfigureError::Rejected(rejection) => rejected(*rejection),
         ReconfigureError::Stopped(_) => EtcdError::Stopped.into(),
         ReconfigureError::Unknown | _ => EtcdError::Timeout.into(),
