@@ -49,6 +49,14 @@ pub enum ServiceRule {
     MistakesAreNamed,
     /// G12: once faults end, a cluster that has a leader is never without one for long, whoever is being repaired.
     RepairsStopNobody,
+    /// G13: a member that is being replaced keeps its new id, whoever leads.
+    ReplacementKeepsId,
+    /// G14: a leader change does not discard the snapshot that a new member is receiving.
+    ReplacementKeepsProgress,
+    /// G15: unfinished replacements leave at most two directories in `set-aside`.
+    SetAsideIsBounded,
+    /// G16: a leader does not undo a manual membership change that was accepted.
+    ManualChangesLast,
     /// B1: a restore has all that health calls safe. If the bucket is harmed, health says so within thirty seconds.
     SafeMeansRestorable,
     /// B2: no cluster deletes from another's lineage, and only a successor closes one, whose writer must be silent.
@@ -85,7 +93,7 @@ impl fmt::Display for ServiceRule {
 }
 
 /// In the order of the declaration.
-const NAMES: [(ServiceRule, &str); 26] = [
+const NAMES: [(ServiceRule, &str); 30] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -106,6 +114,13 @@ const NAMES: [(ServiceRule, &str); 26] = [
     (ServiceRule::MistakesChangeNothing, "G10 mistakes change nothing"),
     (ServiceRule::MistakesAreNamed, "G11 mistakes are named"),
     (ServiceRule::RepairsStopNobody, "G12 repairs stop nobody"),
+    (ServiceRule::ReplacementKeepsId, "G13 a replacement keeps its id"),
+    (
+        ServiceRule::ReplacementKeepsProgress,
+        "G14 a replacement keeps its progress",
+    ),
+    (ServiceRule::SetAsideIsBounded, "G15 set-aside is bounded"),
+    (ServiceRule::ManualChangesLast, "G16 manual changes last"),
     (ServiceRule::SafeMeansRestorable, "B1 safe means restorable"),
     (ServiceRule::BackupHasOwner, "B2 a backup has an owner"),
     (ServiceRule::RestoresAreExact, "B3 restores are exact"),

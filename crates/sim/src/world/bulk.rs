@@ -12,7 +12,7 @@ use quorate_node::codec::{Frame, frame};
 use quorate_node::driver::DriverInput;
 use quorate_node::storage::StorageError;
 use quorate_node::transfer::{Out, Received, Sender, Sent, Stream, TransferError};
-use quorate_raft::{Delivery, EntryId, NodeId, SendSnapshot};
+use quorate_raft::{Delivery, EntryId, Envelope, NodeId, SendSnapshot};
 
 use super::damage::StorageStep;
 use super::links::Cargo;
@@ -75,6 +75,10 @@ impl Transfers {
     pub(super) fn node_at(&self, id: PipeId, end: End) -> Option<NodeId> {
         let pipe = self.pipes.get(&id)?;
         Some(if end == End::Sender { pipe.from } else { pipe.to.0 })
+    }
+
+    pub(super) fn is_open(&self, stream: Stream) -> bool {
+        self.pipes.contains_key(&PipeId(stream.number))
     }
 
     pub(super) fn sender_of(&self, id: TransferId) -> Option<NodeId> {
@@ -254,11 +258,15 @@ impl World {
         if self.server(node).rng.below(4) == 0 {
             self.enter(node, StorageStep::Receive);
         }
+        let offer = announcement_in(&frame);
         let received = self
             .running(node)
             .receiver
             .lock()
             .on_frame(stream(id, peer), frame);
+        if let Ok(received) = &received {
+            self.judge_download(node, stream(id, peer), offer.as_ref(), received)?;
+        }
         self.crash_if_planned(node, matches!(received, Ok(Received::Complete(_))));
         match received {
             Ok(Received::Waiting) => {}
@@ -311,6 +319,7 @@ impl World {
     }
 
     fn send_frame(&mut self, id: PipeId, end: End, frame: &Frame) {
+        let delay = self.snapshot_delay(frame);
         let (pipe, Transfer { rng, .. }) = self.transfers.stream(id);
         let (from, to) = match end {
             End::Receiver => (pipe.from, pipe.to.0),
@@ -330,7 +339,7 @@ impl World {
         };
         let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
         let again = is_chunk.then(|| self.network.repeat_chunk(number, rng)).flatten();
-        let delays = [Some(after), again].into_iter().flatten();
+        let delays = [Some(after + delay), again].into_iter().flatten();
         let (frame, bytes) = through_codec(frame);
         frames.extend(delays.clone().map(|_| Some(frame.clone())));
         for after in delays {
@@ -397,6 +406,13 @@ fn stream(id: PipeId, peer: NodeId) -> Stream {
         peer,
         requested: None,
     }
+}
+
+fn announcement_in(frame: &Frame) -> Option<Envelope> {
+    let (Frame::SnapshotOffer(offer) | Frame::ListOffer(offer)) = frame else {
+        return None;
+    };
+    Some(offer.announcement.clone())
 }
 
 /// The frame as its receiver decodes it, and its size.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_node::codec::MemberContext;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Backup, Next, Recovery};
 use quorate_node::storage::KnownPeers;
@@ -13,6 +14,8 @@ use quorate_raft::{EntryId, Index, MemberKind, RoleKind, Stage, Status};
 use quorate_wal::Folder;
 
 use super::faults::Askers;
+use super::judge::is_true_context;
+use super::replacement::is_unstable;
 use super::volume::{Condition, Data};
 use super::{Checked, Event, HealingMark, World, letter, machine, name_in, name_of};
 use crate::liveness::ServiceRule;
@@ -33,6 +36,8 @@ pub(super) struct Ending {
     whole: Option<Time>,
     /// The number of the person's deeds.
     deeds: u32,
+    /// True once the operator has tried a manual change.
+    has_tried_change: bool,
 }
 
 impl World {
@@ -81,8 +86,7 @@ impl World {
                 healed.take_if(|(known, _)| *known != index);
                 let since = healed.get_or_insert((index, now)).1;
                 if now.since(since) >= STEADY {
-                    self.managed.ending.whole = Some(since);
-                    self.await_backup(since)?;
+                    self.on_steady(since)?;
                 }
                 return ServiceRule::NoTurns
                     .require(waited <= LIMIT + STEADY, || "the members keep changing".into());
@@ -97,6 +101,18 @@ impl World {
             ServiceRule::MembersHeal.require(waited < LIMIT, || format!("after {waited:?}, {lack}"))?;
         }
         Ok(())
+    }
+
+    /// The wanted members have been in place for long enough. Some runs go on with a manual change.
+    fn on_steady(&mut self, since: Time) -> Checked {
+        let tries_change = is_unstable(self.seed, self.scenario) && !self.managed.ending.has_tried_change;
+        if tries_change && let Some((_, leader)) = self.subject_leader() {
+            self.managed.ending.has_tried_change = true;
+            self.managed.ending.since = self.now();
+            return self.change_by_hand(&leader);
+        }
+        self.managed.ending.whole = Some(since);
+        self.await_backup(since)
     }
 
     fn await_backup(&mut self, since: Time) -> Checked {
@@ -385,6 +401,10 @@ impl World {
         let acknowledged = &ledger.of(cluster).acknowledged;
         let write = acknowledged.iter().nth_back(1).copied().unwrap_or_default();
         for node in members.voters() {
+            let context = MemberContext::of(&members.info(*node));
+            if !is_true_context(&context) {
+                return Err(format!("{node} is recorded as {context:?}"));
+            }
             let host = ledger.drawn_by[node];
             let is_whole = self.node(host).is_some_and(|it| {
                 (it.view().id, it.view().leader) == (*node, Some(status.id))

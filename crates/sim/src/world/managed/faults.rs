@@ -11,6 +11,7 @@ use quorate_wal::{DiskOp, MemDisk};
 
 use super::backup::{Bucket, Part};
 use super::records::has_records;
+use super::replacement::is_unstable;
 use super::volume::{Condition, Volume};
 use super::{Checked, Event, HealingMark, Host, LETTERS, Round, World, host_of, letter, machine, name_in};
 use crate::fault::Fault;
@@ -101,6 +102,11 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
     (client.clients, client.readers, client.sessions) = (client.clients.min(1), 0, None);
     (client.reads, client.patience) = (Chance::percent(10), Duration::from_secs(2));
     client.think = Duration::from_secs(*rng.pick(&[1, 3, 10]));
+    if is_unstable(seed, scenario) {
+        // The log is compacted early, so that new members need a snapshot.
+        node.snapshot_every = 5;
+        client.think = Duration::from_millis(500);
+    }
     if has_records(seed) {
         // A member without a snapshot would get the values from the log.
         (node.snapshot_every, node.segment_bytes) = (20, 32 << 10);
@@ -189,6 +195,7 @@ impl World {
             round: Round::default(),
             candidate: None,
             called: None,
+            joined: None,
             look: self.first_look(),
             part: Part::default(),
         });

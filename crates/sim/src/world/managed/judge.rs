@@ -37,6 +37,8 @@ pub(super) struct Ledger {
     /// True once a mistake has made two histories that can both go on.
     is_forked: bool,
     pub(super) has_put_back: bool,
+    /// True once a manual membership change was accepted in the healed cluster.
+    pub(super) has_manual_change: bool,
     /// True once an old copy has taken part, which ends Raft's promises (ADR 0022).
     pub(super) has_forgotten: bool,
     /// A broken rule that was found where none can be returned.
@@ -47,8 +49,8 @@ pub(super) struct History {
     pub(super) id: ClusterId,
     founders: BTreeSet<NodeId>,
     committed: BTreeMap<Index, EntryId>,
-    /// The ids in all configurations that it has committed.
-    admitted: BTreeSet<NodeId>,
+    /// The ids in all configurations that it has committed, each with the index of the first one.
+    pub(super) admitted: BTreeMap<NodeId, Index>,
     /// The index of the last of these.
     pub(super) changed: Index,
     pub(super) acknowledged: Vec<EntryId>,
@@ -58,7 +60,7 @@ impl Ledger {
     fn begin(&mut self, id: ClusterId, founders: BTreeSet<NodeId>, acknowledged: Vec<EntryId>) {
         self.clusters.push(History {
             id,
-            admitted: founders.clone(),
+            admitted: founders.iter().map(|node| (*node, Index::ZERO)).collect(),
             founders,
             committed: BTreeMap::new(),
             changed: Index::ZERO,
@@ -214,12 +216,13 @@ impl World {
                 self.judge_unjoined(host, &self.agreed_with(host).collect(), list)?
             }
             Next::Join(place) => {
-                let is_admitted = ledger.of(place.cluster).admitted.contains(&place.node);
+                let is_admitted = ledger.of(place.cluster).admitted.contains_key(&place.node);
                 let (node, is_empty) = (place.node, self.data(host).is_none());
                 ServiceRule::LastCopyStays.require_of(host, is_admitted || is_empty, || {
                     format!("moves its data aside, and no committed entry names {node}")
                 })?;
                 self.reach(HealingMark::Joined);
+                self.note_join(host, place);
                 false
             }
             Next::Begin(_) | Next::Open | Next::Recover(_) | Next::Retry => false,
@@ -285,6 +288,10 @@ impl World {
         let in_use = self.data(host).map(|it| it.cluster);
         let is_other = data.last != EntryId::ZERO && in_use.is_some_and(|cluster| cluster != data.cluster);
         ServiceRule::LastCopyStays.require_of(host, !is_other, || "deletes the data of another cluster")?;
+        if self.is_superseded(host, data) {
+            self.reach(HealingMark::AttemptDeleted);
+            return Ok(());
+        }
         if self.records_of(machine(host)).is_some() {
             self.judge_records(host)?;
         }
@@ -373,7 +380,9 @@ impl World {
         let history = self.managed.ledger.of_mut(cluster);
         history.committed.insert(id.index, id);
         if let Payload::Configuration(members) = &entry.payload {
-            history.admitted.extend(members.members());
+            for member in members.members() {
+                history.admitted.entry(member).or_insert(id.index);
+            }
             history.changed = id.index;
         }
         Ok(())
@@ -410,10 +419,17 @@ impl World {
         if let Some(peers) = &mut self.host_mut(host).peers {
             peers.reports_other_cluster = has(Cause::OtherCluster);
         }
+        self.judge_giving_up(host, status, actions)?;
         let Some(target) = &actions.change else {
             return Ok(());
         };
         self.tell(host, || format!("asks for the members {target}"));
+        let undoes = self.managed.ledger.has_manual_change;
+        ServiceRule::ManualChangesLast.require_of(
+            host,
+            !undoes,
+            || "undoes a manual change that was accepted",
+        )?;
         self.judge_evidence(host, status, target)?;
         self.judge_remainder(host, status, list, target)?;
         let present = Target::of(members);
@@ -421,12 +437,12 @@ impl World {
         left_out.try_for_each(|node| self.judge_left_out(host, status, list, target, *node))
     }
 
-    /// No mistake gets into a change: each new address is a true one, and only a correct list removes a name.
+    /// No mistake gets into a change: each new name and address is a true one, and only a correct list removes a name.
     fn judge_evidence(&self, host: usize, status: &Status, target: &Target) -> Checked {
         let (members, leader, mut names) = (&*status.configuration, machine(host), Vec::new());
         for (node, info) in target.info() {
             let context = MemberContext::of(info);
-            let is_there = matches!(&context.addresses[..], [address] if is_true(letter(name_in(&context.name)), address));
+            let is_there = matches!(&context.addresses[..], [address] if is_true(&context.name, address));
             ServiceRule::MistakesChangeNothing.require(is_there || *info == members.info(*node), || {
                 format!("{leader} gives {node} the description {context:?}")
             })?;
@@ -478,6 +494,7 @@ impl World {
     ) -> Checked {
         let (leader, name) = (machine(host), name_of(&status.configuration, node));
         let mark = if !status.configuration.is_voter(node) {
+            self.judge_dropped_newcomer(host, status, list, target, node)?;
             HealingMark::NewcomerDropped
         } else if list.named(letter(name)).is_none() {
             HealingMark::Removed
@@ -508,18 +525,18 @@ impl World {
             .is_some_and(|it| it.view().id == node)
     }
 
-    fn is_heard(&self, leader: usize, node: NodeId) -> bool {
+    pub(super) fn is_heard(&self, leader: usize, node: NodeId) -> bool {
         let answered = self.peers(leader).and_then(|peers| peers.answered.get(&node));
         answered.is_some_and(|at| self.now().since(*at) < 3 * TICK)
     }
 }
 
 /// True for a line of a list without a typing error.
-fn is_true(name: &str, address: &str) -> bool {
+pub(super) fn is_true(name: &str, address: &str) -> bool {
     name.len() == 1 && address.strip_suffix(":2380") == Some(name)
 }
 
-fn is_true_context(context: &MemberContext) -> bool {
+pub(super) fn is_true_context(context: &MemberContext) -> bool {
     context
         .addresses
         .iter()

@@ -11,6 +11,7 @@ use quorate_node::roster::Roster;
 use quorate_node::storage::AtAddress;
 use quorate_raft::{Configuration, EntryId, Envelope, Message, NodeId, Status};
 
+use super::replacement::Observed;
 use super::volume::{Condition, Data};
 use super::{Checked, HealingMark, World, host_of, machine};
 use crate::liveness::ServiceRule;
@@ -33,6 +34,7 @@ pub(super) struct Peers {
     pub(super) examination: Option<Examination>,
     /// Whether it had a leader when a survivor of its cluster first refused it.
     pub(super) was_led: Option<bool>,
+    pub(super) observed: Observed,
     moved: BTreeMap<NodeId, String>,
 }
 
@@ -53,6 +55,7 @@ impl Peers {
             removed_since: None,
             examination: None,
             was_led: None,
+            observed: Observed::default(),
             moved: BTreeMap::new(),
         }
     }
@@ -76,6 +79,11 @@ impl World {
 
     pub(in crate::world) fn note_arrival(&mut self, at: NodeId, envelope: &Envelope) {
         let (now, term) = (self.now(), self.running(at).view().term);
+        if let Some(peers) = &mut self.host_mut(host_of(at)).peers
+            && envelope.term == term
+        {
+            peers.observed.terms.insert(envelope.from, term);
+        }
         if let (Some(peers), Message::HeartbeatResponse(_)) =
             (&mut self.host_mut(host_of(at)).peers, &envelope.message)
             && envelope.term == term

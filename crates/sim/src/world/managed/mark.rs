@@ -26,6 +26,10 @@ marks! {
     TwinChosen "twin-chosen" "It did so while the voter ran, because the name led to another process.";
     Removed "removed" "A leader left out a voter that its list lacked.";
     NewcomerDropped "newcomer-dropped" "A leader left out a newcomer that had not begun to vote.";
+    LeaderMoved "leader-moved" "A leader was asked to hand over while a new member was catching up.";
+    DownloadKept "download-kept" "A new member kept a former leader's snapshot when the next leader offered its own.";
+    AttemptDeleted "attempt-deleted" "The directory of an unfinished replacement was deleted when a later one began.";
+    Renamed "renamed" "A member ran under another name than the log had.";
     SetAside "set-aside" "Old data was moved aside.";
     Forgotten "forgotten" "Old data was deleted.";
     GivenUp "given-up" "A process stopped its node.";

@@ -12,6 +12,8 @@
 //! faults     what goes wrong, and the person who edits the lists
 //! mistakes   that person's mistakes
 //! records    the runs with the keyspace
+//! replacement  leader changes during a replacement, and its rules
+//! manual     manual membership changes, and renamed members
 //! judge      what must be true at each decision and commit
 //! ending     what must be true once the faults have ended
 //! ```
@@ -25,10 +27,12 @@ mod ending;
 mod faults;
 mod judge;
 mod links;
+mod manual;
 mod mark;
 mod mistakes;
 mod process;
 mod records;
+mod replacement;
 mod restoring;
 mod volume;
 
@@ -37,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::codec::MemberContext;
-use quorate_node::managed::{Lifecycle, Next, Wanted};
+use quorate_node::managed::{Assignment, Lifecycle, Next, Wanted};
 use quorate_raft::{Configuration, NodeId};
 use quorate_wal::MemDisk;
 
@@ -102,6 +106,8 @@ struct Host {
     candidate: Option<NodeId>,
     /// The time at which a member has last dialed it under that id.
     called: Option<Time>,
+    /// The place in which it has joined, until the first round of that node has been checked.
+    joined: Option<Assignment>,
     look: Look,
     part: Part,
 }

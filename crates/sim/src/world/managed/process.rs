@@ -11,7 +11,7 @@ use quorate_node::managed::{
 };
 use quorate_node::storage::{Allowance, Damage, StorageError, identity};
 use quorate_node::timeouts::QUESTION_TIMEOUT;
-use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, RoleKind, Status};
+use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, RoleKind, Status, Target};
 
 use super::links::Peers;
 use super::volume::{Condition, Data};
@@ -127,6 +127,7 @@ impl World {
     }
 
     fn resume(&mut self, host: usize) -> Checked {
+        self.host_mut(host).joined = None;
         let list = Arc::clone(&self.host(host).list);
         match self.call(host, |it| it.start(&list))? {
             None => return Ok(()),
@@ -397,7 +398,9 @@ impl World {
             self.survey(host)?;
         }
         self.judge_actions(host, &status, list, &actions)?;
-        self.carry_out(host, &status, actions, has_left)
+        self.judge_set_aside(host, &actions)?;
+        self.carry_out(host, &status, actions, has_left)?;
+        self.disturb_replacement(host, &status)
     }
 
     fn carry_out(&mut self, host: usize, status: &Status, actions: Actions, has_left: bool) -> Checked {
@@ -417,6 +420,12 @@ impl World {
         };
         self.lie_in_wait(host);
         self.stall_change();
+        self.propose_members(host, status, target)
+    }
+
+    /// Asks the node of a host for a change, on the condition that the members are still those of `status`.
+    pub(super) fn propose_members(&mut self, host: usize, status: &Status, target: Target) -> Checked {
+        let node = machine(host);
         let (request, outbox) = (self.clients.nobody_asks(node), self.running(node).outbox.clone());
         let change = DriverInput::Reconfigure {
             target,
