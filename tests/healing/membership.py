@@ -10,8 +10,8 @@ from launcher import CLIENT_PORT, PEER_PORT, RELAY_PORT, Failure, Json, Node
 from steps import WATCH_SECONDS, Trial
 
 MEGABYTE = 1_000_000
-# Longer than the time after which a leader considers an unreachable member gone.
-GONE_SECONDS = 8
+# Well beyond the time after which a leader considers an unreachable member gone.
+GONE_SECONDS = 16
 
 
 def members(trial: Trial, node: Node) -> list[Json]:
@@ -59,12 +59,14 @@ def check_single_attempt(trial: Trial, victim: Node, ids: dict[str, str]) -> Non
     attempts = victim.log().count("has given this member a new id")
     if attempts != 1:
         raise Failure(f"the replacement used {attempts} ids")
+
+
+def check_single_download(trial: Trial) -> None:
     if trial.relays.metered_bytes > 2 * trial.megabytes * MEGABYTE:
         raise Failure(f"{trial.relays.metered_bytes} bytes were sent for {trial.megabytes} MB of data")
 
 
-def leader_moves(trial: Trial, flags: Iterable[str] = tuple(FREQUENT_SNAPSHOTS)) -> None:
-    """Leadership moves repeatedly while a wiped member fetches a snapshot. It keeps its new id and its progress."""
+def replace_while_leader_moves(trial: Trial, flags: Iterable[str]) -> None:
     victim, others, ids = begin_replacement(trial, flags)
 
     def move() -> bool:
@@ -76,12 +78,21 @@ def leader_moves(trial: Trial, flags: Iterable[str] = tuple(FREQUENT_SNAPSHOTS))
     for _ in range(5):
         trial.cluster.wait("a leadership transfer", move)
         download(trial, 2 * MEGABYTE)
+        if has_caught_up(trial, victim):
+            break
     check_single_attempt(trial, victim, ids)
+
+
+def leader_moves(trial: Trial) -> None:
+    """Leadership moves repeatedly while a wiped member fetches a snapshot. It keeps its new id and its progress."""
+    replace_while_leader_moves(trial, FREQUENT_SNAPSHOTS)
+    check_single_download(trial)
 
 
 def leader_moves_log(trial: Trial) -> None:
     """As leader-moves, with default flags. The member then catches up from the log."""
-    leader_moves(trial, [])
+    # The bytes are not checked, because Raft discards the entries that a former leader still has in flight.
+    replace_while_leader_moves(trial, [])
 
 
 def leader_crashes(trial: Trial) -> None:
@@ -92,16 +103,20 @@ def leader_crashes(trial: Trial) -> None:
         leader.kill()
         trial.cluster.start(leader)
         download(trial, 2 * MEGABYTE)
+        if has_caught_up(trial, victim):
+            break
     check_single_attempt(trial, victim, ids)
+    check_single_download(trial)
 
 
 def newcomer_freezes(trial: Trial) -> None:
     """A wiped member freezes while it fetches a snapshot, and continues under the same id."""
     victim, _, ids = begin_replacement(trial, FREQUENT_SNAPSHOTS)
     victim.send(signal.SIGSTOP)
-    trial.cluster.pause(2 * GONE_SECONDS)
+    trial.cluster.pause(GONE_SECONDS)
     victim.send(signal.SIGCONT)
     check_single_attempt(trial, victim, ids)
+    check_single_download(trial)
 
 
 def repeated_attempts(trial: Trial) -> None:
