@@ -229,6 +229,16 @@ mutants! {
     M174 Snapshot "A cleanly stopped copy is accepted although newer data remains beside it.";
     M175 Snapshot "A directory with only its identity starts empty.";
     M176 Snapshot "A foreign file among the snapshots is taken for the node's own.";
+    M177 Healing "A new leader gives a place back to a replaced id that has not responded to it.";
+    M178 Healing "A leader drops an unreachable new member although it blocks no other change.";
+    M179 Healing "A new member gives up its id because a lagging peer does not know it.";
+    M180 Healing "A new leader's offer displaces the snapshot that a new member is receiving.";
+    M181 Healing "A new member does not use the snapshot that a former leader has delivered.";
+    M182 Healing "The directories of all unfinished replacements stay in `set-aside`.";
+    M183 Healing "The data of the replaced voter is deleted with the unfinished replacements.";
+    M184 Healing "A manual membership change is accepted although it contradicts the list.";
+    M185 Healing "A leader never records the new name of a member.";
+    M186 Healing "A leader records a listed name under which the member has not answered.";
     M187 Backup "A log object that was verified is not read again after it is replaced.";
     M188 Backup "A log object with a valid checksum is accepted even if it does not continue the previous one.";
 }
