@@ -21,7 +21,7 @@ fn run_in(profile: &str, seed: u64, trace_lines: usize) -> Report {
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
     for seed in [
-        0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 183, 2155, 2389, 15, 4, 149, 121, 649,
+        0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 183, 2155, 2389, 15, 4, 149, 121, 649, 4505,
     ] {
         marks.add(&run(seed, 0).marks);
     }
