@@ -241,6 +241,17 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_restore_is_reported_before_the_member_asks_to_join() {
+    let processes = Processes::of(3);
+    fs::create_dir_all(processes.room.data_dir(1).with_added_extension("restoring")).unwrap();
+    let managed = Managed::new("m1", processes.wanted.clone());
+    let config = processes.room.config(1);
+    let started = tokio::time::timeout(TIMEOUT, managed.start(&config, Typed::<Journal>::default)).await;
+    let error = started.expect("it waits for the other members").unwrap_err();
+    assert!(error.to_string().contains("was interrupted"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_directory_of_another_program_is_refused_and_not_touched() {
     let processes = Processes::of(3);
     let foreign = processes.room.data_dir(1).join("wal");

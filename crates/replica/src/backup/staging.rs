@@ -109,6 +109,11 @@ impl Staging {
         places.find(|path| path.is_dir())
     }
 
+    /// True if such a directory is beside `target`, where code that sees only the data directory cannot find it.
+    pub(crate) fn is_unfinished_beside(target: &Path) -> bool {
+        places_beside(target).next().is_some()
+    }
+
     fn outermost(&self) -> PathBuf {
         self.beside.clone().unwrap_or_else(|| self.target.join(WITHIN))
     }
@@ -244,14 +249,22 @@ fn places_beside(target: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// True for a directory that holds only what a restore writes. An operator may have chosen the same name.
 fn is_staging(path: &Path) -> bool {
-    let is_restored = |name: &str| {
-        (identity::is_data(name) && !identity::is_proof_of_node(name)) || AUXILIARY.contains(&name)
-    };
-    match names(path) {
-        Ok(names) => names.iter().all(|name| name.to_str().is_some_and(is_restored)),
-        // Another user may have run the restore.
-        Err(_) => path.is_dir(),
+    if !path.is_dir() {
+        return false;
     }
+    let Ok(contents) = OsDisk::open(path).and_then(|disk| Contents::of(&disk, Path::new(""))) else {
+        // Another user may have run the restore.
+        return true;
+    };
+    let is_auxiliary = |file: &PathBuf| AUXILIARY.iter().any(|name| file == Path::new(name));
+    let has_run = contents
+        .data
+        .iter()
+        .filter_map(|file| file.to_str())
+        .any(identity::is_proof_of_node);
+    // In the `member` directory that a restore creates, this name is a directory.
+    let has_etcd_data = path.join("member/snap/db").is_file();
+    contents.other.iter().all(is_auxiliary) && !has_run && !has_etcd_data
 }
 
 /// The files in `target` that an unfinished restore has moved there.
@@ -401,11 +414,17 @@ mod tests {
 
     #[test]
     fn a_foreign_directory_with_the_temporary_name_is_preserved() {
-        let dir = tempfile::tempdir().unwrap();
-        let foreign = dir.path().join("data.restoring/notes");
-        fs::create_dir_all(&foreign).unwrap();
-        assert!(begin(&dir.path().join("data")).is_err());
-        assert!(foreign.exists());
+        for file in ["notes/today", "snapshots/backup.db", "member/snap/db"] {
+            let dir = tempfile::tempdir().unwrap();
+            let target = dir.path().join("data");
+            let foreign = dir.path().join("data.restoring").join(file);
+            fs::create_dir_all(foreign.parent().unwrap()).unwrap();
+            fs::write(&foreign, "an operator's").unwrap();
+            assert!(begin(&target).is_err(), "{file}");
+            fs::create_dir(&target).unwrap();
+            filled(&target).finish().unwrap();
+            assert!(foreign.exists(), "{file}");
+        }
     }
 
     #[test]

@@ -222,6 +222,10 @@ fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), Stor
         let (disk, lock) = (Arc::new(process.disk.clone()), Box::new(|| Ok(Box::new(()) as _)));
         return Ok((Directory::new(disk, shared.name.clone(), lock), None));
     }
+    // Otherwise the member could take a new id, or restore another state automatically, before its start is refused.
+    if crate::backup::Staging::is_unfinished_beside(path) {
+        storage::examine(path)?;
+    }
     let name = path.display().to_string();
     let cause = |error| {
         storage::examine(path)

@@ -260,9 +260,9 @@ async fn a_directory_of_another_or_in_use_is_refused_and_left_alone() {
     assert_eq!(identity(), before);
 
     let elsewhere = tempfile::tempdir().unwrap();
-    std::fs::write(elsewhere.path().join("letter.txt"), "dear").unwrap();
+    std::fs::write(elsewhere.path().join("PG_VERSION"), "17").unwrap();
     let not_ours = refused(cluster.config(1).data_dir(elsewhere.path()));
-    assert!(not_ours.contains("letter.txt"), "{not_ours}");
+    assert!(not_ours.contains("PG_VERSION"), "{not_ours}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
