@@ -41,6 +41,9 @@ pub(crate) struct Space {
     index: Quota,
     /// The size at which the disk would be short if nothing could be packed, as of the last look.
     by_disk: AtomicU64,
+    /// True while the other members keep growing the index beyond this member's memory. It applies their writes anyway,
+    /// so refusing those of its own clients would save nothing.
+    is_index_limit_waived: AtomicBool,
     pub(crate) log: LogSpace,
     refused: Notify,
     /// True if this member raised the active alarm itself, or found it at its start. An alarm that an operator
@@ -54,6 +57,7 @@ impl Space {
             data: Quota::new(limits.quota_bytes.unwrap_or(u64::MAX)),
             index: Quota::new(Memory::of(limits).index_bytes()),
             by_disk: AtomicU64::new(u64::MAX),
+            is_index_limit_waived: AtomicBool::new(false),
             log: LogSpace::default(),
             refused: Notify::new(),
             owns_alarm: AtomicBool::new(false),
@@ -62,7 +66,9 @@ impl Space {
 
     /// True if a request that may grow the keyspace still fits on this member.
     pub(crate) fn admits(&self, request: usize, used: &Shared) -> bool {
-        let fits = self.data.admits(request, used.bytes()) && self.index.admits(0, used.index_bytes());
+        let index_fits =
+            self.index.admits(0, used.index_bytes()) || self.is_index_limit_waived.load(Ordering::Relaxed);
+        let fits = self.data.admits(request, used.bytes()) && index_fits;
         if !fits {
             // The alarm is raised at once, and not only at the next regular look.
             self.refused.notify_one();
@@ -184,6 +190,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
         is_new: node.has_joined,
         shortage: None,
         next_look: Instant::now(),
+        outgrown_since: None,
         node: Arc::clone(&node),
     };
     loop {
@@ -212,6 +219,8 @@ struct Watch {
     /// The result of the previous look.
     shortage: Option<Shortage>,
     next_look: Instant,
+    /// The time since which this member has been out of memory while a quorum has space.
+    outgrown_since: Option<Instant>,
 }
 
 impl Watch {
@@ -249,6 +258,7 @@ impl Watch {
             Some(_) => space_alarm::decide_in_shortage(&verdict, members),
             None => space_alarm::decide(&verdict, members),
         };
+        self.update_index_waiver(decision);
 
         let owns_alarm = &self.node.space.owns_alarm;
         match (decision, self.shortage) {
@@ -283,6 +293,22 @@ impl Watch {
     async fn is_automatic(&self) -> Result<bool, Status> {
         let owns_alarm = self.node.space.owns_alarm.load(Ordering::Relaxed);
         Ok(owns_alarm || alarms::shortage(&self.node, &self.own).await?.is_some())
+    }
+
+    fn update_index_waiver(&mut self, decision: AlarmDecision) {
+        let is_outgrown = matches!(
+            (self.shortage, decision),
+            (Some(Shortage::Memory(_)), AlarmDecision::Clear)
+        );
+        self.outgrown_since = is_outgrown.then(|| self.outgrown_since.unwrap_or_else(Instant::now));
+        // Members with equal memory run out together. The delay lets their reports arrive before the limit is waived.
+        let is_waived = self
+            .outgrown_since
+            .is_some_and(|since| since.elapsed() >= 2 * CHECK_SPACE_EVERY);
+        self.node
+            .space
+            .is_index_limit_waived
+            .store(is_waived, Ordering::Relaxed);
     }
 
     /// Tells the other members whether this one is out of memory.

@@ -177,7 +177,10 @@ async fn one_member_without_memory_stops_no_writes_on_the_others() {
     })
     .await;
     write("b".to_owned()).await;
-    check_error(cluster.client(2).kv.put(put("b", "1")).await, EtcdError::NoSpace);
+    eventually("the full member accepts puts too", async || {
+        cluster.client(2).kv.put(put("b", "1")).await.is_ok()
+    })
+    .await;
     assert_eq!(client.alarms().await, []);
 }
 
