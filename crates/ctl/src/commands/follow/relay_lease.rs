@@ -13,6 +13,7 @@
 //! This assumes that monotonic clocks run at about the same rate. They need not be synchronized.
 
 use super::cluster::Cluster;
+use super::problem::log;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -41,6 +42,7 @@ impl RelayLease {
     /// Renews the lease at the old cluster whenever the pairing has not renewed it, so that clients do not depend on the
     /// new cluster. Returns once the old cluster is fenced. This is only the fallback, because it costs etcd two proposals.
     pub(super) async fn renew_until_fenced(&self, old: &Cluster) {
+        let mut logged = String::new();
         loop {
             sleep(RENEWAL_INTERVAL).await;
             let read_start = Instant::now();
@@ -52,6 +54,12 @@ impl RelayLease {
                 Ok(true) => self.renew(read_start),
                 Ok(false) => return,
                 // The lease expires unless a later attempt succeeds.
+                Err(problem) if problem.text != logged => {
+                    logged = problem.text;
+                    log(&format!(
+                        "clients wait until the old cluster confirms that it is not fenced: {logged}"
+                    ));
+                }
                 Err(_) => {}
             }
         }
