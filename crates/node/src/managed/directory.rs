@@ -111,12 +111,21 @@ impl Directory {
 
     /// The size of the data in the directory itself.
     pub(super) fn bytes_in_use(&self) -> u64 {
-        let contents = self.contents(Path::new("")).unwrap_or_default();
-        contents.data.iter().map(|path| self.bytes_of(path)).sum()
+        self.data_bytes(Path::new(""))
+    }
+
+    /// The size of a node's own files in the data directory at `root`.
+    pub(super) fn data_bytes(&self, root: &Path) -> u64 {
+        let contents = self.contents(root).unwrap_or_default();
+        contents
+            .data
+            .iter()
+            .map(|path| self.bytes_of(&root.join(path)))
+            .sum()
     }
 
     /// The size of a file or a folder, as far as it can be read.
-    pub(super) fn bytes_of(&self, path: &Path) -> u64 {
+    fn bytes_of(&self, path: &Path) -> u64 {
         match self.disk.list(path) {
             Ok(names) => names.iter().map(|name| self.bytes_of(&path.join(name))).sum(),
             Err(_) => (self.disk.open(path, OpenMode::Read).and_then(|file| file.len())).unwrap_or(0),

@@ -175,7 +175,7 @@ impl Examination {
             let bytes = self
                 .folders
                 .iter()
-                .map(|folder| self.directory.bytes_of(folder))
+                .map(|folder| self.directory.data_bytes(folder))
                 .max();
             self.wanted_free = bytes.map_or(0, |bytes| bytes + self.least_free);
             self.records = None;

@@ -357,7 +357,7 @@ impl Partial {
 
     /// True if the leader of `term` has to wait for this transfer from a former leader.
     fn defers(&self, term: Term) -> bool {
-        let is_stalled = self.deferred_offers >= MOST_DEFERRED_OFFERS;
+        let is_stalled = self.deferred_offers >= MAX_DEFERRED_OFFERS;
         self.is_arriving_from_leader() && self.announcement.term < term && !is_stalled
     }
 
@@ -375,4 +375,4 @@ impl Partial {
 
 /// A transfer counts as stalled after this many offers without a part in between. A leader repeats a refused offer about
 /// 15 times per second, so a former leader that is frozen or partitioned delays a new member by about 8 seconds.
-const MOST_DEFERRED_OFFERS: u32 = 120;
+const MAX_DEFERRED_OFFERS: u32 = 120;

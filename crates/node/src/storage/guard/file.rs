@@ -83,10 +83,12 @@ impl Locked<'_> {
         let path = self.path()?;
         disk.create_dir(parent_of(&path))?;
         disk.sync_dir(Path::new(""))?;
+        // Chosen first, so that no copy is written in vain.
+        let displaced = unused_name(disk, &path)?;
         let draft = Draft::write(disk, self.file, &path)?;
         // A file that has taken the name may lack acknowledged writes. It is kept, because this node did not create it.
         if disk.file_id(&path).is_ok() {
-            disk.rename(&path, &unused_name(disk, &path)?)?;
+            disk.rename(&path, &displaced)?;
         }
         disk.rename(&draft.path, &path)?;
         if let Err(error) = disk.sync_dir(parent_of(&path)) {
