@@ -72,7 +72,7 @@ restores() {
     for part in '/*' /wal '/wal/*.wal' /snap '/snap/*' /snap/db ''; do
         # shellcheck disable=SC2086 # The part is a pattern.
         rm -r 1.data && cp -r whole.data 1.data && rm -rf 1.data/member$part
-        refuses "member$part is deleted" "was deleted.*empty the whole directory" "$@"
+        refuses "member$part is deleted" "was deleted.*To wipe this member, move the whole directory away" "$@"
     done
     tar -C 1.data -xf member.tar
     refuses "member comes from a tar" "was replaced.*quorate snapshot restore" "$@"

@@ -61,7 +61,7 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     let [file, guard] = [MEMBER, GUARD].map(|name| word(&path.join(name)));
     Err(StartError::MemberFile(format!(
         "{file} {what}. Unlike etcd, Quorate keeps its data beside `member` and not in it, so nothing was restored or \
-         wiped. To wipe this member, empty the whole directory (docs/3-run/recovery.md#one-member-is-lost). To restore the \
+         wiped. To wipe this member, move the whole directory away (docs/3-run/recovery.md#one-member-is-lost). To restore the \
          cluster, move the whole directory away on every member, and run `quorate snapshot restore` as \
          docs/3-run/recovery.md#restoring-a-backup says. To start with {}, move {file} and {guard} away, so that neither is left",
         if has_data {

@@ -59,13 +59,7 @@ impl Subject {
             &Call::MemberList { linearizable } => {
                 ask!(self.cluster.member_list, pb::MemberListRequest { linearizable })
             }
-            Call::MemberAdd { urls } => {
-                let request = pb::MemberAddRequest {
-                    peer_ur_ls: urls.clone(),
-                    is_learner: false,
-                };
-                ask!(self.cluster.member_add, request)
-            }
+            Call::MemberAdd { urls } => self.add_voter(urls).await,
             &Call::MemberRemove(id) => ask!(self.cluster.member_remove, pb::MemberRemoveRequest { id }),
             Call::MemberUpdate { member, urls } => {
                 let (id, peer_ur_ls) = (env.member(*member), urls.clone());
@@ -93,6 +87,14 @@ impl Subject {
             }
             Call::Auth(call) => self.call_auth(call).await?,
         })
+    }
+
+    async fn add_voter(&mut self, urls: &[String]) -> Outcome {
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: urls.to_vec(),
+            is_learner: false,
+        };
+        ask!(self.cluster.member_add, request)
     }
 
     async fn grant(&mut self, id: i64, ttl: i64) -> Outcome {

@@ -52,7 +52,7 @@ impl ArchiveRestore {
     /// if `watch` says so while it reads, or if `stop` is set while it writes.
     ///
     /// # Errors
-    /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
+    /// See [`RestoreError`]. If it fails, no restored data is left in the data directory.
     #[inline(never)]
     pub fn run(&self, watch: &mut Watch<'_>, stop: &AtomicBool) -> Result<(Restored, Origin), RestoreError> {
         let (archive, staging) = (self.archive.open()?, stage(&self.member)?);

@@ -90,7 +90,7 @@ impl Restore {
     /// Creates the data directory: [`Restore::check`], then [`CheckedRestore::write`]. A warning goes to the log.
     ///
     /// # Errors
-    /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
+    /// See [`RestoreError`]. If it fails, no restored data is left in the data directory.
     pub fn run(&self) -> Result<Restored, RestoreError> {
         let checked = self.check()?;
         if let Some(warning) = checked.warning() {
@@ -103,7 +103,7 @@ impl Restore {
     /// from starting without data if this process is killed. Dropping the result removes it.
     ///
     /// # Errors
-    /// If the options are invalid, the directory is not empty, or the backup cannot be used.
+    /// If the options are invalid, the directory holds a data store, or the backup cannot be used.
     pub fn check(&self) -> Result<CheckedRestore, RestoreError> {
         self.member.check_members()?;
         // Checked first, because reading a large backup takes long.
@@ -151,7 +151,7 @@ impl CheckedRestore {
     /// Creates the data directory. Another thread can make it give up by setting `stop`.
     ///
     /// # Errors
-    /// See [`RestoreError`]. If it fails, the data directory is missing or empty, as it was.
+    /// See [`RestoreError`]. If it fails, no restored data is left in the data directory.
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
         let (backup, mut refusal) = (&self.backup, None);
         let salt = Salt::of(backup.digest(), self.bump);

@@ -2,7 +2,7 @@
 //!
 //! Health decides whether the continuous backup works. It counts only while health has no finding about it.
 
-use quorate::health::{Finding, Verdict};
+use quorate::health::{Cause, Finding, Verdict};
 use serde::Serialize;
 
 use super::unix_time;
@@ -32,10 +32,12 @@ pub(super) fn last(node: &Node, verdict: &Verdict) -> Option<LastBackup> {
 
 /// The first health finding about the continuous backup, on any member.
 pub(super) fn problem(verdict: &Verdict) -> Option<&Finding> {
-    verdict
-        .findings
-        .iter()
-        .find(|finding| finding.cause.name().starts_with("backup_"))
+    verdict.findings.iter().find(|finding| {
+        matches!(
+            finding.cause,
+            Cause::BackupBehind | Cause::BackupGap | Cause::BackupShared
+        )
+    })
 }
 
 fn continuous(verdict: &Verdict) -> Option<LastBackup> {
