@@ -123,7 +123,7 @@ async fn a_member_that_still_asks_the_others_refuses_their_connections() {
     let connected = TcpStream::connect(own.authority());
     assert_eq!(connected.unwrap_err().kind(), ErrorKind::ConnectionRefused);
     drop(asked);
-    starting.await.unwrap().unwrap();
+    let _server = starting.await.unwrap().unwrap();
     TcpStream::connect(own.authority()).unwrap();
 }
 
