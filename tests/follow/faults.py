@@ -44,8 +44,8 @@ class Link:
 
     def carry(self, near: socket.socket) -> None:
         with suppress(OSError), near, socket.create_connection((near.getsockname()[0], CLIENT_PORT)) as far:
-            threading.Thread(target=copy, args=(far, near, self.hold, lambda: CHUNK_BYTES), daemon=True).start()
-            copy(near, far, self.hold, lambda: CHUNK_BYTES)
+            threading.Thread(target=copy, args=(far, near, self.hold, lambda _: CHUNK_BYTES), daemon=True).start()
+            copy(near, far, self.hold, lambda _: CHUNK_BYTES)
 
 
 class Clients:

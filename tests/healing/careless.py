@@ -247,6 +247,8 @@ def deleted_files(trial: Trial) -> None:
                 path.unlink()
         victim.send(signal.SIGCONT)
         wait_for_log(trial, victim, "cause=files_deleted")
+        # The report precedes the rewrite, which a clean stop completes.
+        victim.stop()
         restart_all(trial, [victim])
         trial.healed(ids, [])
 

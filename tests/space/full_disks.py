@@ -131,7 +131,7 @@ def main() -> None:
         for node in cluster.enlist("abc"):
             options = f"size={DISK_MIB}m,mode=700"
             subprocess.run(["mount", "-t", "tmpfs", "-o", options, "quorate-test", node.data], check=True)
-            mounts.callback(subprocess.run, ["umount", node.data], check=True)
+            mounts.callback(subprocess.run, ["umount", str(node.data)], check=True)
         try:
             run(cluster)
         except Failure as failure:
