@@ -199,6 +199,14 @@ fn writes_stop_only_while_no_quorum_has_disk_space() {
 
         fill_up(&second_file)?;
         until_refused(&cluster, healthy).await?;
+        until("endpoint health explains the alarm", async || {
+            let output = patient_command("ctl endpoint health")
+                .arg(endpoints(&cluster, [healthy]))
+                .output()?;
+            let text = String::from_utf8_lossy(&output.stderr);
+            Ok(text.contains("NOSPACE") && text.contains("has a full disk"))
+        })
+        .await?;
         eventually("a read", || client.get("before", Consistency::Linearizable))
             .await?
             .context("the key is lost")?;

@@ -140,7 +140,7 @@ struct Health {
     took: Duration,
     /// The reason why it is unhealthy; empty if it is healthy.
     error: String,
-    /// The troubles of any member that it knows, though it is healthy. etcd tells none.
+    /// The troubles of any member that it knows, which also explain an alarm. etcd reports none.
     warnings: Vec<String>,
 }
 
@@ -192,7 +192,8 @@ async fn examine(client: &Client, endpoint: String) -> Health {
                 warnings = troubles;
                 String::new()
             }
-            Ok((alarms, _)) => {
+            Ok((alarms, troubles)) => {
+                warnings = troubles;
                 let named = alarms.iter().map(alarm_name).map(|name| format!("{name} "));
                 format!("Active Alarm(s): {}", named.collect::<String>())
             }
