@@ -75,6 +75,12 @@ sample! {
     agreements_that_never_end_are_found M122;
     survivors_that_delete_their_data_are_found M123;
     writes_that_are_called_safe_too_early_are_found M147;
+    alarms_for_one_full_disk_are_found M158;
+    missing_space_alarms_are_found M159;
+    merged_live_revisions_are_found M165;
+    unnoticed_deletions_are_found M168;
+    mixed_directories_are_found M172;
+    restarted_replacements_are_found M177;
     expiry_of_young_copies_is_found M156;
 }
 
