@@ -21,7 +21,7 @@ pub(super) struct Timers {
     unapplied: Lag,
     losses: Losses,
     leaderless_since: Option<Duration>,
-    /// The beginning of the election that this member has won, and its commit index then, until it commits more.
+    /// The beginning of the last election, and the commit index after it, until more is committed.
     elected_after: Option<(Duration, Index)>,
 }
 
@@ -61,18 +61,20 @@ impl Timers {
         let status = sample.status;
         let committed = committed.max(status.commit_index);
         let election = self.leaderless_since.map(|since| (since, status.commit_index));
-        let is_unproven = |(_, index): &(Duration, Index)| {
-            status.role == RoleKind::Leader && status.commit_index == *index && *index < status.last.index
-        };
+        let is_unproven =
+            |(_, index): &(Duration, Index)| status.commit_index == *index && *index < status.last.index;
         self.elected_after = election.or(self.elected_after).filter(is_unproven);
-        self.leaderless_since = status
-            .leader
-            .is_none()
-            .then(|| self.leaderless_since.unwrap_or(now));
+        // A leader that is lost before it has committed anything does not restart the timer. Otherwise a series of
+        // short terms would stop all writes without a finding.
+        let outage_began = self
+            .leaderless_since
+            .or(self.elected_after.map(|(since, _)| since));
+        self.leaderless_since = status.leader.is_none().then(|| outage_began.unwrap_or(now));
         let lag = |lag: &mut Lag, reached, target| lag.measure(reached, target, now).min(awake);
         let mut uncommitted = lag(&mut self.uncommitted, status.commit_index, status.last.index);
         // Count the election too: with a slow disk, each wait can stay below the timeout while their sum exceeds it.
-        if let Some((since, _)) = self.elected_after.filter(|_| !uncommitted.is_zero()) {
+        let is_waiting_leader = status.role == RoleKind::Leader && !uncommitted.is_zero();
+        if let Some((since, _)) = self.elected_after.filter(|_| is_waiting_leader) {
             uncommitted = now.saturating_sub(since).min(awake);
         }
         Waits {
