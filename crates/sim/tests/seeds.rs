@@ -207,6 +207,16 @@ fn a_slow_election_and_a_slow_first_commit_count_as_one_wait() {
 }
 
 #[test]
+fn short_terms_that_commit_nothing_count_as_one_outage() {
+    check_scenario(Scenario::Limping, &[1_343]);
+}
+
+#[test]
+fn an_idle_log_frees_its_files_even_if_the_shortage_ends_first() {
+    check_scenario(Scenario::Filling, &[613]);
+}
+
+#[test]
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn small_disks_have_room_again_after_deleting_and_compacting() {
     check_scenario(Scenario::Filling, &[1, 2, 3, 4]);
