@@ -564,6 +564,29 @@ fn a_report_is_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_rel
 }
 
 #[test]
+fn disk_space_and_backup_settings_are_written_as_in_the_golden_file() {
+    let report = Report {
+        disk_space: Some(DiskSpace {
+            free_bytes: 5,
+            total_bytes: 6,
+            data_bytes: Some(7),
+        }),
+        backup: BackupReport {
+            retention_seconds: Some(1),
+            key: Some(2),
+            auto_restore: true,
+            verified_objects: 3,
+            verified_digest: Some(4),
+            ..BackupReport::default()
+        },
+        ..Report::default()
+    };
+    let bytes = report.encode();
+    check_golden("health-report-space-and-backup-v1.txt", [&bytes]);
+    assert_eq!(Report::decode(&bytes), Ok(report));
+}
+
+#[test]
 fn a_report_stays_within_its_bound_and_has_no_control_characters() {
     let finding = Finding::new(NodeId(1), Cause::Other, Effect::Warning, "\u{1b}\n€".repeat(1000));
     let many = || (0..1000).map(|id| NodeId(u64::MAX - id));
