@@ -19,7 +19,7 @@ use quorate_wal::{Disk, RecoveredGroup};
 use super::progress::Recorded;
 use super::recovery::{entry_id, last_after};
 use super::watermark::Watermark;
-use super::{Contradiction, Snapshots, StorageError, WAL_DIR};
+use super::{Contradiction, Snapshots, StorageError, WAL_DIR, identity};
 
 /// Refuses a directory over which another copy was written. Changes nothing.
 ///
@@ -65,10 +65,16 @@ fn find_contradiction(disk: &Arc<dyn Disk>, group: GroupId) -> Result<Option<Con
         .ended
         .zip(read_log(disk, group))
         .is_some_and(|(ended, log)| ends_at(&log, newest, ended));
-    Ok((!is_exact).then(|| Contradiction::Mixture {
-        copy: recorded.watermark.committed,
-        file: ahead.name(),
-    }))
+    if is_exact {
+        return Ok(None);
+    }
+    let file = ahead.name();
+    let owner = identity::owner(disk.as_ref());
+    if owner.is_some_and(|owner| owner.incarnation != ahead.incarnation) {
+        return Ok(Some(Contradiction::ForeignWatermark { file }));
+    }
+    let copy = recorded.watermark.committed;
+    Ok(Some(Contradiction::Mixture { copy, file }))
 }
 
 /// True if the log ends at `ended`, and the snapshot neither goes beyond the log nor contradicts it.

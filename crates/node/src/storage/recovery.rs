@@ -78,6 +78,14 @@ pub enum Contradiction {
         /// One file of each directory.
         files: [String; 2],
     },
+    /// The only watermark belongs to other data. The files do not show which of two causes applies.
+    #[error(
+        "it may hold a mixture of two data directories, because {file} belongs to other data. If a copy was unpacked here, move this directory away and restore the copy into an empty one. If instead release 0.2.1 replaced this member's data after a rollback, delete that file"
+    )]
+    ForeignWatermark {
+        /// The name of the watermark.
+        file: String,
+    },
     /// The directory was in use, and its log is wholly or partly missing.
     #[error(
         "it is incomplete: log files in wal are missing, because they were deleted or a copy was interrupted"

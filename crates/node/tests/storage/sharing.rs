@@ -156,6 +156,18 @@ fn a_copy_from_the_same_process_run_is_recognized() {
 }
 
 #[test]
+fn the_error_for_a_watermark_left_by_an_earlier_release_names_a_remedy_that_works() {
+    let (disk, _) = with_entries(5);
+    let is_watermark = |path: &PathBuf| path.to_str().unwrap().starts_with("WATERMARK");
+    let own = files(&disk).into_iter().find(is_watermark).unwrap();
+    let stale = PathBuf::from(format!("WATERMARK-{}-9-900", Incarnation(8)));
+    disk.rename(&own, &stale).unwrap();
+    check_refused(&disk, options(7), "after a rollback, delete that file");
+    disk.remove(&stale).unwrap();
+    assert_eq!(open(&disk).1.stored.last, id(5, 1));
+}
+
+#[test]
 fn an_interrupted_copy_is_refused() {
     let (whole, mut storage) = with_entries(5);
     commit(&mut storage, 6..=40);
