@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import random
+import shutil
 import subprocess
 import sys
 import threading
@@ -96,9 +97,43 @@ def fill_and_free(writer: Writer, victim: Node) -> float:
     return max(pause.result() for pause in pauses)
 
 
+def replace_with_log_on_another_disk(cluster: Cluster, node: Node) -> None:
+    """A managed member moves nothing while its old log does not fit into `set-aside`, and rejoins once it does."""
+    old_id = cluster.settle()[node.name]
+    node.stop()
+    log_directory = node.folder / "wal"
+    shutil.move(node.data / "wal", log_directory)
+    (node.data / "wal").symlink_to(log_directory)
+    (node.data / "PROGRESS").write_text("corrupt")
+    filler = fill_disk(node)
+    os.truncate(filler, filler.stat().st_size - (20 << 20))
+
+    cluster.start(node)
+    node.wait_for_exit()
+    if (node.data / "set-aside").exists() or "Nothing was moved" not in node.log():
+        raise Failure(f"{node.name!r} began a move that cannot fit")
+    peer = next(other for other in cluster.listed if other is not node)
+    if len(cluster.call(peer, "cluster/member/list", {})["members"]) != len(cluster.listed):
+        raise Failure(f"the cluster admitted a new id that {node.name!r} cannot use")
+
+    filler.unlink()
+    cluster.start(node)
+    cluster.settle(gone=[old_id])
+    if not (node.data / "wal").is_symlink():
+        raise Failure(f"the log of {node.name!r} has left its disk")
+
+    node.stop()
+    (node.data / "wal").unlink()
+    shutil.move(log_directory, node.data / "wal")
+    cluster.start(node)
+    cluster.settle()
+
+
 def run(cluster: Cluster) -> None:
     cluster.start_all()
     cluster.settle()
+    if cluster.is_managed:
+        replace_with_log_on_another_disk(cluster, cluster.listed[0])
     writer = Writer(cluster)
     waiting = list(cluster.listed)
     while waiting:

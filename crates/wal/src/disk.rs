@@ -40,6 +40,11 @@ pub trait Disk: Send + Sync + 'static {
         self.open(path, OpenMode::Read).map(|_| 0)
     }
 
+    /// A number that identifies the file system of a directory. Implementations with only one return 0.
+    fn file_system_id(&self, _dir: &Path) -> io::Result<u64> {
+        Ok(0)
+    }
+
     /// The number of bytes that new files can take now. Implementations that do not know it return the maximum.
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)

@@ -49,6 +49,10 @@ impl Disk for Folder {
         self.disk.file_id(&self.root.join(path))
     }
 
+    fn file_system_id(&self, dir: &Path) -> io::Result<u64> {
+        self.disk.file_system_id(&self.root.join(dir))
+    }
+
     fn free(&self) -> io::Result<u64> {
         self.disk.free()
     }

@@ -160,6 +160,10 @@ impl Disk for OsDisk {
         Ok(self.root.stat(path, rustix::fs::AtFlags::empty())?.st_ino)
     }
 
+    fn file_system_id(&self, dir: &Path) -> io::Result<u64> {
+        Ok(self.open_dir(dir)?.metadata()?.dev())
+    }
+
     fn free(&self) -> io::Result<u64> {
         let system = retry_on_intr(|| rustix::fs::fstatvfs(&self.root.0))?;
         // Some file systems report no size at all, such as ramfs and many over FUSE.

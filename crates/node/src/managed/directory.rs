@@ -144,14 +144,14 @@ impl Directory {
     /// Moves the data aside, if there is any.
     pub(super) fn set_aside(&self) -> Result<(), StorageError> {
         match self.has_data() {
-            true => self.locked(|| self.make(LEAVING)),
+            true => self.begin_move(|| self.make(LEAVING)),
             false => Ok(()),
         }
     }
 
     /// Deletes the data of a node that has never stored an entry.
     pub(super) fn abandon(&self) -> Result<(), StorageError> {
-        self.locked(|| self.make(ABANDONING))
+        self.begin_move(|| self.make(ABANDONING))
     }
 
     /// Deletes one of the small files.
@@ -183,10 +183,44 @@ impl Directory {
 
     /// Sets the data aside, and puts the complete directory [`Self::NEW_DATA`] in its place.
     pub(super) fn adopt(&self) -> Result<(), StorageError> {
-        self.locked(|| {
+        self.begin_move(|| {
             self.rename(Self::NEW_DATA, RECOVERED)
                 .and_then(|()| self.delete(Self::SCRATCH))
         })
+    }
+
+    /// As [`Self::locked`], for a change that moves the data out of the directory.
+    fn begin_move(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+        self.check_move_fits()?;
+        self.locked(change)
+    }
+
+    /// Refuses a move that cannot fit. Once a move has begun, it must finish before any node can start.
+    pub(super) fn check_move_fits(&self) -> Result<(), StorageError> {
+        let copied_bytes = self.bytes_on_other_file_systems();
+        // If the disk cannot be queried, the move itself reports what is wrong.
+        let free_bytes = self.free().unwrap_or(u64::MAX);
+        let missing_bytes = (copied_bytes + METADATA_BYTES).saturating_sub(free_bytes);
+        if copied_bytes == 0 || missing_bytes == 0 {
+            return Ok(());
+        }
+        Err(StorageError::NoSpaceToSetAside {
+            directory: self.name.clone(),
+            missing_bytes,
+        })
+    }
+
+    /// The size of the files that a move has to copy, because their subdirectory is a mount point or a link.
+    fn bytes_on_other_file_systems(&self) -> u64 {
+        let root = Path::new("");
+        let file_system = |directory: &Path| self.disk.file_system_id(directory).ok();
+        let is_elsewhere = |path: &&PathBuf| file_system(path.parent().unwrap_or(root)) != file_system(root);
+        let files = self.contents(root).unwrap_or_default().data;
+        files
+            .iter()
+            .filter(is_elsewhere)
+            .map(|path| self.bytes_of(path))
+            .sum()
     }
 
     /// Makes a change while no node can open the directory, and carries out the moves that it begins.
@@ -327,6 +361,8 @@ fn number_of(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.parse::<u32>().ok().map(u64::from)
 }
 
+/// A margin for the directories and partly used blocks of a copy.
+const METADATA_BYTES: u64 = 1 << 20;
 const LEAVING: &str = "set-aside/leaving";
 const ABANDONING: &str = "set-aside/abandoning";
 const DELETING: &str = "set-aside/deleting";

@@ -186,6 +186,10 @@ impl Lifecycle {
     pub fn start(&mut self, wanted: &Wanted) -> Result<Option<Next>, StorageError> {
         self.state = State::Stopped;
         self.directory.finish()?;
+        if self.unusable.is_some() {
+            // Otherwise each restart would make the cluster admit a new id that can never start.
+            self.directory.check_move_fits()?;
+        }
         let cluster = self.directory.owner().map(|owner| owner.cluster);
         if self
             .unusable

@@ -121,6 +121,7 @@ impl StorageError {
             | Self::Foreign { .. }
             | Self::NotEmpty { .. }
             | Self::UnfinishedRestore { .. }
+            | Self::NoSpaceToSetAside { .. }
             | Self::EtcdData { .. }
             | Self::NotADirectory { .. }
             | Self::Identity { .. }

@@ -60,6 +60,17 @@ pub enum StorageError {
         /// The temporary directory of the restore.
         staging: String,
     },
+    /// A managed member cannot set its data aside, because files on another file system do not fit.
+    #[error(
+        "{directory}: cannot move the old data to set-aside, because the part of it that is on another file system does not fit. Nothing was moved. Free another {} MiB on this disk, then start the member again",
+        missing_bytes.div_ceil(1 << 20)
+    )]
+    NoSpaceToSetAside {
+        /// The data directory.
+        directory: String,
+        /// The additional free space that the move needs.
+        missing_bytes: u64,
+    },
     /// The directory has the layout of etcd's data.
     #[error(
         "{directory} looks like etcd's data (member/wal, member/snap), which cannot be opened; stop etcd's writers, run `etcdctl snapshot save backup.db` while etcd runs, and make a new directory of that with `quorate snapshot restore` (docs/3-run/migrating.md)"
@@ -261,6 +272,7 @@ impl StorageError {
             | Self::Foreign { .. }
             | Self::NotEmpty { .. }
             | Self::UnfinishedRestore { .. }
+            | Self::NoSpaceToSetAside { .. }
             | Self::EtcdData { .. }
             | Self::NotADirectory { .. }
             | Self::Identity { .. }

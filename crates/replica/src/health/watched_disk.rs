@@ -113,6 +113,11 @@ impl Disk for WatchedDisk {
         self.activity.during(Operation::Other, || self.disk.file_id(path))
     }
 
+    fn file_system_id(&self, dir: &Path) -> io::Result<u64> {
+        self.activity
+            .during(Operation::Other, || self.disk.file_system_id(dir))
+    }
+
     fn free(&self) -> io::Result<u64> {
         self.activity.during(Operation::Other, || self.disk.free())
     }
