@@ -21,9 +21,10 @@ impl KeyLine {
         let is_grouped_hex = line
             .chars()
             .all(|it| it.is_ascii_hexdigit() || it.is_whitespace());
-        if is_locator(line) || is_template(line) {
+        let has_text = has_spaces && (has_key || is_grouped_hex || line.contains(" #"));
+        if is_reference(line) || after_label(line).is_some_and(is_reference) {
             Self::Reference
-        } else if has_spaces && (has_key || is_grouped_hex || line.contains(" #")) {
+        } else if has_text {
             Self::KeyWithText
         } else if has_spaces {
             Self::Title
@@ -41,6 +42,17 @@ pub(crate) fn embedded_keys(line: &str) -> impl Iterator<Item = &str> {
     let value = line.split_once('=').map(|(_, value)| value);
     let candidates = line.split_whitespace().chain(words).chain(value);
     candidates.filter(|word| word.len() >= SHORTEST && is_random(word) && !has_telling_word(word))
+}
+
+/// The value in a line of the form `LABEL=VALUE` or `LABEL: VALUE`.
+fn after_label(line: &str) -> Option<&str> {
+    let (label, value) = line.trim_start_matches("export ").split_once(['=', ':'])?;
+    let is_one_word = !label.trim().contains(char::is_whitespace);
+    is_one_word.then(|| value.trim())
+}
+
+fn is_reference(text: &str) -> bool {
+    is_locator(text) || is_template(text)
 }
 
 /// True for a URL, and for the other ways in which secret managers name a secret.

@@ -288,6 +288,8 @@ mod tests {
             "ENC[AES256_GCM,data:n4bQgYhMfWWaLqgxVrQFaOTxsrC4Is0V1s,type:str]",
             "{{ lookup('env', 'THE_KEY_OF_THE_CLUSTER') }}",
             "${KeyOfTheClusterInEuWest1AndUsEast2}",
+            "BACKUP_KEY={{ vault_quorate_backup_key }}",
+            "key: op://vault/quorate/credential-2027",
             "/run/secrets/KeyOfTheClusterInEuWest1",
             "ReplaceMeWithARealKeyBeforeGoingLive",
         ] {
