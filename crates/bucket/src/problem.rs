@@ -97,9 +97,14 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
         .iter()
         .any(|host| text.contains(&format!("//{host}")))
     {
-        // That service may be throttled or restarting when a token is renewed in the middle of a restore. Azure's
-        // answers 404 or 410 during an update.
-        let is_temporary = status.is_none_or(|it| is_temporary_status(it) || matches!(it, 404 | 410));
+        if let Some(status) = status.filter(|it| is_temporary_status(*it)) {
+            return passing(format!(
+                "cannot get credentials for {location}: the instance metadata service answers with status {status}"
+            ));
+        }
+        // That service may be restarting when a token is renewed in the middle of a restore. Azure's answers 404 or
+        // 410 during an update.
+        let is_temporary = status.is_none_or(|it| matches!(it, 404 | 410));
         return BucketError {
             problem: format!(
                 "there are no credentials for {location}: set {}",
