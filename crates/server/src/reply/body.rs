@@ -318,4 +318,4 @@ pub(crate) fn prefix(encoding: Encoding, length: usize) -> Result<[u8; PREFIX], 
 /// The most bytes that are compressed on the connection's thread.
 pub(super) const QUICK_GZIP_BYTES: usize = 4 << 10;
 /// Small messages are collected until they have this many bytes.
-pub(super) const BATCH_BYTES: usize = 16 << 10;
+const BATCH_BYTES: usize = 16 << 10;

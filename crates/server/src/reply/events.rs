@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::{WireType, encoded_len_varint};
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_etcd_api::mvccpb::event::EventType;
 use quorate_kv::{Event, KeyValue, Revision, WatchId, WatchOutput};
 
-use super::body::{BATCH_BYTES, QUICK_GZIP_BYTES};
+use super::body::QUICK_GZIP_BYTES;
 use crate::routing::call::PREFIX;
 
 /// Consecutive small responses of one watch stream. Each becomes a gRPC message of its own.
@@ -59,7 +59,7 @@ impl EventBatch {
         else {
             return None;
         };
-        if self.bytes >= BATCH_BYTES {
+        if self.bytes >= EVENT_BATCH_BYTES {
             return None;
         }
         let mut length = Length(0);
@@ -196,12 +196,14 @@ trait Sink {
 
     fn message(&mut self, field: u32, message: &impl Fields);
 
+    #[inline]
     fn number(&mut self, field: u32, number: i64) {
         if number != 0 {
             self.head(field, WireType::Varint, number.cast_unsigned());
         }
     }
 
+    #[inline]
     fn bytes(&mut self, field: u32, bytes: &[u8]) {
         if !bytes.is_empty() {
             self.head(field, WireType::LengthDelimited, bytes.len() as u64);
@@ -211,9 +213,10 @@ trait Sink {
 }
 
 impl Sink for Vec<u8> {
+    #[inline]
     fn head(&mut self, field: u32, wire_type: WireType, varint: u64) {
-        encode_key(field, wire_type, self);
-        encode_varint(varint, self);
+        push_varint(self, u64::from(field) << 3 | wire_type as u64);
+        push_varint(self, varint);
     }
 
     fn raw(&mut self, bytes: &[u8]) {
@@ -224,6 +227,16 @@ impl Sink for Vec<u8> {
         self.head(field, WireType::LengthDelimited, message.length() as u64);
         message.write(self);
     }
+}
+
+/// Appends a protobuf varint. Unlike prost's function, this reduces to a single store for a constant field key.
+#[inline]
+fn push_varint(bytes: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        bytes.push(value.to_le_bytes()[0] | 0x80);
+        value >>= 7;
+    }
+    bytes.push(value.to_le_bytes()[0]);
 }
 
 /// A sink that only counts bytes.
@@ -249,3 +262,5 @@ impl Sink for Length {
 const EVENTS: u32 = 11;
 /// The longest encoding of the cluster id and the member id.
 const IDS_BYTES: usize = 22;
+/// Several HTTP/2 frames, so that a batch does not end in a nearly empty one each time.
+const EVENT_BATCH_BYTES: usize = 60 << 10;

@@ -161,7 +161,9 @@ impl Watching {
             true => outputs.read(),
             false => self.node.read_files(move || outputs.read()).await?,
         };
-        for output in outputs.map_err(translate::refused)? {
+        let outputs = outputs.map_err(translate::refused)?;
+        self.fetched.reserve(outputs.len());
+        for output in outputs {
             self.fetched.push_back(match self.watched.observe(&output) {
                 None => Fetched::Output(output),
                 Some(cancel_reason) => Fetched::Translated(Box::new(WatchResponse {
@@ -185,7 +187,7 @@ impl Watching {
             .resize(self.watched.bytes() + self.fetched.capacity() * size_of::<Fetched>() + pointers);
     }
 
-    /// Takes the next response that waits, or as many small ones as fill a frame.
+    /// Takes the next response that waits, or as many small ones as fill a batch.
     fn next_fetched(&mut self) -> Option<Reply> {
         if let Fetched::Output(WatchOutput::Events { id, events, .. }) = self.fetched.front()? {
             if let Some(first) = events.first() {
