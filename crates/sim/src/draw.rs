@@ -128,8 +128,8 @@ impl Profile {
         }
     }
 
-    /// Gives the nodes the timeouts of production and few clients, and the faults time to hurt. All nodes are equal
-    /// voters, so that it is plain which of them must serve.
+    /// Gives the nodes the timeouts of production and few clients, and the faults time to hurt. No node is a
+    /// witness, so that it is plain which of them must serve.
     fn limp(&mut self, rng: &mut Rng) {
         self.strike_every = Duration::from_secs(5);
         self.strike_lasts = Duration::from_secs(12);
@@ -137,7 +137,14 @@ impl Profile {
             // A space alarm needs a full disk and a second fault at the same time.
             self.strikes.extend([DiskFull; 2]);
         }
-        (self.witnesses, self.wanted) = (Chance::NEVER, Chance::NEVER);
+        self.witnesses = Chance::NEVER;
+        let keeps_priorities = self.strikes.contains(&DiskFull) && self.wanted == Chance::percent(50);
+        if keeps_priorities {
+            // These few runs test that disk space outranks priority.
+            self.strikes = vec![DiskFull];
+        } else {
+            self.wanted = Chance::NEVER;
+        }
         self.node.tick = Duration::from_millis(50);
         (self.node.heartbeat_ticks, self.node.election_ticks) = (2, 10);
         self.node.apply = self.node.apply.min(Duration::from_millis(2));

@@ -241,6 +241,11 @@ mutants! {
     M186 Healing "A leader records a listed name under which the member has not answered.";
     M187 Backup "A log object that was verified is not read again after it is replaced.";
     M188 Backup "A log object with a valid checksum is accepted even if it does not continue the previous one.";
+    M189 Space "Health does not warn of a disk that is running out of space.";
+    M190 Limping "A higher priority makes a member the leader although its disk is full.";
+    M191 Snapshot "Any unrelated file prevents the first start.";
+    M192 Snapshot "A node starts in the directory of another data store.";
+    M193 Snapshot "A node starts on a restore that was interrupted before it wrote the identity.";
 }
 
 impl fmt::Display for Mutant {

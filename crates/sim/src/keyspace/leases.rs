@@ -35,6 +35,21 @@ impl Member {
         }
     }
 
+    /// Checks that an outage that begins now would cost each lease only a bounded part of its TTL.
+    pub(crate) fn check_cost_of_outage(&self) -> Result<(), Violation> {
+        for (id, _) in self.keyspace.leases() {
+            let remaining = |at| self.leases.remaining(id, at).unwrap_or_default();
+            let cost = remaining(self.now) - remaining(self.now + LONG_OUTAGE);
+            KeyLeases.require(cost <= MAX_COST_OF_OUTAGE, || {
+                format!(
+                    "{} would count {cost:?} of an outage against the lease {id}",
+                    self.node
+                )
+            })?;
+        }
+        Ok(())
+    }
+
     /// The checkpoint that a leader proposes now.
     pub(crate) fn due_checkpoint(&mut self) -> Option<LeaseCheckpoint> {
         self.leases.due_checkpoint(self.now)
@@ -74,3 +89,5 @@ impl Member {
 }
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const LONG_OUTAGE: Duration = Duration::from_secs(3600);
+const MAX_COST_OF_OUTAGE: Duration = Duration::from_millis(1250);

@@ -38,6 +38,8 @@ pub(crate) struct Observation {
     /// The leader of the highest term.
     pub(crate) leader: Option<(NodeId, Term)>,
     pub(crate) are_faults_over: bool,
+    /// True if members may differ in priority, for which even a healthy leader hands over.
+    pub(crate) has_priorities: bool,
 }
 
 /// The service of all members so far.
@@ -148,7 +150,7 @@ impl Liveness {
         };
         let since = since.max(self.changed);
         let is_healthy = seen.conditions.of(node) == Condition::Healthy;
-        let is_safe = is_healthy && seen.conditions.reaches_healthy_majority(node);
+        let is_safe = is_healthy && !seen.has_priorities && seen.conditions.reaches_healthy_majority(node);
         ServiceRule::StableLeader.require(!is_safe || seen.now.since(since) < SETTLED, || {
             format!("{node} no longer leads term {term}, and {self}")
         })

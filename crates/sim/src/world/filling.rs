@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
+use quorate_node::health::{Cause, Monitor, Sample, SpaceGauge};
 use quorate_raft::NodeId;
 use quorate_wal::Disk;
 
 use super::World;
+use super::health::SPACE_NEEDS;
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
 use crate::rng::Rng;
@@ -37,6 +39,9 @@ impl World {
                     "an operator deletes everything: {fullest} has {least} bytes free"
                 ));
                 self.filling = Some(Filling::Emptying { since: self.now() });
+                if least < nearly_full {
+                    self.check_space_warning(fullest)?;
+                }
             }
             Some(Filling::Writing) => return self.fill(node, rng),
             Some(Filling::Emptying { since }) => {
@@ -62,6 +67,30 @@ impl World {
             Some(Filling::Over) | None => {}
         }
         Ok(())
+    }
+
+    /// V2: health warns of a nearly full disk.
+    fn check_space_warning(&self, node: NodeId) -> Result<(), Violation> {
+        let Some(process) = &self.servers[&node].process else {
+            return Ok(());
+        };
+        let mut gauge = SpaceGauge::new(self.profile.node.segment_bytes);
+        if gauge
+            .measure(&process.log.storage.snapshots(), SPACE_NEEDS)
+            .is_err()
+        {
+            return Ok(());
+        }
+        let status = process.driver.status();
+        let now = self.elapsed();
+        let mut sample = Sample::new(&status, now);
+        sample.space = Some(gauge);
+        let verdict = Monitor::new(self.profile.node.election_timeout(), now).tick(now, &sample);
+        let mut causes = verdict.findings.iter().map(|finding| finding.cause);
+        let warns = causes.any(|cause| matches!(cause, Cause::DiskLow | Cause::DiskFull));
+        ServiceRule::TroubleNamed.require(warns, || {
+            format!("the disk of {node} is nearly full, and it says \"{verdict}\"")
+        })
     }
 
     fn fill(&mut self, node: NodeId, rng: &mut Rng) -> Result<(), Violation> {

@@ -67,13 +67,10 @@ impl World {
         let Some(health) = &mut process.health else {
             return Ok(());
         };
-        // The simulated log reserves nothing ahead of time, so only the free space decides.
-        let needs = SpaceNeeds {
-            has_log_reserve: true,
-            next_snapshot_bytes: None,
-        };
         // As in production, a failed measurement leaves the previous one in effect.
-        let _ = health.space.measure(&process.log.storage.snapshots(), needs);
+        let _ = health
+            .space
+            .measure(&process.log.storage.snapshots(), SPACE_NEEDS);
         let mut sample = Sample::new(&status, time_of_day);
         sample.space = Some(health.space);
         sample.findings = &alarms;
@@ -139,3 +136,9 @@ impl World {
         Some((self.server(node).process.as_mut()?.health.as_mut()?, now))
     }
 }
+
+/// The simulated log reserves nothing ahead of time, so only the free space decides.
+pub(super) const SPACE_NEEDS: SpaceNeeds = SpaceNeeds {
+    has_log_reserve: true,
+    next_snapshot_bytes: None,
+};

@@ -168,6 +168,7 @@ impl World {
             return Ok(());
         };
         member.follow_leader(leader);
+        member.check_cost_of_outage()?;
         member.promise_ttls(&mut run.model);
         if leader != Some(node) {
             return Ok(());

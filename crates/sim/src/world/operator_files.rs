@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_node::storage::layout::DIRECTORIES;
+use quorate_node::storage::layout::{DIRECTORIES, is_data_file};
 use quorate_node::storage::{Options, Storage, StorageError, identity};
 use quorate_raft::{EntryId, NodeId};
 use quorate_wal::{Disk, MemDisk, OpenMode};
@@ -118,7 +118,8 @@ impl World {
                 check_overlay(&archive, &server.disk, &options)?;
             }
         }
-        check_partial_copy(&server.disk, &options)?;
+        check_partial_copies(&server.disk, &options)?;
+        check_first_start(&options)?;
         check_other_directory(&server.disk, &options)
     }
 }
@@ -179,15 +180,39 @@ fn check_overlay(archive: &MemDisk, disk: &MemDisk, options: &Options) -> Result
     })
 }
 
-fn check_partial_copy(disk: &MemDisk, options: &Options) -> Result<(), Violation> {
-    let path = Path::new(identity::FILE);
-    let partial = MemDisk::new();
-    write_file(&partial, path, &disk.contents(path).unwrap_or_default()).expect("this disk has no fault");
-    Invariant::Recovery.require(last_entry(&partial, options).is_err(), || {
-        format!(
-            "a copy of only the identity on {} starts empty",
-            options.directory
-        )
+/// A restore that was interrupted after any one file must not start.
+fn check_partial_copies(disk: &MemDisk, options: &Options) -> Result<(), Violation> {
+    let has_state = |path: &PathBuf| path == Path::new(identity::FILE) || path.components().count() > 1;
+    let own_files = paths_on(disk).into_iter().filter(|path| is_data_file(path));
+    for path in own_files.filter(has_state) {
+        let partial = MemDisk::new();
+        write_file(&partial, &path, &disk.contents(&path).unwrap_or_default())
+            .expect("this disk has no fault");
+        Invariant::Recovery.require(last_entry(&partial, options).is_err(), || {
+            format!(
+                "{} starts with only a copy of {}",
+                options.directory,
+                path.display()
+            )
+        })?;
+    }
+    Ok(())
+}
+
+/// Unrelated files allow a first start, and those of another data store prevent it.
+fn check_first_start(options: &Options) -> Result<(), Violation> {
+    let disk = MemDisk::new();
+    for path in FOREIGN {
+        write_file(&disk, Path::new(path), b"foreign").expect("this disk has no fault");
+    }
+    let started = last_entry(&disk, options);
+    Invariant::Recovery.require(started.is_ok(), || {
+        format!("unrelated files prevent a first start: {started:?}")
+    })?;
+    write_file(&disk, Path::new("PG_VERSION"), b"17").expect("this disk has no fault");
+    let is_refused = matches!(last_entry(&disk, options), Err(StorageError::NotEmpty { .. }));
+    Invariant::Recovery.require(is_refused, || {
+        "a node starts in the directory of another data store".to_owned()
     })
 }
 

@@ -16,7 +16,7 @@ use crate::liveness::{Condition, Conditions, FRESH, Liveness, Observation, Probe
 use crate::ports::{Caller, Reply};
 use crate::registers::Command;
 use crate::replicated::Replicated;
-use crate::rng::{Rng, Stream};
+use crate::rng::{Chance, Rng, Stream};
 use crate::schedule::Time;
 use crate::server::{Life, Server};
 
@@ -169,6 +169,7 @@ impl World {
         let state = |server: &Server| (server.id, (server.life, self.condition_of(server)));
         let term_of = |node: NodeId| Some((node, self.servers[&node].process.as_ref()?.view().term));
         Observation {
+            has_priorities: self.profile.wanted != Chance::NEVER,
             now: self.now(),
             conditions: Conditions {
                 nodes: self.servers.values().map(state).collect(),

@@ -223,6 +223,7 @@ impl World {
                 })?;
                 self.reach(HealingMark::Joined);
                 self.note_join(host, place);
+                self.disturb_join();
                 false
             }
             Next::Begin(_) | Next::Open | Next::Recover(_) | Next::Retry => false,

@@ -399,6 +399,9 @@ impl World {
         }
         self.judge_actions(host, &status, list, &actions)?;
         self.judge_set_aside(host, &actions)?;
+        if let Some(target) = &actions.change {
+            self.disturb_admission(host, &status, target);
+        }
         self.carry_out(host, &status, actions, has_left)?;
         self.disturb_replacement(host, &status)
     }

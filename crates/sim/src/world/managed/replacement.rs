@@ -1,7 +1,7 @@
 //! Leader changes while a member is being replaced, and the rules that the replacement must keep (G13 to G15).
 //!
 //! In one healing run of [`UNSTABLE_EVERY`], snapshots travel slowly and leaders hand over while a new member catches up.
-//! In half of those runs the new member's directory is also corrupted repeatedly. The rules are checked in all runs.
+//! Most of those runs also have one [`Disturbance`]. The rules are checked in all runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use quorate_raft::{
 
 use super::judge::is_true;
 use super::volume::{Condition, Data};
-use super::{Checked, HealingMark, World, host_of, letter, machine, name_of};
+use super::{Checked, Event, HealingMark, World, host_of, letter, machine, name_of};
 use crate::liveness::ServiceRule;
 use crate::rng::{Chance, Rng, Stream as RngStream};
 use crate::scenario::Scenario;
@@ -39,6 +39,17 @@ struct Download {
     is_complete: bool,
 }
 
+/// The additional fault that replacements meet in an unstable run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disturbance {
+    /// The new member's directory is corrupted repeatedly.
+    Corruption,
+    /// The new member is down for longer than the reconciler's timeout.
+    NewMemberDown,
+    /// One follower misses the new member's admission, and is then the only peer that the new member can reach.
+    LaggingPeer,
+}
+
 /// True for the runs in which leadership keeps moving during a replacement.
 pub(super) fn is_unstable(seed: u64, scenario: Scenario) -> bool {
     scenario == Scenario::Healing && seed % UNSTABLE_EVERY == UNSTABLE_REMAINDER
@@ -47,6 +58,16 @@ pub(super) fn is_unstable(seed: u64, scenario: Scenario) -> bool {
 impl World {
     fn disturbs_replacements(&self) -> bool {
         is_unstable(self.seed, self.scenario) && !self.are_faults_over()
+    }
+
+    fn has_disturbance(&self, disturbance: Disturbance) -> bool {
+        let of_run = match self.seed / UNSTABLE_EVERY % 8 {
+            0 | 2 | 4 | 6 => Some(Disturbance::Corruption),
+            3 => Some(Disturbance::LaggingPeer),
+            5 => Some(Disturbance::NewMemberDown),
+            _ => None,
+        };
+        self.disturbs_replacements() && of_run == Some(disturbance)
     }
 
     /// The additional time that a frame of a snapshot takes.
@@ -59,7 +80,7 @@ impl World {
         }
     }
 
-    /// Sometimes moves the leadership or corrupts the new member, if `host` leads and a new member is catching up.
+    /// Sometimes moves the leadership or strikes the new member, if `host` leads and a new member is catching up.
     pub(super) fn disturb_replacement(&mut self, host: usize, status: &Status) -> Checked {
         if !self.disturbs_replacements() || status.role != RoleKind::Leader {
             return Ok(());
@@ -74,11 +95,43 @@ impl World {
             return self.transfer_leadership(machine(host), Transferee::Best);
         }
         let victim = self.managed.ledger.drawn_by[&newcomer];
-        let corrupts = (self.seed / UNSTABLE_EVERY).is_multiple_of(2) && rng.chance(Chance::percent(40));
-        if corrupts && self.destroy(victim, Duration::ZERO) {
+        if !rng.chance(Chance::percent(40)) {
+            return Ok(());
+        }
+        if self.has_disturbance(Disturbance::NewMemberDown) {
+            self.crash(victim, LONG_OUTAGE);
+        } else if self.has_disturbance(Disturbance::Corruption) && self.destroy(victim, Duration::ZERO) {
             self.damage_directory(victim, Duration::ZERO, rng);
         }
         Ok(())
+    }
+
+    /// Lets one follower miss the change to `target`, if that admits a new member.
+    pub(super) fn disturb_admission(&mut self, leader: usize, status: &Status, target: &Target) {
+        let admits = target
+            .voters()
+            .iter()
+            .any(|node| !status.configuration.is_member(*node));
+        if !admits || !self.has_disturbance(Disturbance::LaggingPeer) {
+            return;
+        }
+        let follower = self
+            .hosts()
+            .find(|host| *host != leader && self.node(*host).is_some());
+        if let Some(follower) = follower {
+            self.crash(follower, LONG_OUTAGE / 3);
+        }
+    }
+
+    /// Stops all members that run when a new one joins. The follower that missed its admission returns first.
+    pub(super) fn disturb_join(&mut self) {
+        if !self.has_disturbance(Disturbance::LaggingPeer) {
+            return;
+        }
+        let running: Vec<usize> = self.hosts().filter(|host| self.node(*host).is_some()).collect();
+        for host in running {
+            self.later(Duration::ZERO, Event::Silence(host, LONG_OUTAGE));
+        }
     }
 
     /// G13: a leader does not drop a listed newcomer in favor of an earlier id that has shown no sign of life, unless the
@@ -261,3 +314,5 @@ const UNSTABLE_EVERY: u64 = 16;
 const UNSTABLE_REMAINDER: u64 = 9;
 /// Long enough for several rounds of the leader, and so for a handover.
 const SLOW_FRAME: Duration = Duration::from_millis(1_500);
+/// More than twice the reconciler's timeout.
+const LONG_OUTAGE: Duration = Duration::from_secs(12);
