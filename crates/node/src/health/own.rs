@@ -21,7 +21,8 @@ pub(super) struct Timers {
     unapplied: Lag,
     losses: Losses,
     leaderless_since: Option<Duration>,
-    /// The beginning of the last election, and the commit index after it, until more is committed.
+    /// The beginning of the last election, and the end of the log after it. It is kept until a later entry is
+    /// committed, or none is waiting.
     elected_after: Option<(Duration, Index)>,
 }
 
@@ -60,11 +61,12 @@ impl Timers {
     ) -> Waits {
         let status = sample.status;
         let committed = committed.max(status.commit_index);
-        let election = self.leaderless_since.map(|since| (since, status.commit_index));
-        let is_unproven =
-            |(_, index): &(Duration, Index)| status.commit_index == *index && *index < status.last.index;
+        let election = self.leaderless_since.map(|since| (since, status.last.index));
+        let is_unproven = |(_, index): &(Duration, Index)| {
+            status.commit_index <= *index && status.commit_index < status.last.index
+        };
         self.elected_after = election.or(self.elected_after).filter(is_unproven);
-        // A leader that is lost before it has committed anything does not restart the timer. Otherwise a series of
+        // A leader that is lost before it has committed a new write does not restart the timer. Otherwise a series of
         // short terms would stop all writes without a finding.
         let outage_began = self
             .leaderless_since
@@ -75,7 +77,7 @@ impl Timers {
         // Count the election too: with a slow disk, each wait can stay below the timeout while their sum exceeds it.
         let is_waiting_leader = status.role == RoleKind::Leader && !uncommitted.is_zero();
         if let Some((since, _)) = self.elected_after.filter(|_| is_waiting_leader) {
-            uncommitted = now.saturating_sub(since).min(awake);
+            uncommitted = uncommitted.max(now.saturating_sub(since).min(awake));
         }
         Waits {
             log: sample.disk.log_wait.min(awake),
