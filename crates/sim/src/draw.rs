@@ -166,6 +166,8 @@ impl Profile {
         self.witnesses = Chance::NEVER;
         self.node.limits = Limits::default();
         self.node.snapshot_every = 10_000;
+        // Production's limit is one log file. Unscaled, it would let a whole disk of writes queue up during a stall.
+        self.node.limits.max_uncommitted_bytes = 4 * self.node.segment_bytes;
     }
 
     /// Makes links fail and heal about as often as election timeouts end, and sends each entry in a message of its
