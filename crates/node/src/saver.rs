@@ -106,8 +106,6 @@ pub struct Saver {
     writing: Option<Writing>,
     /// The snapshot that was begun last, and the bytes of it that were written.
     attempt: (EntryId, u64),
-    /// The number of further space checks that release the log's spare files.
-    releases_left: u8,
 }
 
 #[derive(Debug)]
@@ -126,7 +124,6 @@ impl Saver {
             space_manager,
             writing: None,
             attempt: Default::default(),
-            releases_left: 0,
         }
     }
 
@@ -169,15 +166,7 @@ impl Saver {
             return Ok(outputs);
         };
         let plan = space_manager.look(applied)?;
-        // The log is compacted only after this check, and the shortage may be over by the next one. An idle log would
-        // then keep the files that were given up.
-        if plan.is_scarce {
-            self.releases_left = 1 + RELEASES_AFTER_SHORTAGE;
-        }
-        if self.releases_left > 0 {
-            self.releases_left -= 1;
-            outputs.push(SaverOutput::ReleaseSpares);
-        }
+        outputs.extend(plan.is_scarce.then_some(SaverOutput::ReleaseSpares));
         outputs.extend(
             plan.wants_snapshot
                 .then_some(SaverOutput::Reply(SaveReply::Wanted)),
@@ -251,6 +240,3 @@ impl Saver {
         ])
     }
 }
-
-/// More than one, because a periodic check can come directly after that of a snapshot.
-const RELEASES_AFTER_SHORTAGE: u8 = 2;

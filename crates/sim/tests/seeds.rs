@@ -203,17 +203,17 @@ fn a_leader_that_cannot_commit_hands_over_to_a_member_that_can() {
 /// An election and the first commit after it each took less than health's timeout, and together more.
 #[test]
 fn a_slow_election_and_a_slow_first_commit_count_as_one_wait() {
-    check_scenario(Scenario::Limping, &[87_470]);
+    check_scenario(Scenario::Limping, &[87_470, 3_009]);
 }
 
 #[test]
-fn short_terms_that_commit_nothing_count_as_one_outage() {
-    check_scenario(Scenario::Limping, &[1_343]);
+fn short_terms_that_commit_no_new_write_count_as_one_outage() {
+    check_scenario(Scenario::Limping, &[1_343, 2_694]);
 }
 
 #[test]
-fn an_idle_log_frees_its_files_even_if_the_shortage_ends_first() {
-    check_scenario(Scenario::Filling, &[613]);
+fn an_idle_log_frees_its_compacted_files() {
+    check_scenario(Scenario::Filling, &[613, 2_062]);
 }
 
 #[test]

@@ -246,6 +246,8 @@ mutants! {
     M191 Snapshot "Any unrelated file prevents the first start.";
     M192 Snapshot "A node starts in the directory of another data store.";
     M193 Snapshot "A node starts on a restore that was interrupted before it wrote the identity.";
+    M194 Space "An idle log keeps its compacted files.";
+    M195 Limping "Each short term restarts the time that a member has been without a leader.";
 }
 
 impl fmt::Display for Mutant {

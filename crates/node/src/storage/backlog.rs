@@ -106,9 +106,11 @@ impl Backlog {
             return Ok(false);
         }
         self.compact = None;
+        let files = storage.reader().finished_files();
+        let frees_a_file = files.first().is_some_and(|file| file.last <= upto.index.0);
         storage.compact(upto)?;
-        if self.has_writes() {
-            // Files are deleted by a sync, and no write will cause one.
+        if frees_a_file || self.has_writes() {
+            // Files are deleted by a sync. On an idle log or a full disk, no write will cause one.
             storage.sync()?;
         }
         Ok(self.has_writes())
