@@ -16,6 +16,8 @@ use crate::bool_channel::raised;
 #[derive(Default)]
 pub(crate) struct LogSpace {
     is_full: AtomicBool,
+    /// True while an alarm is raised and some member has a full disk.
+    is_reserve_needed: AtomicBool,
     /// True while the log is full and the other members continue without this one.
     is_left_behind: watch::Sender<bool>,
 }
@@ -32,10 +34,23 @@ impl LogSpace {
             self.is_left_behind.send_replace(is_left_behind);
         }
         self.is_full.store(is_full, Ordering::Relaxed);
+
+        let has_full_disk = verdict
+            .findings
+            .iter()
+            .any(|finding| finding.cause == Cause::DiskFull);
+        let is_reserve_needed = has_full_disk && is_stopped_by(Cause::Alarm);
+        self.is_reserve_needed.store(is_reserve_needed, Ordering::Relaxed);
+    }
+
+    /// True if a request that may grow the keyspace can enter the log. An alarm rejects a request only when it is
+    /// applied, so retrying clients would use up the reserve that deletions need.
+    pub(crate) fn admits_growth(&self) -> bool {
+        !self.is_full() && !self.is_reserve_needed.load(Ordering::Relaxed)
     }
 
     /// True while entries wait for disk space.
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
     }
 

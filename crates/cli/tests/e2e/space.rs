@@ -226,6 +226,29 @@ fn writes_stop_only_while_no_quorum_has_disk_space() {
 }
 
 #[test]
+fn refused_writes_leave_the_reserve_for_deletions() {
+    where_disks_can_be_mounted(async {
+        let cluster = cluster_on_small_disks(1, &[0], 200).await?;
+        let client = cluster.client(0);
+        client.put_until_answered("key", "1").await?;
+        fill_up(&cluster.data_dir(0).join("other"))?;
+        until_findings(&cluster, 0, &["alarm", "disk_full"]).await?;
+
+        // Together these are larger than a log file.
+        let value = Noise(0).text(500_000);
+        for _ in 0..150 {
+            let refused = client
+                .put("large", &value)
+                .await
+                .err()
+                .context("it was accepted")?;
+            ensure!(format!("{refused:#}").contains(NO_SPACE), "{refused:#}");
+        }
+        empty(&cluster)
+    });
+}
+
+#[test]
 fn disk_filled_by_another_program_is_reported_early_without_blaming_the_keys() {
     where_disks_can_be_mounted(async {
         let cluster = cluster_on_small_disks(1, &[0], 400).await?;

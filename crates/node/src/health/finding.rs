@@ -91,7 +91,7 @@ causes! {
     /// The disk works, but takes long.
     DiskSlow = "disk_slow", "Give it a faster disk, or one that nothing else writes to.";
     /// The disk has no space for the next snapshot or log file. The member stores entries until its reserve is used up.
-    DiskFull = "disk_full", "Remove other files from its disk, or enlarge the disk. The member then catches up automatically (docs/3-run/recovery.md#no-space-is-left).";
+    DiskFull = "disk_full", "Remove other files from its disk, or enlarge the disk. If space is free, check the inodes with `df -i`. The member then catches up automatically (docs/3-run/recovery.md#no-space-is-left).";
     /// The disk answers a write with an error.
     DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
     /// The path of the data directory no longer leads to the directory in use.

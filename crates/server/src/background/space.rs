@@ -73,7 +73,7 @@ impl Space {
             // The alarm is raised at once, and not only at the next regular look.
             self.refused.notify_one();
         }
-        fits && !self.log.is_full()
+        fits && self.log.admits_growth()
     }
 
     /// The size at which the first of quota, memory and disk runs short, if the keyspace grows by more of the same.
