@@ -14,11 +14,13 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate::storage::identity::GUARD;
 use quorate::storage::layout::Contents;
 use quorate::storage::{Disk, OpenMode, OsDisk};
+use tokio::sync::oneshot;
 
 use crate::remedy::word;
 use crate::server::StartError;
@@ -73,7 +75,7 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
 }
 
 /// As [`try_place`], but a failure is only logged: a member runs without these files too.
-pub(crate) fn place(directory: &OsDisk) {
+fn place(directory: &OsDisk) {
     if let Err(error) = try_place(directory) {
         let path = directory.root().join(MEMBER);
         tracing::warn!(%error, "{} could not be written: it may not stop etcd, or a script that replaces it", path.display());
@@ -100,24 +102,67 @@ pub(crate) fn try_place(directory: &OsDisk) -> io::Result<()> {
     )
 }
 
-/// Changes the token at a stop, unless `member` was touched while the member ran. A deleted `GUARD` is written again,
-/// because scripts for etcd do not know that file.
-pub(crate) async fn renew(directory: Arc<OsDisk>) {
-    let (done, ended) = tokio::sync::oneshot::channel();
-    // A runtime would wait for ever for its own thread on a disk that hangs.
-    let _ = std::thread::Builder::new().spawn(move || {
-        let found = read_member(&directory);
-        let guard = read(&directory, GUARD);
-        let is_untouched =
-            matches!(found, Found::Token(_)) && found == guard && !is_created_again(&directory);
-        let is_in_place = directory.root().is_dir();
-        let has_lost_guard = guard == Found::Nothing && found != Found::OtherFiles;
-        if is_untouched || (has_lost_guard && is_in_place) {
-            place(&directory);
+/// Maintains the markers of a running member. It has its own thread, because a runtime would wait forever for one of
+/// its threads on a disk that hangs.
+pub(crate) struct MarkerKeeper {
+    stop: mpsc::Sender<oneshot::Sender<()>>,
+}
+
+impl MarkerKeeper {
+    /// Writes the markers, and checks them regularly until this is stopped or dropped.
+    pub(crate) fn start(directory: &Arc<OsDisk>) -> Self {
+        place(directory);
+        let directory = Arc::clone(directory);
+        let (stop, requests) = mpsc::channel::<oneshot::Sender<()>>();
+        let _ = std::thread::Builder::new().name("markers".into()).spawn(move || {
+            loop {
+                match requests.recv_timeout(CHECK_EVERY) {
+                    Err(RecvTimeoutError::Timeout) => rewrite_if_pruned(&directory),
+                    Err(RecvTimeoutError::Disconnected) => return,
+                    Ok(done) => {
+                        rewrite_if_pruned(&directory);
+                        renew(&directory);
+                        let _ = done.send(());
+                        return;
+                    }
+                }
+            }
+        });
+        Self { stop }
+    }
+
+    /// Changes the token for an orderly stop.
+    pub(crate) async fn stop(&self) {
+        let (done, finished) = oneshot::channel();
+        if self.stop.send(done).is_ok() {
+            let _ = tokio::time::timeout(RENEW_TIMEOUT, finished).await;
         }
-        done.send(())
-    });
-    let _ = tokio::time::timeout(RENEW_TIMEOUT, ended).await;
+    }
+}
+
+/// Rewrites the markers if only the log's marker was deleted, as a cleanup job for `*.wal` does. A script that wipes
+/// etcd stops it first, or removes more than that.
+fn rewrite_if_pruned(directory: &OsDisk) {
+    let log_files = directory.list(folder_of(Path::new(LOG_MARKER)));
+    let is_pruned =
+        log_files.is_ok_and(|names| names.is_empty()) && text_of(directory, DATABASE_MARKER).is_ok();
+    if is_pruned && try_place(directory).is_ok() {
+        let file = directory.root().join(LOG_MARKER);
+        tracing::warn!(file = %file.display(), "rewrote a needed file that another program had deleted");
+    }
+}
+
+/// Changes the token, unless `member` was touched while the member ran. A deleted `GUARD` is written again, because
+/// scripts for etcd do not know that file.
+fn renew(directory: &OsDisk) {
+    let found = read_member(directory);
+    let guard = read(directory, GUARD);
+    let is_untouched = matches!(found, Found::Token(_)) && found == guard && !is_created_again(directory);
+    let is_in_place = directory.root().is_dir();
+    let has_lost_guard = guard == Found::Nothing && found != Found::OtherFiles;
+    if is_untouched || (has_lost_guard && is_in_place) {
+        place(directory);
+    }
 }
 
 /// True if the file with the token is another one than it was, while `GUARD` is the same. In a copy of the directory both are new.
@@ -204,6 +249,7 @@ fn folder_of(file: &Path) -> &Path {
     file.parent().unwrap_or(file)
 }
 
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 const TOKEN: &str = "token";
 const MEMBER: &str = "member";

@@ -31,6 +31,7 @@ use crate::connection::listener::{ListenerSettings, RequestHandler};
 use crate::connection::security::{ClientTlsAcceptor, Security};
 use crate::corruption::{self, Announcements};
 use crate::dashboard::{Dashboard, DashboardMode, Recorder};
+use crate::etcd_guard::MarkerKeeper;
 use crate::identity::{StartIdentity, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::memory::Memory;
@@ -57,6 +58,7 @@ pub struct Server {
     ready: watch::Receiver<bool>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
+    markers: MarkerKeeper,
 }
 
 /// The settings of a member beside its [`ServerConfig`].
@@ -235,7 +237,7 @@ impl Server {
             managed.start_reconciler(&replica, peer_tls.clone());
         }
         let directory = replica.directory().expect("it was started in a directory");
-        crate::etcd_guard::place(&directory);
+        let markers = MarkerKeeper::start(&directory);
         let (stop, stopping) = watch::channel(false);
         let ((leaderless, is_leaderless), (ready, is_ready)) = (watch::channel(false), watch::channel(false));
         let node = Arc::new(Node::new(Parts {
@@ -267,6 +269,7 @@ impl Server {
             ready: is_ready,
             stop,
             tasks: JoinSet::new(),
+            markers,
         };
         let (surface, own_pages) = (Arc::new(surface), Arc::new(own_pages));
         server.open((clients, surface), (pages, own_pages), security.clients);
@@ -339,9 +342,7 @@ impl Server {
         self.node.replica().step_down().await;
         self.stop.send_replace(true);
         while self.tasks.join_next().await.is_some() {}
-        if let Some(directory) = self.node.replica().directory() {
-            crate::etcd_guard::renew(directory).await;
-        }
+        self.markers.stop().await;
         // The replica stops last, because running requests still need it.
         self.node.replica().shutdown().await;
     }
