@@ -49,6 +49,19 @@ refuses() {
 # Release 0.2.0 has a plain file without a token.
 as_released() { rm -r 1.data/member && echo "This is a data directory of Quorate." >1.data/member; }
 
+# overwritten: an older copy is written into the files of a running member.
+overwritten() {
+    rm -rf ./*.data
+    serves "a member to copy" ""
+    finish n1 TERM
+    cp -a 1.data older.data
+    serves "a member to overwrite" ""
+    cp -a older.data/. 1.data
+    prints "an overwritten member stops" "an older copy was written" grep -om1 "an older copy was written" n1.err
+    finish n1 KILL
+    rm -rf ./*.data
+}
+
 # restores FLAG...: the ways in which guides restore and wipe etcd.
 restores() {
     local part
@@ -90,6 +103,9 @@ restores() {
 
     rm -r 1.data && mv whole.data 1.data
     serves "a copy of the whole directory" new "$@"
+    find 1.data -name '*.wal' -delete
+    finish n1 TERM
+    serves "a cleanup job has deleted *.wal" new "$@"
     finish n1 KILL
     # A crash while the markers are written leaves GUARD empty.
     : >1.data/GUARD && rm -r 1.data/member/wal
@@ -199,6 +215,7 @@ certificates() {
 
 serves "a cluster of one waits for no election" "" --election-timeout 50000
 finish n1 KILL
+overwritten
 restores
 echo "n1=$net.1:2380" >members
 restores --members-file members

@@ -122,6 +122,7 @@ impl StorageError {
             | Self::NotEmpty { .. }
             | Self::UnfinishedRestore { .. }
             | Self::NoSpaceToSetAside { .. }
+            | Self::Overwritten
             | Self::EtcdData { .. }
             | Self::NotADirectory { .. }
             | Self::Identity { .. }

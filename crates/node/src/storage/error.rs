@@ -60,6 +60,11 @@ pub enum StorageError {
         /// The temporary directory of the restore.
         staging: String,
     },
+    /// An older copy of the directory was written into the files of the running node.
+    #[error(
+        "an older copy was written over the files of this running member, so it has stopped. Replace the member, or restore the copy into an empty directory"
+    )]
+    Overwritten,
     /// A managed member cannot set its data aside, because files on another file system do not fit.
     #[error(
         "{directory}: cannot move the old data to set-aside, because the part of it that is on another file system does not fit. Nothing was moved. Free another {} MiB on this disk, then start the member again",
@@ -298,6 +303,7 @@ impl StorageError {
             | Self::NoSnapshot { .. }
             | Self::NoCopy { .. }
             | Self::Busy { .. }
+            | Self::Overwritten
             | Self::Record { .. }
             | Self::Io { .. } => Self::In {
                 directory: directory.to_owned(),

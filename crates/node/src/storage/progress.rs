@@ -219,6 +219,24 @@ impl ProgressFile {
         whole_file::read(disk, FILE, MAX_BYTES).map_or(true, |text| text.is_some_and(is_disputed))
     }
 
+    /// Checks that no older copy of the directory was written into the node's open files, as `cp` does. The log is
+    /// overwritten too then, so every further write would be lost at the next start.
+    ///
+    /// # Errors
+    /// [`StorageError::Overwritten`]. The node must stop.
+    pub fn check_not_overwritten(&self) -> Result<(), StorageError> {
+        let written = || self.written.lock().watermark(self.incarnation);
+        // The lock is not held while reading, so that a hung disk blocks no health check.
+        let expected = written();
+        match Recorded::read(self.disk.as_ref(), self.incarnation) {
+            Ok(Some(found)) if expected.is_ahead_of(found.watermark) && expected == written() => {
+                Err(StorageError::Overwritten)
+            }
+            // A file that is unreadable proves nothing, and the next write replaces it.
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn note(&self, held: Held) -> ProgressNote {
         ProgressNote {
             file: self.clone(),
@@ -228,6 +246,7 @@ impl ProgressFile {
 
     /// Records that the node has stopped in good order, and the end of its log.
     pub(super) fn end(&self, held: Held, last: EntryId) -> Result<(), StorageError> {
+        self.check_not_overwritten()?;
         self.change(|progress| (progress.held, progress.ended) = (held, Some(last)))?;
         self.raise_watermark()
     }
@@ -275,6 +294,7 @@ impl ProgressNote {
     /// # Errors
     /// If the disk fails. A full disk is no error: the file is then merely older.
     pub fn write(self) -> Result<(), StorageError> {
+        self.file.check_not_overwritten()?;
         self.file.change(|progress| {
             // This thread may be late, and an older state must not replace the one from the end.
             if progress.ended.is_none() {

@@ -121,6 +121,24 @@ fn a_copy_unpacked_over_a_running_node_loses_no_write_and_is_kept() {
 }
 
 #[test]
+fn a_copy_written_into_the_open_files_stops_the_node() {
+    let (disk, mut storage) = with_entries(5);
+    let path = Path::new("PROGRESS");
+    let older = disk.contents(path).unwrap();
+    commit(&mut storage, 6..=8);
+    storage.progress().write().unwrap();
+
+    let file = disk.open(path, OpenMode::ReadWrite).unwrap();
+    file.set_len(0).unwrap();
+    file.write_at(0, &older).unwrap();
+    assert!(matches!(
+        storage.progress().write(),
+        Err(StorageError::Overwritten)
+    ));
+    assert!(matches!(storage.end(), Err(StorageError::Overwritten)));
+}
+
+#[test]
 fn an_older_copy_is_used_only_if_no_later_data_remains() {
     for (last, has_snapshot) in [(8, false), (8, true), (40, false), (200, true)] {
         let (disk, mut storage) = with_entries(5);

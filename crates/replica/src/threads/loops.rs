@@ -19,7 +19,7 @@ use crate::config::Observer;
 use crate::driver::DriverInput;
 use crate::machine::{Machine, SnapshotError};
 use crate::queue::Taken;
-use crate::storage::{LogReader, Snapshots, StorageError};
+use crate::storage::{LogReader, ProgressFile, Snapshots, StorageError};
 
 /// The loop that owns the state machine.
 pub(super) struct ApplyLoop<M: Machine> {
@@ -173,6 +173,7 @@ impl<M: Machine> ApplyLoop<M> {
 /// The loop that runs the [`Saver`], so that the state machine never waits for the files of snapshots.
 pub(super) struct SnapshotLoop<M: Machine> {
     pub(super) saver: Saver,
+    pub(super) progress: ProgressFile,
     pub(super) queues: Arc<Queues<M>>,
     pub(super) observer: Option<Arc<dyn Observer>>,
     /// The index of the last entry applied.
@@ -203,6 +204,7 @@ impl<M: Machine> SnapshotLoop<M> {
                 }
             }
             if Instant::now() >= next_look {
+                self.progress.check_not_overwritten()?;
                 let outputs = self.saver.check_space(self.applied())?;
                 self.pass_on(outputs);
                 next_look = Instant::now() + CHECK_SPACE_EVERY;

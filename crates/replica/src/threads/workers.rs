@@ -107,6 +107,7 @@ impl<M: Machine> Workers<M> {
         };
         let mut writer = SnapshotLoop {
             saver,
+            progress: log.storage.progress_file(),
             queues: Arc::clone(&queues),
             observer: config.observer.clone(),
             epoch,
