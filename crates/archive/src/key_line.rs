@@ -44,11 +44,15 @@ pub(crate) fn embedded_keys(line: &str) -> impl Iterator<Item = &str> {
     candidates.filter(|word| word.len() >= SHORTEST && is_random(word) && !has_telling_word(word))
 }
 
-/// The value in a line of the form `LABEL=VALUE` or `LABEL: VALUE`.
+/// The value in a line of the form `NAME=VALUE` or `key: VALUE`. Other labels, such as `Docs:`, begin a title.
 fn after_label(line: &str) -> Option<&str> {
-    let (label, value) = line.trim_start_matches("export ").split_once(['=', ':'])?;
-    let is_one_word = !label.trim().contains(char::is_whitespace);
-    is_one_word.then(|| value.trim())
+    let line = line.trim_start_matches("export ");
+    let (label, value) = line.split_once(['=', ':'])?;
+    let is_assignment = line[label.len()..].starts_with('=');
+    let label = label.trim().to_ascii_lowercase();
+    let names_key = label.contains("key") || label.contains("secret");
+    let is_one_word = !label.contains(char::is_whitespace);
+    (is_one_word && (is_assignment || names_key)).then(|| value.trim())
 }
 
 fn is_reference(text: &str) -> bool {
@@ -127,3 +131,18 @@ const TELLING_WORDS: [&str; 10] = [
     "replace",
     "secret",
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labelled_link_is_a_title() {
+        for line in [
+            "Docs: https://wiki.example.com/runbooks/backups",
+            "Bucket: s3://example-backups/production",
+        ] {
+            assert_eq!(KeyLine::of(line), KeyLine::Title, "{line}");
+        }
+    }
+}
