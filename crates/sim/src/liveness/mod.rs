@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use quorate_raft::{NodeId, Term};
+use quorate_raft::{NodeId, Priority, Term};
 
 pub(crate) use conditions::{Condition, Conditions};
 pub use rule::ServiceRule;
@@ -38,8 +38,8 @@ pub(crate) struct Observation {
     /// The leader of the highest term.
     pub(crate) leader: Option<(NodeId, Term)>,
     pub(crate) are_faults_over: bool,
-    /// True if members may differ in priority, for which even a healthy leader hands over.
-    pub(crate) has_priorities: bool,
+    /// Each member's leader priority. Even a healthy leader hands over to a member with a higher one.
+    pub(crate) priorities: BTreeMap<NodeId, Priority>,
 }
 
 /// The service of all members so far.
@@ -150,7 +150,8 @@ impl Liveness {
         };
         let since = since.max(self.changed);
         let is_healthy = seen.conditions.of(node) == Condition::Healthy;
-        let is_safe = is_healthy && !seen.has_priorities && seen.conditions.reaches_healthy_majority(node);
+        let is_outranked = seen.priorities.get(&node) < seen.priorities.values().max();
+        let is_safe = is_healthy && !is_outranked && seen.conditions.reaches_healthy_majority(node);
         ServiceRule::StableLeader.require(!is_safe || seen.now.since(since) < SETTLED, || {
             format!("{node} no longer leads term {term}, and {self}")
         })

@@ -16,7 +16,7 @@ use crate::liveness::{Condition, Conditions, FRESH, Liveness, Observation, Probe
 use crate::ports::{Caller, Reply};
 use crate::registers::Command;
 use crate::replicated::Replicated;
-use crate::rng::{Chance, Rng, Stream};
+use crate::rng::{Rng, Stream};
 use crate::schedule::Time;
 use crate::server::{Life, Server};
 
@@ -168,8 +168,9 @@ impl World {
         let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
         let state = |server: &Server| (server.id, (server.life, self.condition_of(server)));
         let term_of = |node: NodeId| Some((node, self.servers[&node].process.as_ref()?.view().term));
+        let priority_of = |node| super::start::info(self.seed, &self.profile, node).priority;
         Observation {
-            has_priorities: self.profile.wanted != Chance::NEVER,
+            priorities: nodes().map(|node| (node, priority_of(node))).collect(),
             now: self.now(),
             conditions: Conditions {
                 nodes: self.servers.values().map(state).collect(),
