@@ -292,6 +292,14 @@ mod tests {
     }
 
     #[test]
+    fn throttled_credential_service_is_named() {
+        let location = "s3://b/f".parse().unwrap();
+        let text = "//metadata.google.internal status code: 429";
+        let error = of_request(&location, Cloud::S3, text, None);
+        assert!(error.problem.contains("metadata service"), "{error}");
+    }
+
+    #[test]
     fn nothing_of_a_request_or_a_response_but_status_and_code_is_told() {
         let location = "s3://b/f".parse().unwrap();
         let request =

@@ -168,6 +168,28 @@ fn messages_are_signs_of_life_while_reports_are_lost() {
 }
 
 #[test]
+fn terms_without_a_commit_count_as_one_outage() {
+    for has_commits in [false, true] {
+        let mut cluster = Cluster::of(3);
+        for term in 1..=10 {
+            let status = &mut cluster.at(2).status;
+            status.leader = Some(NodeId(1));
+            status.last.index = Index(term);
+            status.durable_index = Index(term);
+            if has_commits {
+                status.commit_index = Index(term);
+                status.applied_index = Index(term);
+            }
+            cluster.tick();
+            cluster.at(2).status.leader = None;
+            cluster.tick();
+        }
+        let seen = cluster.seen_by(2);
+        assert_eq!(seen.contains("no_leader:2"), !has_commits, "{seen}");
+    }
+}
+
+#[test]
 fn a_report_that_waited_during_a_pause_tells_no_time() {
     let mut cluster = Cluster::of(2);
     let waiting = cluster.at(1).monitor.report().encode();
