@@ -109,15 +109,14 @@ def replace_with_log_on_another_disk(cluster: Cluster, node: Node) -> None:
     os.truncate(filler, filler.stat().st_size - (20 << 20))
 
     cluster.start(node)
-    node.wait_for_exit()
-    if (node.data / "set-aside").exists() or "Nothing was moved" not in node.log():
+    cluster.wait(f"{node.name!r} to report the lack of space", lambda: "is waiting for disk space" in node.log())
+    if (node.data / "set-aside").exists():
         raise Failure(f"{node.name!r} began a move that cannot fit")
     peer = next(other for other in cluster.listed if other is not node)
     if len(cluster.call(peer, "cluster/member/list", {})["members"]) != len(cluster.listed):
         raise Failure(f"the cluster admitted a new id that {node.name!r} cannot use")
 
     filler.unlink()
-    cluster.start(node)
     cluster.settle(gone=[old_id])
     if not (node.data / "wal").is_symlink():
         raise Failure(f"the log of {node.name!r} has left its disk")

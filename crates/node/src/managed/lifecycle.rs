@@ -58,6 +58,12 @@ enum State {
     /// The process has usable data of this cluster, but must first ask whether a survivor has begun a new one. Either
     /// the list names that survivor, or the survivor has refused this member.
     Held(ClusterId),
+    /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
+    /// that can repair the data.
+    AwaitingSpace {
+        error: StorageError,
+        since: Option<Duration>,
+    },
     /// The process has no usable data. The value says what the directory shows of an earlier cluster.
     Unplaced(PriorData),
     /// The process has drawn a new id, and waits to join or begin a cluster.
@@ -186,9 +192,15 @@ impl Lifecycle {
     pub fn start(&mut self, wanted: &Wanted) -> Result<Option<Next>, StorageError> {
         self.state = State::Stopped;
         self.directory.finish()?;
-        if self.unusable.is_some() {
-            // Otherwise each restart would make the cluster admit a new id that can never start.
-            self.directory.check_move_fits()?;
+        // Without this check, each restart would make the cluster admit a new id that can never start.
+        if let Some(unusable) = &self.unusable
+            && let Err(error) = self.directory.check_move_fits()
+        {
+            if *unusable != UnusableData::Damaged {
+                return Err(error);
+            }
+            self.state = State::AwaitingSpace { error, since: None };
+            return Ok(None);
         }
         let cluster = self.directory.owner().map(|owner| owner.cluster);
         if self
@@ -256,6 +268,14 @@ impl Lifecycle {
     /// # Errors
     /// As [`Self::start`].
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
+        if let State::AwaitingSpace { since, .. } = &mut self.state {
+            let is_repair_due = inputs.now >= *since.get_or_insert(inputs.now) + RETRY;
+            if is_repair_due {
+                self.unusable = None;
+            } else if self.directory.check_move_fits().is_err() {
+                return Ok(None);
+            }
+        }
         if let State::Held(cluster) = self.state {
             match self.recovery.stage(&self.name, cluster, &inputs.wanted, answers) {
                 Stage::NotBegun => return Ok(Some(Next::Open)),
@@ -325,6 +345,9 @@ impl Lifecycle {
     #[must_use]
     pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
         let name = &self.name;
+        if let State::AwaitingSpace { error, .. } = &self.state {
+            return Some(format!("member {name:?} is waiting for disk space: {error}"));
+        }
         if let State::Held(cluster) = self.state
             && let Some(address) = self.recovery.survivor_of(cluster)
         {

@@ -67,7 +67,7 @@ pub enum StorageError {
     Overwritten,
     /// A managed member cannot set its data aside, because files on another file system do not fit.
     #[error(
-        "{directory}: cannot move the old data to set-aside, because the part of it that is on another file system does not fit. Nothing was moved. Free another {} MiB on this disk, then start the member again",
+        "{directory}: cannot move the old data to set-aside, because the part of it that is on another file system does not fit. Nothing was moved. Free another {} MiB on this disk",
         missing_bytes.div_ceil(1 << 20)
     )]
     NoSpaceToSetAside {
