@@ -114,7 +114,7 @@ impl MarkerKeeper {
         place(directory);
         let directory = Arc::clone(directory);
         let (stop, requests) = mpsc::channel::<oneshot::Sender<()>>();
-        let _ = std::thread::Builder::new().name("markers".into()).spawn(move || {
+        let started = std::thread::Builder::new().name("markers".into()).spawn(move || {
             loop {
                 match requests.recv_timeout(CHECK_EVERY) {
                     Err(RecvTimeoutError::Timeout) => rewrite_if_pruned(&directory),
@@ -128,6 +128,9 @@ impl MarkerKeeper {
                 }
             }
         });
+        if let Err(error) = started {
+            tracing::warn!(%error, "cannot start the thread that maintains the marker files in `member`; raise the process's thread limit and restart");
+        }
         Self { stop }
     }
 
