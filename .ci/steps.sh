@@ -188,7 +188,7 @@ step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 # Scripts and settings that were made for etcd work, or fail with the cure.
 step_habits() { needs curl openssl && build_release && script habits; }
 
-# The commands of docs/3-run/recovery.md bring clusters back.
+# The commands of docs/3-run/disaster-recovery.md bring clusters back.
 step_recovery() { needs openssl && build_release && script recovery; }
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
@@ -411,7 +411,7 @@ step_chart_heals() {
     needs_s3 && build_release && check "the chart heals" timeout 900 tests/kubernetes/chart.sh "$quorate" short
 }
 
-## Other people's tests: docs/1-start/exams.md
+## Other people's tests: docs/1-start/external-tests.md
 
 # Kubernetes' own tests of its storage layer.
 step_kubernetes_exam() {
@@ -435,7 +435,7 @@ step_linearizability() {
     soak "linearizability"
 }
 
-## Other systems: docs/1-start/systems.md
+## Other systems: docs/1-start/supported-platforms.md
 
 # Members that have no IPv4 address, under load and faults.
 step_ipv6() { soak "IPv6 alone" --ipv6; }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/3-run/migrating.md with a real etcd: three members and a client that writes all the time move to Quorate and
+# Follows docs/3-run/migration.md with a real etcd: three members and a client that writes all the time move to Quorate and
 # back, first through backups and then side by side. Then an etcd that was killed moves.
 # It uses the etcd, etcdctl and etcdutl on the path.
 #
@@ -32,7 +32,7 @@ my_service() {
 # section HEADING [COMMAND]: runs the blocks of a section, and the command after each, with the block's file.
 section() {
     local steps number step machine
-    blocks docs/3-run/migrating.md "$1" sh "$scratch/$1"
+    blocks docs/3-run/migration.md "$1" sh "$scratch/$1"
     steps=("$scratch/$1"/*)
     for number in $(seq ${#steps[@]}); do
         step=$scratch/$1/$number
@@ -69,7 +69,7 @@ version_of() { "$@" --version | sed -n 's/^etcd Version: //p'; }
 
 there_and_back() {
     local machine url
-    blocks docs/3-run/migrating.md "Before you begin" sh "$scratch/shell"
+    blocks docs/3-run/migration.md "Before you begin" sh "$scratch/shell"
     for machine in 1 2 3; do
         url=http://$net$machine
         mkdir -p "$scratch/$machine"/{etc/default,var/lib/etcd}
@@ -110,7 +110,7 @@ after_block() {
 side_by_side() {
     local machine=1 revision id leases_by_revision=()
     rm -r "$scratch"/[123]/var/lib/quorate
-    section "Beside etcd" after_block
+    section "Live migration" after_block
     serves "Quorate, alone" "$(version_of quorate start)" 2479
     for revision in "${!leases_by_revision[@]}"; do
         id=${leases_by_revision[revision]}

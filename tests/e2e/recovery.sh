@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Has the accidents of docs/3-run/recovery.md, in a managed cluster and in another one, and follows that page's commands:
+# Has the accidents of docs/3-run/disaster-recovery.md, in a managed cluster and in another one, and follows that page's commands:
 #
 #   tests/e2e/recovery.sh target/release/quorate
 set -uo pipefail
@@ -8,9 +8,9 @@ cd "$(dirname "$0")/../.." || exit
 # shellcheck source=tests/e2e/machines.sh
 . tests/e2e/machines.sh
 
-for section in "shell:Before you begin" "one:One member is lost" "majority:A lost majority" "restore:Restoring a backup" \
-    "only:The only member is damaged" "space:No space is left" "password:A lost password"; do
-    blocks docs/3-run/recovery.md "${section#*:}" sh "$scratch/${section%%:*}"
+for section in "shell:Before you begin" "one:Replacing a failed member" "majority:Quorum loss" "restore:Restoring a backup" \
+    "only:Corruption in a single-member cluster" "space:Disk full or quota exceeded" "password:Lost root password"; do
+    blocks docs/3-run/disaster-recovery.md "${section#*:}" sh "$scratch/${section%%:*}"
 done
 
 ctl() { quorate ctl --endpoints "$net$1:2379" "${@:2}" 2>&1; }

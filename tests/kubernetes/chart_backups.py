@@ -133,7 +133,7 @@ def earlier_state() -> None:
     has_revision(release, int(mistake["header"]["revision"]))
     release.destroy(0, 1, 2)
     waits(release, "because there is a backup")
-    follow("Going back in time", f"TIME={moment}")
+    follow("Point-in-time recovery with Helm", f"TIME={moment}")
     goes_on(release, load, span)
     load.stop()
     release.uninstall()

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Follows docs/3-run/control-plane.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
-# Quorate, are restored as docs/3-run/recovery.md says, and move back. Quorate then follows etcd, and takes its place.
+# Follows docs/3-run/kubernetes-control-plane.md on one node: kubeadm's static pods of etcd and the API server, run by a real kubelet, move to
+# Quorate, are restored as docs/3-run/disaster-recovery.md says, and move back. Quorate then follows etcd, and takes its place.
 # Last, a new control plane begins on Quorate.
 #
 #   tests/kubernetes/kubeadm.sh target/release/quorate
@@ -19,7 +19,7 @@ cd "$(dirname "$0")/../.." || exit
 . tests/kubernetes/node.sh
 # shellcheck source=tests/e2e/page.sh
 . tests/e2e/page.sh
-page=docs/3-run/control-plane.md
+page=docs/3-run/kubernetes-control-plane.md
 etcds_version=$(etcd --version | sed -n 's/^etcd Version: //p')
 our_version=$("$program" start --version | sed -n 's/^etcd Version: //p')
 mkdir "$scratch/bin"
@@ -63,12 +63,12 @@ serves() {
 blocks $page "The image" sh "$scratch/image"
 blocks $page "A new control plane" yaml "$scratch/new"
 blocks $page "Flags, probes and memory" yaml "$scratch/memory"
-blocks $page "Beside etcd" sh "$scratch/beside"
+blocks $page "Live migration" sh "$scratch/beside"
 blocks $page "Moving a control plane" sh "$scratch/there"
 blocks $page "Moving it back" sh "$scratch/back"
-blocks docs/3-run/recovery.md "Before you begin" sh "$scratch/shell"
-blocks docs/3-run/recovery.md "A control plane" sh "$scratch/node"
-blocks docs/3-run/recovery.md "Restoring a backup" sh "$scratch/restore"
+blocks docs/3-run/disaster-recovery.md "Before you begin" sh "$scratch/shell"
+blocks docs/3-run/disaster-recovery.md "Kubernetes control plane" sh "$scratch/node"
+blocks docs/3-run/disaster-recovery.md "Restoring a backup" sh "$scratch/restore"
 sed 's/,b=.*//' "$scratch"/{shell/1,there/1,node/1,restore/{1,2,3,5,6}} >"$scratch/restore/all"
 make_credentials
 start_node

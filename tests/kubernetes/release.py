@@ -16,7 +16,7 @@ Json = dict[str, Any]
 T = TypeVar("T")
 
 CHART = "packaging/helm/quorate"
-PAGES = [Path("docs/3-run/helm.md"), Path("docs/3-run/recovery.md")]
+PAGES = [Path("docs/3-run/helm.md"), Path("docs/3-run/disaster-recovery.md")]
 TIMEOUT_SECONDS = 300
 # The token of root, by the id of the container that has issued it.
 TOKENS: dict[str, str] = {}

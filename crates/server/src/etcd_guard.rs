@@ -63,9 +63,9 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     let [file, guard] = [MEMBER, GUARD].map(|name| word(&path.join(name)));
     Err(StartError::MemberFile(format!(
         "{file} {what}. Unlike etcd, Quorate keeps its data beside `member` and not in it, so nothing was restored or \
-         wiped. To wipe this member, move the whole directory away (docs/3-run/recovery.md#one-member-is-lost). To restore the \
+         wiped. To wipe this member, move the whole directory away (docs/3-run/disaster-recovery.md#replacing-a-failed-member). To restore the \
          cluster, move the whole directory away on every member, and run `quorate snapshot restore` as \
-         docs/3-run/recovery.md#restoring-a-backup says. To start with {}, move {file} and {guard} away, so that neither is left",
+         docs/3-run/disaster-recovery.md#restoring-a-backup says. To start with {}, move {file} and {guard} away, so that neither is left",
         if has_data {
             "the data that is here"
         } else {
@@ -264,7 +264,7 @@ This is a data directory of Quorate. etcd cannot read it, and would serve an emp
 The folder `member` is here to keep etcd from starting: do not change it.
 It holds no data. To copy, restore or wipe this member, take the whole directory.
 
-To go back to etcd with all data (docs/3-run/migrating.md has the steps for a cluster):
+To go back to etcd with all data (docs/3-run/migration.md has the steps for a cluster):
 
 1. Stop the clients that write.
 2. Save a backup:  quorate snapshot save backup.db --endpoints URL

@@ -395,7 +395,7 @@ fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
     ensure!(
         ours.exists() || !Path::new(&etcds).join("member").exists(),
         "there is data in {etcds}, and none in {}, the default of Quorate: name the directory with --data-dir; \
-         docs/3-run/migrating.md says how to bring etcd's data along",
+         docs/3-run/migration.md says how to bring etcd's data along",
         ours.display()
     );
     Ok(ours)

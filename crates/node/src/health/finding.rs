@@ -91,7 +91,7 @@ causes! {
     /// The disk works, but takes long.
     DiskSlow = "disk_slow", "Give it a faster disk, or one that nothing else writes to.";
     /// The disk has no space for the next snapshot or log file. The member stores entries until its reserve is used up.
-    DiskFull = "disk_full", "Remove other files from its disk, or enlarge the disk. If space is free, check the inodes with `df -i`. The member then catches up automatically (docs/3-run/recovery.md#no-space-is-left).";
+    DiskFull = "disk_full", "Remove other files from its disk, or enlarge the disk. If space is free, check the inodes with `df -i`. The member then catches up automatically (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
     /// The disk answers a write with an error.
     DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
     /// The path of the data directory no longer leads to the directory in use.
@@ -105,7 +105,7 @@ causes! {
     /// No member hears this one, and its host does not say that the process has ended.
     Silent = "silent", "Check whether its process is frozen, and then its machine and its network.";
     /// The process has ended, was never started, or does not take part.
-    Down = "down", "If it does not run, start it, and read its log. A member whose data is lost comes back by itself if a list manages the members, and must otherwise be replaced (docs/3-run/recovery.md#one-member-is-lost).";
+    Down = "down", "If it does not run, start it, and read its log. A member whose data is lost comes back by itself if a list manages the members, and must otherwise be replaced (docs/3-run/disaster-recovery.md#replacing-a-failed-member).";
     /// One member does not hear another, which runs.
     LinkCut = "link_cut", "Check the network and the firewalls between the two peer ports.";
     /// A member runs at another address than the one that the cluster has recorded.
@@ -113,7 +113,7 @@ causes! {
     /// Committed entries reach the member too slowly.
     Behind = "behind", "It catches up by itself. If this lasts, check its network and its CPU.";
     /// Records on the disk are damaged, and have not been repaired.
-    DamagedRecord = "damaged_record", "Read its log, and check its disk. If another member has the records, they are repaired from there. Otherwise follow docs/3-run/recovery.md#a-lost-value.";
+    DamagedRecord = "damaged_record", "Read its log, and check its disk. If another member has the records, they are repaired from there. Otherwise follow docs/3-run/disaster-recovery.md#unrecoverable-values.";
     /// A certificate expires soon.
     CertificateEnding = "certificate_ending", "Replace the file. No restart is needed.";
     /// A certificate has expired, or is not valid yet.
@@ -121,7 +121,7 @@ causes! {
     /// The time of day differs from that of the other members.
     ClockSkew = "clock_skew", "Check the time synchronization of its machine.";
     /// The state will soon have no more room.
-    SpaceLow = "space_low", "Delete data that is not needed, or give the member more memory, disk space or quota (docs/3-run/recovery.md#no-space-is-left).";
+    SpaceLow = "space_low", "Delete data that is not needed, or give the member more memory, disk space or quota (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
     /// Requests are refused for lack of memory or other resources.
     Overloaded = "overloaded", "Give it more resources, or find the clients that hold them.";
     /// The application has raised an alarm.
@@ -129,7 +129,7 @@ causes! {
     /// The member knows no leader.
     NoLeader = "no_leader", "A leader is elected once a majority of the voters works and is connected.";
     /// Too few voters can store entries.
-    NoMajority = "no_majority", "Repair the members that are named. Writes then go on by themselves. If their data is gone, follow docs/3-run/recovery.md#a-lost-majority.";
+    NoMajority = "no_majority", "Repair the members that are named. Writes then go on by themselves. If their data is gone, follow docs/3-run/disaster-recovery.md#quorum-loss.";
     /// Entries wait too long for a majority.
     Uncommitted = "uncommitted", "Check the disks of the members and the bandwidth between them.";
     /// A library's state machine cannot be saved, or the members differ or are not compared.
@@ -139,7 +139,7 @@ causes! {
     /// The member's list of members is not that of the cluster.
     ListDiffers = "list_differs", "Give all members the same, correct list, and start those that are new in it. A member reads its list again without a restart.";
     /// The member has committed entries that a leader has lacked.
-    HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member (with a list of members: restart it with an empty directory); to keep this member's, restore the cluster from its data (docs/3-run/recovery.md#two-histories).";
+    HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member (with a list of members: restart it with an empty directory); to keep this member's, restore the cluster from its data (docs/3-run/disaster-recovery.md#split-brain).";
     /// A cause that only the application or a newer release knows.
     Other = "other", "Read its log.";
     /// A listed address leads to a member of another cluster.
@@ -151,9 +151,9 @@ causes! {
     /// A library's member hashes, encodes or fetches a large state.
     Paused = "paused", "It goes on by itself, and another member serves meanwhile. Do not restart it.";
     /// The disk will soon be full.
-    DiskLow = "disk_low", "Remove other files from its disk, or enlarge the disk (docs/3-run/recovery.md#no-space-is-left).";
+    DiskLow = "disk_low", "Remove other files from its disk, or enlarge the disk (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
     /// The state has outgrown the member's memory.
-    MemoryFull = "memory_full", "Give the member more memory, or delete data that is not needed (docs/3-run/recovery.md#no-space-is-left).";
+    MemoryFull = "memory_full", "Give the member more memory, or delete data that is not needed (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
 }
 
 impl Finding {

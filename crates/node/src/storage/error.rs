@@ -78,7 +78,7 @@ pub enum StorageError {
     },
     /// The directory has the layout of etcd's data.
     #[error(
-        "{directory} looks like etcd's data (member/wal, member/snap), which cannot be opened; stop etcd's writers, run `etcdctl snapshot save backup.db` while etcd runs, and make a new directory of that with `quorate snapshot restore` (docs/3-run/migrating.md)"
+        "{directory} looks like etcd's data (member/wal, member/snap), which cannot be opened; stop etcd's writers, run `etcdctl snapshot save backup.db` while etcd runs, and make a new directory of that with `quorate snapshot restore` (docs/3-run/migration.md)"
     )]
     EtcdData {
         /// The directory.

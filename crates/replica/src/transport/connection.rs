@@ -40,7 +40,7 @@ pub(super) enum ConnectionError {
     NoWelcome,
     #[error(
         "the other end speaks HTTP, so it is probably etcd, or a port for clients. Members of etcd and of Quorate cannot \
-         be in one cluster: docs/3-run/migrating.md says how to move one"
+         be in one cluster: docs/3-run/migration.md says how to move one"
     )]
     AnswersHttp,
     #[error("nothing of what was sent to it has arrived for {} s", .0.as_secs())]

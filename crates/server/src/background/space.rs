@@ -423,7 +423,7 @@ impl fmt::Display for Shortage {
                 Size(*bytes)
             ),
             Shortage::Disk => f.write_str(
-                "the disk is almost full, and the other members are not a quorum with space: free disk space, or start the members that are down (docs/3-run/recovery.md#no-space-is-left)",
+                "the disk is almost full, and the other members are not a quorum with space: free disk space, or start the members that are down (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded)",
             ),
         }
     }

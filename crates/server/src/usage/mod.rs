@@ -91,7 +91,7 @@ pub(crate) fn note_backup(node: &Node, revision: i64, bytes: u64) {
     node.usage.note(Event::new("backup", id, "", &text));
 }
 
-/// Makes the report `top`, `du`, `events` or `load` for a caller who has logged in. docs/6-reference/usage.md describes their fields.
+/// Makes the report `top`, `du`, `events` or `load` for a caller who has logged in. docs/6-reference/usage-reports.md describes their fields.
 pub(crate) async fn report(
     node: &Arc<Node>,
     caller: &Caller,

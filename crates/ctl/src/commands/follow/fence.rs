@@ -137,7 +137,8 @@ fn alarm_id(pairing: &Pairing) -> u64 {
 
 pub(super) const FORCED_OPEN: &str =
     "was opened by force, so both accept writes: choose one with `quorate ctl follow end --force`";
-pub(super) const TAKEN: &str = "has another partner: see docs/3-run/migrating.md#when-something-fails";
+pub(super) const TAKEN: &str =
+    "has another partner: see docs/3-run/migration.md#troubleshooting-a-live-migration";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;
 /// More epochs than a follower goes through before it finds the cluster open.

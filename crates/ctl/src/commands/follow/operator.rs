@@ -268,7 +268,7 @@ fn warn_of_missing_writes(end: &Pairing, revision: i64, final_revision: Option<i
     let other = kept.other();
     log(&format!(
         "warning: the {kept} cluster {loss}. Writes that the {other} cluster acknowledged after revision {revision} \
-         exist only there, so keep its data directories: see docs/3-run/migrating.md#if-a-lost-cluster-returns"
+         exist only there, so keep its data directories: see docs/3-run/migration.md#if-a-lost-cluster-returns"
     ));
 }
 

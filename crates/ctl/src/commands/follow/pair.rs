@@ -86,7 +86,7 @@ impl Pair<'_> {
         let (from, target) = self.source_and_target(source);
         if source == Side::Old && stored.phase() == Phase::Ended {
             return Err(fatal!(
-                "following was ended: docs/3-run/migrating.md#when-something-fails says how to begin again"
+                "following was ended: docs/3-run/migration.md#troubleshooting-a-live-migration says how to begin again"
             ));
         }
         if !from.is_open().await? {

@@ -76,4 +76,4 @@ pub(super) fn date(unix_time: i64) -> String {
 
 /// The advice for a copy that cannot go on.
 pub(super) const RESTORE: &str =
-    "restore the copy from a new backup (docs/3-run/migrating.md#when-something-fails)";
+    "restore the copy from a new backup (docs/3-run/migration.md#troubleshooting-a-live-migration)";
