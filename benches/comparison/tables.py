@@ -27,7 +27,7 @@ def describe_runs(results):
         text += f"- {run['date']}, {run['machine']}: `{run['command']}`\n"
     if any(run["quick"] for run in results.runs):
         text += "\n**This is a smoke run with small data. Its figures mean nothing.**\n"
-    return text + "\nFigures are medians of the rounds. Brackets hold the lowest and the highest.\n"
+    return text + "\nEach result is the median across rounds, with the minimum and maximum in parentheses.\n"
 
 
 def headline(results):
@@ -37,22 +37,22 @@ def headline(results):
     for name, title in HEADLINE.items():
         metric = METRICS["gap" if name.startswith("outage") else "throughput"]
         rows.append([title, *(spread(results, system, name, metric) for system in systems)])
-    text = describe_runs(results) + table("Compared with etcd", ["measure", *map(results.labels.get, systems)], rows)
-    return text + table("Failures", ["step", "error"], failures(results))
+    text = describe_runs(results) + table("Compared with etcd", ["Measure", *map(results.labels.get, systems)], rows)
+    return text + table("Failures", ["Step", "Error"], failures(results))
 
 
 def summary(results):
-    text = "# Quorate beside others\n\n" + describe_runs(results)
-    text += overview(results, "Requests per second", METRICS["throughput"], WORKLOADS)
-    text += overview(results, "Milliseconds without a write", METRICS["gap"], ["outage", "outage-retry", "freeze"])
+    text = "# Benchmark results\n\n" + describe_runs(results)
+    text += overview(results, "Throughput (requests/s)", METRICS["throughput"], WORKLOADS)
+    text += overview(results, "Failover time (ms)", METRICS["gap"], ["outage", "outage-retry", "freeze"])
     text += lists(results)
-    text += overview(results, "Waits: milliseconds", WAIT, ["hash", "restart"])
-    text += overview(results, "Percent of a core", IDLE, ["idle"])
+    text += overview(results, "Hash and restart time (ms)", WAIT, ["hash", "restart"])
+    text += overview(results, "CPU usage (% of a core)", IDLE, ["idle"])
     rows = [[title, spread(results, "machine", "limits", Metric("", (key,)))] for key, title in limits.TITLES.items()]
-    text += table("Limits of the machine", ["limit", "µs"], rows)
+    text += table("Machine baselines", ["Operation", "Latency (µs)"], rows)
     rows = [["1,024", spread(results, "quorate", "durable", METRICS["throughput"])]]
-    text += table("The library on a disk", ["callers", "commits/s"], rows)
-    return text + cores(results) + table("Failures", ["step", "error"], failures(results))
+    text += table("Library throughput with logs on disk", ["Callers", "Commits/s"], rows)
+    return text + cores(results) + table("Failures", ["Step", "Error"], failures(results))
 
 
 def details(results):
@@ -65,7 +65,7 @@ def overview(results, title, metric, names):
         [WORKLOADS[name].title, *(spread(results, system, name, metric) for system in systems)]
         for name in names
     ]
-    return table(title, ["work", *map(results.labels.get, systems)], rows)
+    return table(title, ["Workload", *map(results.labels.get, systems)], rows)
 
 
 def lists(results):
@@ -73,7 +73,7 @@ def lists(results):
     rows = [(WORKLOADS[name].title, name, METRICS["p50"]) for name in LISTS]
     rows += [(metric.title.removesuffix(", ms"), "list-reads", metric) for metric in SMALL_READS]
     rows = [[title, *(spread(results, system, name, metric) for system in systems)] for title, name, metric in rows]
-    return table("Lists: milliseconds", ["work", *map(results.labels.get, systems)], rows)
+    return table("List latency (ms)", ["Workload", *map(results.labels.get, systems)], rows)
 
 
 def cores(results):
@@ -82,7 +82,7 @@ def cores(results):
     rows = [
         [core, *(spread(results, "quorate", "cores", Metric("", (core, count))) for count in counts)] for core in first
     ]
-    return table("Cores: commits per second", ["library", *(f"{count} outstanding" for count in counts)], rows)
+    return table("Consensus throughput (commits/s)", ["Library", *(f"{count} outstanding" for count in counts)], rows)
 
 
 def failures(results):
@@ -112,7 +112,7 @@ def growth(results, name):
         if kind in figures
     ]
     title = AXES[name].title
-    return table(f"Growth: {title}", ["work", title, *(metric.title for metric in metrics)], rows)
+    return table(f"Growth: {title}", ["Workload", title, *(metric.title for metric in metrics)], rows)
 
 
 def spread(results, system, name, metric):

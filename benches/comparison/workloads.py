@@ -182,7 +182,7 @@ WORKLOADS = {
     "put-1000": Workload("put, 1000 clients", "basic", ALL, saturate("put", 1000)),
     "mixed": Workload("90 reads to 10 puts, 1000 clients", "basic", STORES, saturate("mixed", 1000)),
     "txn": Workload("transaction, 100 clients", "basic", STORES, transactions),
-    "lease": Workload("life of a lease, 100 clients", "basic", ETCD, saturate("lease", 100)),
+    "lease": Workload("lease lifecycle, 100 clients", "basic", ETCD, saturate("lease", 100)),
     "watch": Workload("put to 10,000 watchers", "basic", ETCD, fan_out),
     "node-leases": Workload("renewal of node leases", "kubernetes", ETCD, node_leases),
     "list-load": Workload("transaction of 50 large values, 16 clients", "lists", ETCD, load_objects),
@@ -190,9 +190,9 @@ WORKLOADS = {
     "list-whole": Workload("list in one response", "lists", ETCD, lists()),
     "list-reads": Workload("list in one response, with small reads", "lists", ETCD, lists(small_reads=True)),
     "list-500": Workload("list in pages of 500", "lists", ETCD, lists(page=500)),
-    "list-count": Workload("count of a list's keys", "lists", ETCD, lists(count_only=True)),
-    "hash": Workload("hash of the keys of the lists", "lists", ETCD, hashing),
-    "restart": Workload("start of a follower with these keys", "lists", ETCD, restart),
+    "list-count": Workload("count of all keys", "lists", ETCD, lists(count_only=True)),
+    "hash": Workload("first Hash request", "lists", ETCD, hashing),
+    "restart": Workload("follower restart", "lists", ETCD, restart),
     "idle": Workload("idle member", "quiet", ETCD, idle),
     "freeze": Workload("frozen leader, clients wait 100 ms", "quiet", ETCD, freeze),
     "compaction": Workload("1000 puts/s, compaction", "faults", ETCD, compaction),
@@ -202,14 +202,14 @@ WORKLOADS = {
 }
 # The workloads of --headline, with the titles of their rows in docs/6-reference/performance.md.
 HEADLINE = {
-    "put-1": "puts a second, 1 client",
-    "put-100": "puts a second, 100 clients",
-    "put-1000": "puts a second, 1000 clients",
-    "get-1": "linearizable reads a second, 1 client",
-    "get-100": "linearizable reads a second, 100 clients",
-    "get-1000": "linearizable reads a second, 1000 clients",
-    "outage": "milliseconds without a write after the leader is killed",
-    "outage-retry": "the same, if clients try another member after 250 ms",
+    "put-1": "Write throughput, 1 client (puts/s)",
+    "put-100": "Write throughput, 100 clients (puts/s)",
+    "put-1000": "Write throughput, 1000 clients (puts/s)",
+    "get-1": "Linearizable read throughput, 1 client (reads/s)",
+    "get-100": "Linearizable read throughput, 100 clients (reads/s)",
+    "get-1000": "Linearizable read throughput, 1000 clients (reads/s)",
+    "outage": "Failover time after the leader is killed (ms)",
+    "outage-retry": "Failover time when clients retry on another member after 250 ms (ms)",
 }
 LISTS = ["list-10000", "list-whole", "list-500", "list-count"]
 # The settings of each group's cluster.
