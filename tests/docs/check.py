@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the links to the manual, also from source files, the README's figures, and the changelog's versions of formats.
+"""Checks links and `quorate docs` references to the manual, the README's figures, and the table of format versions.
 
 With --update, it first copies the figures of the README's table from docs/6-reference/performance.md.
 """
@@ -14,12 +14,26 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
 PERFORMANCE = ROOT / "docs/6-reference/performance.md"
+FORMATS = "docs/internals/formats/README.md"
+EMBEDDED = "crates/cli/src/docs/pages.rs"
+# These files contain the paths that earlier releases print.
+EXCEPT_FORMER_PATHS = (f":!{EMBEDDED}", ":!crates/cli/tests/e2e/docs.rs")
+# The sources of text that users see. The laboratory's sources.json only quotes source code.
+SHIPPED = (
+    *("crates", "packaging/deb", "packaging/helm", "packaging/kubernetes", "packaging/*.service"),
+    *(":!crates/*/tests/*", ":!*/tests.rs", ":!crates/cli/src/start/table.rs", ":!crates/lab/web/sources.json"),
+)
+# A command in backticks may wrap across lines. Any other command ends at a line break or at two spaces.
+DOCS_COMMAND = re.compile(
+    r"`quorate\s+docs\s+([a-z][\w-]*)(?:[\s#]+(\w[\w-]*))?`"
+    r"|quorate docs ([a-z][\w-]*)(?![\w/-]|\.md)(?:[ #]([a-z0-9][\w-]*))?"
+)
 FENCED_CODE = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`[^`]*`")
 LINK = re.compile(r'\]\(([^)\s]+)\)|(?:href|src)="([^"]+)"')
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 FIGURE = re.compile(r"(?<![\w.,])\d[\d.,]* (?:[mµ]?s|seconds|bytes|[KMG]i?B|times|%)(?!\w)")
-HEADLINE_TABLE = re.compile(r"^\| measure \|.*\n(?:\|.*\n)+", re.MULTILINE)
+HEADLINE_TABLE = re.compile(r"^\| Measure \|.*\n(?:\|.*\n)+", re.MULTILINE)
 PAGE_IN_SOURCE = r"docs/([0-9a-z-]+/)*[0-9A-Za-z-]+\.md(#[0-9a-z-]+)?"
 VERSION = re.compile(r"const (?:FORMAT\w*|VERSION): u\d+ = (\d+);")
 
@@ -46,6 +60,15 @@ def git(*words: str) -> list[str]:
     return subprocess.run(["git", *words], cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines()
 
 
+def grep(*arguments: str) -> list[str]:
+    try:
+        return git("grep", "--untracked", "-IE", *arguments)
+    except subprocess.CalledProcessError as error:
+        if error.returncode == 1:
+            return []
+        raise
+
+
 def links_in(page: Path) -> list[str]:
     return [inline or html for inline, html in LINK.findall(CODE.sub("", prose(page)))]
 
@@ -60,6 +83,50 @@ def broken_links(page: Path, links: list[str]) -> Iterator[str]:
             yield f"{link}: there is no such file"
         elif anchor and target.suffix == ".md" and anchor not in sections(target):
             yield f"{link}: there is no such heading"
+
+
+def embedded_pages() -> dict[str, Path]:
+    source = (ROOT / EMBEDDED).read_text(encoding="utf-8")
+    entries = re.findall(r'page!\(\s*"(.*?)",\s*"(.*?)",\s*"(.*?)"', source)
+    return {name: ROOT / directory / file for name, directory, file in entries}
+
+
+def unlisted_pages() -> Iterator[str]:
+    lists = {EMBEDDED: set(embedded_pages().values())}
+    for name in ("docs/README.md", "docs/SUMMARY.md"):
+        lists[name] = {ROOT / "docs" / link for link in links_in(ROOT / name)}
+    for name, listed in lists.items():
+        for page in sorted(set(ROOT.glob("docs/[0-9]*/*.md")) - listed):
+            yield f"{page.relative_to(ROOT)} is missing from {name}"
+
+
+def broken_commands() -> Iterator[str]:
+    anchors = {name: sections(page) for name, page in embedded_pages().items()}
+    for name in grep("-l", "quorate docs|`quorate$"):
+        for match in DOCS_COMMAND.finditer((ROOT / name).read_text(encoding="utf-8")):
+            page = match[1] or match[3]
+            section = match[2] or match[4]
+            if page not in anchors:
+                yield f"{name}: there is no page {page!r}"
+            elif section and section not in anchors[page]:
+                yield f"{name}: page {page!r} has no section {section!r}"
+
+
+def is_private_comment(line: str, source: str) -> bool:
+    """Doc comments count as user-visible in files that define a command line, because clap turns them into help."""
+    if line.lstrip().startswith("///"):
+        return not re.search(r"derive\([^)]*\b(Args|Parser|Subcommand|ValueEnum)\b", source)
+    return line.lstrip().startswith(("//", "/*", "* "))
+
+
+def bare_paths() -> Iterator[str]:
+    """A user who has only the binary, the chart or a package cannot open a path in the repository."""
+    for name in grep("-l", PAGE_IN_SOURCE, "--", *SHIPPED, *EXCEPT_FORMER_PATHS):
+        source = (ROOT / name).read_text(encoding="utf-8").partition("\n#[cfg(test)]\nmod tests {")[0]
+        for number, line in enumerate(source.splitlines(), start=1):
+            path = re.search(PAGE_IN_SOURCE, re.sub(r"https://\S+|include_str!\(.*?\)", "", line))
+            if path and not is_private_comment(line, source):
+                yield f"{name}:{number}: replace {path[0]} with `quorate docs PAGE [SECTION]`"
 
 
 def figures(text: str) -> set[str]:
@@ -79,7 +146,7 @@ def headline_rows(page: Path) -> dict[str, str]:
     """The rows of the page's first table of measures by their first cells, without the spreads in brackets."""
     table = HEADLINE_TABLE.search(prose(page))
     if not table:
-        sys.exit(f"{page} has no table that begins with '| measure |'")
+        sys.exit(f"{page} has no table that begins with '| Measure |'")
     return {row.split("|")[1]: re.sub(r" \([\d.,]+ to [\d.,]+\)", "", row) for row in table[0].splitlines()}
 
 
@@ -92,7 +159,7 @@ def differing_rows() -> Iterator[str]:
 
 def wrong_versions() -> Iterator[str]:
     """Each row of the table of formats links to a source file. Its first number is the highest version in that file."""
-    rows = re.findall(r"^\| \[(.*?)\]\((crates/.*?)\) \| (\d+) \|", prose(ROOT / "CHANGELOG.md"), re.MULTILINE)
+    rows = re.findall(r"^\| \[(.*?)\]\((?:\.\./){3}(crates/.*?)\) \| (\d+) \|", prose(ROOT / FORMATS), re.MULTILINE)
     if not rows:
         yield "it has no table of formats"
     for name, source, stated in rows:
@@ -113,9 +180,13 @@ def main() -> int:
     if parser.parse_args().update:
         update_headline()
     names = git("ls-files", "--cached", "--others", "--exclude-standard", "*.md")
+    names = [name for name in names if not (ROOT / name).is_symlink()]
     problems = {name: list(broken_links(ROOT / name, links_in(ROOT / name))) for name in names if (ROOT / name).exists()}
-    problems["source files"] = list(broken_links(README, git("grep", "-IhoE", PAGE_IN_SOURCE, "--", ":!*.md")))
-    problems["CHANGELOG.md"] += wrong_versions()
+    problems["source files"] = list(broken_links(README, grep("-ho", PAGE_IN_SOURCE, "--", ":!*.md", *EXCEPT_FORMER_PATHS)))
+    problems["page lists"] = list(unlisted_pages())
+    problems["`quorate docs` references"] = list(broken_commands())
+    problems["user-visible text"] = list(bare_paths())
+    problems[FORMATS] += wrong_versions()
     problems["README.md"] += [*differing_rows(), *unsupported_figures()]
     for name, found in problems.items():
         for problem in found:

@@ -15,7 +15,7 @@ mod go_flags;
 use crate::program::Quorate;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{backup, called, dev, kubernetes, lab, learn, man, member, sim, snapshot, start, utl};
+use crate::{backup, called, dev, docs, kubernetes, lab, learn, man, member, sim, snapshot, start, utl};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -50,6 +50,7 @@ Examples:
   quorate ctl put hello world                     write a key, as etcdctl does
   quorate dashboard                               look at a cluster, in a browser
   quorate bench put --clients 100 --total 100000  measure a running cluster
+  quorate docs quickstart                         read a page of the manual
   quorate lab                                     watch Raft work, in a browser
   quorate sim run --seeds 100 --seed 1            look for bugs in simulated time";
 
@@ -87,6 +88,8 @@ pub(crate) enum Command {
     Lab(lab::Options),
     /// Learn Raft in a terminal, step by step
     Learn(learn::Options),
+    /// Read or search the built-in manual
+    Docs(docs::Options),
     /// Print a script that completes commands and flags in a shell
     Completion(completion::Options),
     /// Write the manual pages of all commands into a folder

@@ -11,6 +11,7 @@ mod args;
 mod backup;
 mod called;
 mod dev;
+mod docs;
 mod kubernetes;
 mod lab;
 mod learn;
@@ -19,6 +20,8 @@ mod man;
 mod member;
 mod process;
 mod program;
+#[cfg(test)]
+mod reference;
 mod sim;
 mod snapshot;
 mod start;
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
         Command::Sim(options) => sim::run(options),
         Command::Lab(options) => block_on(lab::run(options)),
         Command::Learn(options) => learn::run(&options),
+        Command::Docs(options) => docs::run(&options),
         Command::Completion(options) => completion::run(&options, args::definition()),
         Command::Man(options) => man::run(&options),
         Command::Help { words } => help(&words),

@@ -11,6 +11,7 @@ mod certificates;
 mod corruption;
 mod dashboard;
 mod dev;
+mod docs;
 mod faults;
 mod guides;
 mod health;
