@@ -41,8 +41,8 @@ step_dependencies() {
 
 # Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py,e2e/lease_outages.py} benches/{stores,comparison/tls.py} packaging/{train,notices}.py)
-    local javascript=(tests/browser/{daily-use,lint,pictures,incidents,kubernetes}.mjs
+    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py,e2e/lease_outages.py} benches/{stores,comparison/tls.py} packaging/{train,notices,manual}.py)
+    local javascript=(tests/browser/{daily-use,lint,pictures,incidents,kubernetes,manual}.mjs
         crates/dashboard/page/{changes,clients,events,focus,reports,space,watch}.js
         crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
     needs shellcheck &&
@@ -265,6 +265,15 @@ step_dashboard() {
     needs openssl && browser kubernetes
 }
 
+needs_mdbook() { needs_conda mdbook=0.5.2; }
+
+# The manual's site builds without broken links, and its search finds the right pages in a browser.
+step_manual() {
+    needs_mdbook && check "the manual's site" packaging/manual.py "$target/manual" || return
+    needs chromium:chromium,fonts-dejavu-core npm:nodejs,npm &&
+        check "the manual's search" timeout 600 tests/browser/run.sh manual "$target/manual/html"
+}
+
 # The dashboard names the causes of five staged incidents.
 step_incidents() { needs strace && browser incidents; }
 
@@ -385,7 +394,7 @@ step_packaging_sources() { needs systemd-analyze:systemd && check "packaging sou
 
 # The static program, the Debian package and the image work.
 step_packages() {
-    needs ip:iproute2 man:man-db systemd-analyze:systemd || return
+    needs ip:iproute2 man:man-db systemd-analyze:systemd && needs_mdbook || return
     # The profile `dist`, from which published packages are made, takes minutes more and makes a faster binary.
     check "packages" packaging/build release &&
         check "packages are used" timeout 600 tests/e2e/packages.sh "$target/packages"
@@ -395,6 +404,7 @@ step_packages() {
 step_publishing() {
     # In a folder that it has used before, cargo would take the earlier archives of the same version.
     check "the crates" cargo package --quiet --locked --allow-dirty --target-dir "$scratch/crates"
+    needs_mdbook || return
     needs_namespaces && needs buildah docker-registry curl ip:iproute2 && needs_helm && pack_for_arm64 && packaging/build release &&
         check "images and chart" timeout 600 tests/e2e/publish.sh "$target"/{,cross/}packages/*_image.tar
 }
@@ -469,7 +479,7 @@ step_arm64() {
     pack_for_arm64 && soak "x86-64 beside arm64" --other "qemu-aarch64 -cpu neoverse-n1 $target/cross/packages/quorate"
 }
 
-pack_for_arm64() { for_arm64 check "packages for arm64" packaging/build release --ignore-rust-version; }
+pack_for_arm64() { needs_mdbook && for_arm64 check "packages for arm64" packaging/build release --ignore-rust-version; }
 
 # for_arm64 COMMAND...
 for_arm64() (
@@ -483,7 +493,7 @@ for_arm64() (
 # The Debian package under a real systemd with control groups of version 2, in an emulated machine.
 step_systemd() {
     local old=$scratch/${releases[-1]} files=$scratch/vm
-    needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs || return
+    needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs && needs_mdbook || return
     step_build_releases && build_release && packaging/build release && mkdir "$files" || return
     # The last release's own script packs the program that is built already.
     # shellcheck disable=SC2016  # that script expands it

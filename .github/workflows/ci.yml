@@ -80,6 +80,7 @@ jobs:
           persist-credentials: false
       - run: apt-get update && apt-get install -y iproute2 man-db systemd
       - run: rustup component add llvm-tools
+      - run: cargo install --locked mdbook@0.5.2
       - run: packaging/build
       - run: tests/e2e/packages.sh target/packages
       - if: github.ref_type == 'tag'

@@ -61,5 +61,9 @@ jobs:
           chmod +x quorate
           ./quorate lab --export _site
           gh release download "$GITHUB_REF_NAME" --pattern quorate_licenses_amd64.txt --output _site/licenses.txt
+          # Publish the same manual that the release's Debian package contains.
+          gh release download "$GITHUB_REF_NAME" --pattern 'quorate_*_amd64.deb' --output quorate.deb
+          dpkg-deb --extract quorate.deb package
+          mv package/usr/share/doc/quorate/html _site/manual
       - uses: actions/upload-pages-artifact@v5
       - uses: actions/deploy-pages@v5

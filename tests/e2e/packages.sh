@@ -25,6 +25,17 @@ check "the Debian package contains them" "" \
 check "the image contains them" "" \
     "$(tar -xOf "$packages"/quorate_*_image.tar layer.tar | tar -xO $copyright | cmp - "$licenses" 2>&1)"
 
+dpkg-deb --extract "$packages"/quorate_*.deb "$scratch/unpacked"
+manual=$scratch/unpacked/usr/share/doc/quorate
+for format in html markdown; do
+    check "the Debian package contains the $format manual" "" "$(diff -r "$packages/manual/$format" "$manual/$format" 2>&1)"
+done
+for component in mdBook "$manual"/html/{highlight-*,*.min}.js; do
+    name=${component##*/}
+    check "the notices include the manual's ${name%%-*}" 1 "$(grep -cm1 "^===== .*${name%%-*}" "$manual/copyright")"
+done
+check "the binary contains the manual" "" "$("$program" docs backups | cmp - docs/3-run/backups.md 2>&1)"
+
 # apart SCRIPT WORD...: runs it by bash as root of namespaces of its own. What it starts ends with it.
 apart() { unshare --mount --net --pid --uts --ipc --fork --kill-child --mount-proc bash -c "$@"; }
 
