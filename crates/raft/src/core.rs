@@ -290,7 +290,7 @@ impl Core {
     pub(crate) fn adopt_term(&mut self, term: Term) {
         assert!(
             term > self.term(),
-            "{}: term {} cannot become {term}",
+            "{}: cannot advance from term {} to term {term}; the new term must be higher",
             self.id(),
             self.term()
         );
@@ -325,7 +325,7 @@ impl Core {
         let vote = self.hard_state.vote;
         assert!(
             vote.is_none_or(|other| other == node),
-            "{}: a second vote in term {}: {vote:?}, then {node}",
+            "{}: cannot vote for {node} in term {}; already voted for {vote:?}",
             self.id(),
             self.term()
         );
@@ -488,7 +488,7 @@ impl Core {
     pub(crate) fn on_persisted(&mut self, seq: WriteSeq) {
         assert!(
             seq <= self.writes.last,
-            "{}: {seq} was reported durable, the last write is {}",
+            "{}: write {seq} was reported as durable, but the last write issued is {}",
             self.id(),
             self.writes.last
         );
@@ -571,7 +571,7 @@ impl Core {
         self.requests.check(self.log.handed_index());
         assert!(
             self.writes.persisted <= self.writes.last && self.writes.hard_state <= self.writes.last,
-            "{}: writes out of order",
+            "{}: the persisted or hard state write sequence number exceeds that of the last write issued",
             self.id()
         );
     }

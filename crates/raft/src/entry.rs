@@ -1,4 +1,4 @@
-//! Log entries, and slices of a log whose order is checked once, when they are built.
+//! Log entries and validated ranges of consecutive entries.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,32 +8,34 @@ use bytes::Bytes;
 use crate::members::configuration::Configuration;
 use crate::types::{EntryId, Term};
 
-/// One entry of the replicated log.
+/// An entry in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position in the log, and the term of the leader that made it.
+    /// The index and term of the entry.
     pub id: EntryId,
-    /// Its content.
+    /// The content of the entry.
     pub payload: Payload,
 }
 
-/// The content of an entry.
+/// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// No content. Each new leader appends one such entry, and commits the entries of earlier leaders with it
-    /// (thesis §3.6.2, §6.4).
+    /// An empty entry. Every new leader appends a no-op entry in order to commit the entries from earlier
+    /// terms (thesis §3.6.2, §6.4).
     Noop,
-    /// A command for the state machine. Only the application knows what the bytes mean.
+    /// A state machine command. The bytes are opaque to Raft.
     Command(Bytes),
-    /// The members from this entry on, whether the entry is committed or not (thesis §4.1).
+    /// A membership configuration. It takes effect when the entry is appended, without waiting for the entry
+    /// to be committed (thesis §4.1).
     Configuration(Arc<Configuration>),
-    /// A command without its bytes, as witnesses store it: they vote but keep no data.
+    /// A placeholder for a command whose data was removed. Witnesses, which vote but hold no application
+    /// data, store commands in this form.
     Stripped,
 }
 
 impl Entry {
-    /// The size of the entry that counts towards [`crate::Limits`], in bytes: its payload, its index and its
-    /// term.
+    /// Returns the size of the entry in bytes, as counted against [`crate::Limits`]. The size includes the
+    /// payload, the index and the term.
     #[must_use]
     #[inline]
     pub fn weight(&self) -> u64 {
@@ -46,7 +48,8 @@ impl Entry {
 }
 
 impl Entry {
-    /// The entry as a witness stores it: a command loses its bytes, everything else stays.
+    /// Returns a copy of the entry for a witness. A command payload is replaced with [`Payload::Stripped`];
+    /// other payloads are unchanged.
     #[must_use]
     pub fn stripped(&self) -> Self {
         let payload = match &self.payload {
@@ -69,10 +72,9 @@ impl fmt::Display for Entry {
     }
 }
 
-/// Consecutive entries of a log, and the id of the entry before them.
+/// A range of consecutive log entries, together with the ID of the preceding entry (`prev`).
 ///
-/// Always true: each index is one more than the one before, and terms never fall, both counted from `prev`
-/// on.
+/// The constructor guarantees that, starting from `prev`, indexes are contiguous and terms never decrease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSlice {
     prev: EntryId,
@@ -81,34 +83,34 @@ pub struct LogSlice {
     only_commands: bool,
 }
 
-/// The reason why entries are not a slice of any log.
+/// The error returned when a sequence of entries is not a valid [`LogSlice`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SliceError {
-    /// An entry's index is not one more than that of the entry before it.
-    #[error("entry {found} follows {prev}: the log has a gap or goes back")]
+    /// An entry's index does not immediately follow the index of the preceding entry.
+    #[error("log indexes are not contiguous: entry {found} follows entry {prev} (index@term)")]
     NotContiguous {
-        /// The entry before.
+        /// The ID of the preceding entry.
         prev: EntryId,
-        /// The entry that does not follow it.
+        /// The ID of the entry with the unexpected index.
         found: EntryId,
     },
-    /// An entry's term is lower than that of the entry before it. Terms never fall along a log, since each
-    /// leader appends with its own, higher term.
-    #[error("entry {found} follows {prev}: terms never fall along a log")]
+    /// An entry has a lower term than the preceding entry. Terms never decrease in a valid log, because each
+    /// new leader appends entries with a higher term.
+    #[error("log entry {found} has a lower term than the preceding entry {prev} (index@term)")]
     TermFell {
-        /// The entry before.
+        /// The ID of the preceding entry.
         prev: EntryId,
-        /// The entry of the lower term.
+        /// The ID of the entry with the lower term.
         found: EntryId,
     },
 }
 
 impl LogSlice {
-    /// A slice with the entries after `prev`.
+    /// Creates a slice from the entries that follow `prev`.
     ///
     /// # Errors
-    /// If the entries do not follow `prev` and each other.
+    /// Returns an error if, starting from `prev`, the indexes are not contiguous or a term decreases.
     pub fn new(prev: EntryId, entries: Vec<Entry>) -> Result<Self, SliceError> {
         let mut last = prev;
         let mut only_commands = true;
@@ -130,37 +132,38 @@ impl LogSlice {
         })
     }
 
-    /// The id of the entry before the first one.
+    /// Returns the ID of the entry that precedes the slice.
     #[must_use]
     pub fn prev(&self) -> EntryId {
         self.prev
     }
 
-    /// The id of the last entry, or `prev` if there are no entries.
+    /// Returns the ID of the last entry, or [`Self::prev`] if the slice is empty.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.entries.last().map_or(self.prev, |entry| entry.id)
     }
 
-    /// The entries after `prev`.
+    /// Returns the entries in the slice.
     #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// The entries after `prev`, owned.
+    /// Consumes the slice and returns its entries.
     #[must_use]
     pub fn into_entries(self) -> Vec<Entry> {
         self.entries
     }
 
-    /// True if there are no entries.
+    /// Returns `true` if the slice contains no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// True if a command's bytes were removed from the slice, as for a witness.
+    /// Returns `true` if the slice contains an entry whose command data was removed for a witness
+    /// ([`Payload::Stripped`]).
     #[must_use]
     pub fn is_stripped(&self) -> bool {
         self.non_commands()
@@ -175,7 +178,7 @@ impl LogSlice {
             .filter(|entry| !matches!(entry.payload, Payload::Command(_)))
     }
 
-    /// The highest term in the slice, `prev` included.
+    /// Returns the term of the last entry, or the term of [`Self::prev`] if the slice is empty.
     #[must_use]
     pub fn last_term(&self) -> Term {
         self.last().term
@@ -192,7 +195,7 @@ impl fmt::Display for LogSlice {
     }
 }
 
-/// The sum of the entries' [`Entry::weight`], in bytes.
+/// Returns the total size of `entries` in bytes, as computed by [`Entry::weight`].
 #[must_use]
 pub fn weight_of(entries: &[Entry]) -> u64 {
     entries.iter().map(Entry::weight).sum()

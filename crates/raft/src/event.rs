@@ -1,153 +1,162 @@
-//! Events inside a node, for people to read: golden traces, logs, metrics and pictures print them.
+//! Events that a node emits for logging, metrics, visualization and golden trace tests.
 
 use std::fmt;
 
 use crate::status::IncompleteLeader;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// An event inside a node.
+/// A state change or anomaly reported by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// The node became a follower, with or without a leader.
+    /// The node became a follower, or its term or leader changed while it was a follower.
     BecameFollower {
-        /// The node's term.
+        /// The node's current term.
         term: Term,
-        /// The leader that it follows, if known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The node asks whether it could win an election.
+    /// The node became a pre-candidate and started a pre-vote.
     BecamePreCandidate {
-        /// The node's term, which stays as it was.
+        /// The node's current term. A pre-vote does not increment the term.
         term: Term,
     },
-    /// The node asks for votes.
+    /// The node became a candidate and started an election.
     BecameCandidate {
-        /// The term in which it campaigns.
+        /// The term of the election.
         term: Term,
     },
-    /// The node was elected.
+    /// The node won an election and became leader.
     BecameLeader {
-        /// The term in which it leads.
+        /// The term in which the node was elected.
         term: Term,
     },
-    /// The process of the node's leader was reported gone. The node looks for another leader at once.
+    /// The caller reported that the leader's process has exited. The node starts failover without waiting for
+    /// the election timeout.
     LeaderGone {
-        /// The leader that is gone.
+        /// The leader that was reported as failed.
         leader: NodeId,
     },
-    /// The node's leader has been silent for longer than the node has learned to expect. The node looks for
-    /// another leader at once.
+    /// No message arrived from the leader within the adaptive failure detection timeout (see
+    /// [`crate::Node::with_learned_timeout`]). The node starts failover without waiting for the election
+    /// timeout.
     LeaderSilent {
-        /// The leader that is silent.
+        /// The unresponsive leader.
         leader: NodeId,
-        /// The length of the silence.
+        /// The number of ticks since the last message from the leader.
         ticks: u32,
     },
-    /// The node stopped leading.
+    /// The node stepped down as leader.
     SteppedDown {
-        /// The term in which it led.
+        /// The term in which the node was leader.
         term: Term,
-        /// The reason.
+        /// The reason the leader stepped down.
         reason: StepDown,
     },
-    /// The node gave its vote.
+    /// The node granted its vote to a candidate.
     VoteGranted {
-        /// The term of the vote.
+        /// The term of the election.
         term: Term,
-        /// The candidate.
+        /// The candidate that received the vote.
         to: NodeId,
     },
-    /// Entries that conflicted with the leader's were removed (paper §5.3).
+    /// The node truncated its log to remove entries that conflict with the leader's log (paper §5.3).
     LogTruncated {
         /// The index of the first removed entry.
         from: Index,
     },
-    /// A pre-candidate took over entries that it lacked from a voter that had denied it a pre-vote.
+    /// As a pre-candidate, the node fetched missing log entries from a voter that had rejected its pre-vote
+    /// request.
     LogFetched {
-        /// The voter.
+        /// The voter that supplied the entries.
         from: NodeId,
-        /// The last entry taken over.
+        /// The ID of the last fetched entry.
         last: EntryId,
     },
-    /// The commit index grew.
+    /// The commit index advanced.
     Committed {
         /// The new commit index.
         index: Index,
     },
-    /// The node now uses another configuration.
+    /// The active membership configuration changed.
     ConfigurationChanged {
-        /// The index of the entry or snapshot with that configuration.
+        /// The index of the log entry or snapshot that contains the new configuration.
         index: Index,
     },
-    /// This node was removed from the group, and its removal is committed.
+    /// A configuration that removes this node from the cluster was committed.
     Removed {
-        /// The index of the entry with the removal.
+        /// The index of the configuration entry that removed the node.
         index: Index,
     },
-    /// A new voter has caught up with the log.
+    /// A node waiting to be promoted to voter has caught up with the leader's log.
     CaughtUp {
-        /// The new voter.
+        /// The node that caught up.
         node: NodeId,
     },
-    /// A leader begins to hand over to another node (thesis §3.10).
+    /// The leader started a leadership transfer (thesis §3.10).
     TransferStarted {
-        /// The successor.
+        /// The target of the leadership transfer.
         to: NodeId,
     },
-    /// A leader gave up handing over.
+    /// The leader aborted a leadership transfer that timed out.
     TransferAborted {
-        /// The node that was to take over.
+        /// The target of the aborted leadership transfer.
         to: NodeId,
     },
-    /// A follower needs entries that were deleted, so it is sent a snapshot.
+    /// The leader is sending a snapshot to a follower, because the entries that the follower needs have been
+    /// compacted.
     SnapshotNeeded {
-        /// The follower.
+        /// The follower that needs the snapshot.
         by: NodeId,
     },
-    /// A leader's snapshot replaced the log.
+    /// The node replaced its log with a snapshot received from the leader.
     SnapshotInstalled {
-        /// The last entry that the snapshot covers.
+        /// The ID of the last entry included in the snapshot.
         id: EntryId,
     },
-    /// The leader lacks entries that are committed here, so the node does not follow it.
+    /// The node rejected the leader, because the leader's log is missing entries that this node has
+    /// committed.
     LeaderLacksCommitted(IncompleteLeader),
-    /// Another node leads in the same term. One of the voters has forgotten its vote.
+    /// The node detected two leaders in the same term. This indicates that a voter lost its persisted vote
+    /// and voted twice.
     SecondLeader {
-        /// The term with two leaders.
+        /// The term that has two leaders.
         term: Term,
-        /// The other leader.
+        /// The ID of the conflicting leader.
         other: NodeId,
     },
-    /// This node's log ends before entries that it acknowledged to the leader of this term. Its disk has lost them,
-    /// or its directory is an older copy, and it may have forgotten a vote too.
+    /// This node's log is missing entries that the node previously acknowledged to the current leader. Either
+    /// the disk lost data or the data directory was restored from an older copy. The persisted vote may also
+    /// have been lost.
     EntriesLost {
-        /// The leader that counts on the entries.
+        /// The leader to which the missing entries were acknowledged.
         leader: NodeId,
-        /// The last entry that the leader tells this node to commit.
+        /// The commit index sent by the leader. This node had acknowledged entries up to at least this index.
         acknowledged: Index,
-        /// The last entry of the log.
+        /// The last index in this node's log.
         last: Index,
     },
-    /// A message was ignored. Usually its sender is late, removed or broken.
+    /// The node ignored a message, typically because the message was stale or came from a removed or faulty
+    /// peer.
     Ignored {
-        /// The sender.
+        /// The sender of the ignored message.
         from: NodeId,
-        /// The reason, as a clause about the sender.
+        /// A human-readable description of what the sender did wrong.
         what: &'static str,
     },
 }
 
-/// The reason why a leader stopped leading.
+/// The reason a leader stepped down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepDown {
-    /// It learned of a higher term.
+    /// The leader received a message with a higher term.
     HigherTerm,
-    /// It heard from no quorum for an election timeout (thesis §6.2).
+    /// The leader did not receive responses from a quorum within an election timeout (CheckQuorum,
+    /// thesis §6.2).
     LostQuorum,
-    /// It is not a voter of the new configuration (thesis §4.2.2).
+    /// A membership change removed the leader or demoted it to a learner (thesis §4.2.2).
     Removed,
-    /// Its disk has not answered for an election timeout, and another node can lead.
+    /// The leader's disk completed no pending write for an election timeout, and another voter can take over.
     StalledDisk,
 }
 

@@ -61,7 +61,8 @@ impl Follower {
         let (verified, commit) = (self.verified, core.log.commit_index());
         assert!(
             commit <= verified,
-            "{} has committed up to {commit} in term {}, and its log was compared up to {verified} only",
+            "{}: commit index {commit} in term {} is beyond the last index known to match the leader's \
+             log ({verified})",
             core.id(),
             core.term()
         );

@@ -1,8 +1,8 @@
-//! Invariants of a single node: of its state at any moment, and of two states between restarts.
+//! Invariant checks for the state and state transitions of a single node.
 //!
-//! Tests and simulations check them after every step. The properties of the paper's figure 3 that concern
-//! several nodes are checked by the simulator, which sees all of them. Numbers such as I6 are those of the
-//! list in `docs/internals/simulator.md`.
+//! Tests and the simulator run these checks after every step. Safety properties that involve multiple nodes
+//! (paper, figure 3) are checked by the simulator, which has access to the whole cluster. Invariant IDs such
+//! as I6 are defined in `docs/internals/simulator.md` in the repository.
 
 use std::fmt;
 
@@ -10,80 +10,87 @@ use crate::node::Node;
 use crate::status::RoleKind;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// The part of a node's state that the invariants compare between two steps.
+/// The subset of a node's state that [`check_step`] compares before and after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
-    /// The id of the node.
+    /// The node ID.
     pub id: NodeId,
-    /// Its term.
+    /// The node's current term.
     pub term: Term,
-    /// The node that got its vote in that term.
+    /// The candidate that the node voted for in the current term, if any.
     pub vote: Option<NodeId>,
-    /// Its role.
+    /// The node's current role.
     pub role: RoleKind,
-    /// The leader that it follows; itself if it leads.
+    /// The ID of the current leader, if known. A leader reports its own ID.
     pub leader: Option<NodeId>,
-    /// The highest index known to be committed.
+    /// The highest log index known to be committed.
     pub commit_index: Index,
-    /// The highest index applied.
+    /// The highest log index applied to the state machine.
     pub applied_index: Index,
-    /// The last entry of its log.
+    /// The ID of the last log entry.
     pub last: EntryId,
 }
 
-/// Checks what is true of a node at any moment.
+/// Checks the invariants that must hold in every state of a node. The cost is linear in the number of log
+/// entries in memory.
 ///
 /// # Panics
-/// If it is not true. Costs a pass over the entries in memory.
+/// Panics if an invariant is violated.
 pub fn check_state(node: &Node) {
     node.check();
     let view = node.view();
     assert!(
         view.last.term <= view.term,
-        "an entry of a term that the node has not seen: {view}"
+        "the term of the last log entry is higher than the current term: {view}"
     );
     match view.role {
         RoleKind::Leader => assert_eq!(
             view.leader,
             Some(view.id),
-            "a leader that follows another: {view}"
+            "leader does not report itself as the leader: {view}"
         ),
         RoleKind::Candidate => assert_eq!(
             view.vote,
             Some(view.id),
-            "a candidate that voted for another: {view}"
+            "candidate did not vote for itself: {view}"
         ),
-        RoleKind::PreCandidate => assert_eq!(view.leader, None, "a pre-candidate that follows: {view}"),
-        RoleKind::Follower => assert_ne!(view.leader, Some(view.id), "a follower of itself: {view}"),
+        RoleKind::PreCandidate => assert_eq!(view.leader, None, "pre-candidate still has a leader: {view}"),
+        RoleKind::Follower => assert_ne!(
+            view.leader,
+            Some(view.id),
+            "follower reports itself as the leader: {view}"
+        ),
     }
 }
 
-/// Checks what is true of two states of a node, the earlier one first, with no restart in between.
+/// Checks that the state transition from `before` to `after` is valid. Both views must come from the same
+/// node, with no restart in between.
 ///
 /// # Panics
-/// If it is not true.
+/// Panics if the term, commit index or applied index decreased, if the vote changed within a term, or if a
+/// leader truncated its log.
 pub fn check_step(before: &View, after: &View) {
     assert!(
         before.term <= after.term,
-        "I6 the term went back: {before} -> {after}"
+        "I6 term decreased: {before} -> {after}"
     );
     assert!(
         before.commit_index <= after.commit_index,
-        "I6 the commit index went back: {before} -> {after}"
+        "I6 commit index decreased: {before} -> {after}"
     );
     assert!(
         before.applied_index <= after.applied_index,
-        "I6 the applied index went back: {before} -> {after}"
+        "I6 applied index decreased: {before} -> {after}"
     );
     if before.term == after.term {
         assert!(
             before.vote.is_none() || before.vote == after.vote,
-            "I6 a second vote in a term: {before} -> {after}"
+            "I6 vote changed within a term: {before} -> {after}"
         );
         if before.role == RoleKind::Leader && after.role == RoleKind::Leader {
             assert!(
                 before.last.index <= after.last.index,
-                "I2 a leader shortened its log: {before} -> {after}"
+                "I2 leader truncated its own log: {before} -> {after}"
             );
         }
     }

@@ -1,12 +1,18 @@
-//! The contract with the caller: inputs tell a node what happened, and its answers say what is to be done.
+//! The interface between a node and its caller: inputs, outputs and settings.
 //!
-//! - Everything that influences a decision arrives as an [`Input`]. Everything that is to be done leaves in a
-//!   [`Ready`].
-//! - The parts of a `Ready` may be carried out in parallel and in any order, with three exceptions. Writes
-//!   are carried out in the order of their numbers. Entries are applied, and snapshots restored, in the order
-//!   of the log. And [`Ready::committed`] must not reach the disk before the writes of earlier `Ready`s.
-//! - A message that must wait for the disk is in no `Ready` before [`Input::Persisted`] allows it. The caller
-//!   sends every message that it is given at once.
+//! The caller reports external events to the node as [`Input`] values. The node returns the resulting work in
+//! [`Ready`] batches.
+//!
+//! # Ordering constraints
+//!
+//! The caller may process the fields of a `Ready` concurrently and in any order, with three exceptions:
+//!
+//! - Writes must be persisted in sequence number order.
+//! - Entries must be applied, and snapshots restored, in log order.
+//! - [`Ready::committed`] must not be persisted before the writes from earlier `Ready` batches.
+//!
+//! Messages can always be sent immediately. If a message depends on a disk write, the node holds the message
+//! back until the caller reports that write with [`Input::Persisted`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,161 +28,175 @@ use crate::message::Envelope;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, GroupId, Index, Moment, NodeId, Session, Term, Ticket, WriteSeq};
 
-/// An event that the caller reports to a node.
+/// An external event that the caller passes to [`crate::Node::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// One tick of the caller's clock has passed. The timeouts in [`Config`] are counted in ticks.
+    /// Advances the node's logical clock by one tick. The election timeout and heartbeat interval in
+    /// [`Config`] are measured in ticks.
     Tick,
-    /// A reading of the caller's clock. Only leases need it ([`Config::leases`]). They rely on a clock that
-    /// never goes back, never jumps, and keeps running while the machine is suspended.
+    /// Reports the current time. Required only if leader leases are enabled ([`Config::leases`]). The clock
+    /// must be monotonic, must not jump, and must keep running while the machine is suspended.
     ///
-    /// Read the clock after a batch of messages or reads has arrived, and pass the reading in before that
-    /// batch. With an older reading a promise would end too early, and a lease that has ended could serve a
-    /// read.
+    /// Read the clock after receiving a batch of messages or read requests, and pass this input to the node
+    /// before that batch. With a stale timestamp, a follower could vote while the leader's lease is still
+    /// valid, or a leader could serve a read from an expired lease.
     Now(Moment),
-    /// The caller's clock may have stood still for a while, so a leader gives up its lease. Promises only
-    /// last longer by it, which does no harm.
+    /// Reports that the clock may have been paused. A leader invalidates its lease. Followers take no action,
+    /// because a paused clock only makes them withhold their votes for longer, which is safe.
     ClockInDoubt,
-    /// A message from a peer has arrived.
+    /// Delivers a message received from a peer.
     Receive(Envelope),
-    /// Clients want these commands replicated. Each ticket is resolved exactly once.
+    /// Proposes commands for replication. The outcome of each proposal is reported exactly once in
+    /// [`Ready::resolved`].
     Propose(Vec<Proposal>),
-    /// Clients want to read current data. Each ticket is answered by a [`ReadReady`] or a [`Resolved`].
+    /// Requests linearizable reads. Each request produces a [`ReadReady`] on success or a [`Resolved`] on
+    /// failure.
     Read {
-        /// The caller's ids for the reads.
+        /// The request IDs, one per read.
         tickets: Vec<Ticket>,
-        /// The guarantee that the clients need.
+        /// The required read consistency.
         consistency: Consistency,
     },
-    /// An operator wants another node to lead. Only the current leader accepts this.
+    /// Requests a leadership transfer. The request is rejected unless this node is the leader.
     TransferLeadership {
-        /// Resolved when the other node leads, or the transfer has failed.
+        /// The request ID. The outcome is reported when the target becomes leader or the transfer fails.
         ticket: Ticket,
-        /// The next leader.
+        /// The target of the leadership transfer.
         to: Transferee,
     },
-    /// An operator wants other members.
+    /// Requests a membership change.
     Reconfigure {
-        /// Resolved when the whole change is committed, however many leaders that takes, or cannot be any
-        /// more.
+        /// The request ID. The outcome is reported when the final configuration is committed or the change
+        /// can no longer complete. The request remains pending across leader changes.
         ticket: Ticket,
-        /// The members after the change.
+        /// The desired membership.
         target: Target,
-        /// The condition on the members before the change.
+        /// The condition that the current membership must satisfy for the change to start.
         precondition: Precondition,
     },
-    /// All writes up to this one are durable.
+    /// Reports that all writes up to and including this sequence number are durable.
     Persisted(WriteSeq),
-    /// All entries up to this one have been applied to the state machine.
+    /// Reports that the state machine has applied all entries up to and including this index.
     Applied(Index),
-    /// The answer to a [`ReadLog`].
+    /// Delivers the result of a [`ReadLog`] request.
     LogRead {
-        /// The request that is answered.
+        /// The original log read request.
         request: ReadLog,
-        /// The entries from `request.from` on, at least one, or the reason why there are none.
+        /// One or more consecutive entries starting at `request.from`, or the read error.
         entries: Result<Vec<Entry>, LogReadError>,
     },
-    /// A snapshot of this node's own state machine is on its disk, so the log before it may be deleted.
+    /// Reports that a snapshot of the local state machine is durable, which allows the log to be compacted.
     ///
-    /// The snapshot must name the members. A node that does not know them yet, because it has just joined,
-    /// must not save one.
+    /// The snapshot must include the membership. A joining node must not save a snapshot until it has
+    /// received a configuration; [`crate::Node::step`] panics if the snapshot contains
+    /// [`Configuration::unknown`].
     SnapshotSaved(SnapshotMeta),
-    /// A [`SendSnapshot`] has ended.
+    /// Reports the result of a [`SendSnapshot`] request.
     SnapshotSent(SnapshotSent),
-    /// The state machine has taken over the snapshot of [`Ready::restore`].
+    /// Reports that the state machine has been restored from the snapshot in [`Ready::restore`].
     Restored(EntryId),
-    /// The process of a peer has ended: its host refuses connections. May be reported repeatedly, and may be
-    /// wrong. The peer's followers then ask for pre-votes without waiting, which other nodes deny as long as
-    /// they hear from it.
+    /// Reports that a peer's process appears to have exited, because its host refuses connections.
+    ///
+    /// If the peer is the leader, this node starts a pre-vote without waiting for the election timeout.
+    /// Duplicate and false reports are safe, because nodes that are still in contact with the leader reject
+    /// the pre-vote.
     PeerGone(NodeId),
 }
 
-/// The report that a [`SendSnapshot`] has ended.
+/// The result of a [`SendSnapshot`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotSent {
-    /// The peer that was to get the snapshot.
+    /// The peer to which the snapshot was sent.
     pub to: NodeId,
-    /// The snapshot.
+    /// The ID of the last entry included in the snapshot.
     pub id: EntryId,
-    /// The term of the announcement. A leader of another term did not ask for this transfer.
+    /// The term in which the snapshot transfer was requested. The leader ignores results from other terms.
     pub term: Term,
-    /// The result.
+    /// Whether the snapshot transfer succeeded.
     pub outcome: Delivery,
 }
 
-/// A command to replicate.
+/// A command submitted for replication.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// The caller's id for the command.
+    /// The request ID assigned by the caller.
     pub ticket: Ticket,
-    /// The bytes for the state machine.
+    /// The serialized state machine command.
     pub command: Bytes,
 }
 
-/// The next leader, as an operator chooses it.
+/// The target of a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transferee {
-    /// This node.
+    /// Transfer leadership to the specified node.
     Node(NodeId),
-    /// The node that can take over soonest. For a leader that is to be shut down.
+    /// Let the leader select the target, for example before a shutdown. Among the reachable voters, the
+    /// leader prefers nodes that keep up with replication, then free disk space, then higher priority, then a
+    /// longer log.
     Best,
 }
 
-/// The result of sending a snapshot.
+/// The outcome of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// The peer has stored the whole snapshot on its disk.
+    /// The peer has persisted the complete snapshot.
     Delivered,
-    /// The peer has not. The node decides when to try again.
+    /// The snapshot transfer failed. The node schedules any retry, so the caller does not need to.
     Failed,
 }
 
-/// The reason why entries could not be read from the log.
+/// The error reported when a [`ReadLog`] request cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogReadError {
-    /// The entries were compacted or replaced. Reading them again is useless.
+    /// The requested entries have been compacted or overwritten. Retrying the read will not succeed.
     Gone,
 }
 
-/// Everything that a node wants done at one moment.
+/// A batch of work for the caller, as returned by [`crate::Node::ready`].
+///
+/// See the [module documentation](crate::io) for ordering constraints.
 #[derive(Clone, Debug, Default)]
 pub struct Ready {
-    /// Events for people to read: traces, logs, metrics.
+    /// Events for logging, tracing and metrics.
     pub events: Vec<Event>,
-    /// Messages for peers. They may be lost.
+    /// Messages to send to peers. Delivery does not have to be reliable.
     pub send: Vec<Envelope>,
-    /// Entries up to here are committed. A caller that stores this index can pass it to
-    /// [`crate::Node::restarted`]. Losing it breaks no guarantee.
+    /// The commit index to persist. Persisting it is optional and not required for safety. A caller that
+    /// stores the index can pass it to [`crate::Node::restarted`].
     ///
-    /// It must not reach the disk before the writes of earlier `Ready`s: after a crash, entries that those
-    /// were to replace would count as committed. If there is a `write`, store the index just before it, so
-    /// that both share one sync of the disk.
+    /// The index must not be persisted before the writes from earlier `Ready` batches. Otherwise, after a
+    /// crash, stale entries that those writes should have overwritten would be treated as committed. If
+    /// `write` is set, store the index immediately before the write so that both share one fsync.
     pub committed: Option<Index>,
-    /// A write to the log, answered by [`Input::Persisted`].
+    /// State and log entries to persist. Report completion with [`Input::Persisted`].
     pub write: Option<Write>,
-    /// Committed entries for the state machine, in order, without a gap, each exactly once. Answered by
-    /// [`Input::Applied`].
+    /// Committed entries to apply to the state machine. Entries are delivered exactly once, in log order and
+    /// without gaps. Report completion with [`Input::Applied`].
     pub apply: Vec<Entry>,
-    /// Reads that may be served once the state machine has applied the given index.
+    /// Confirmed reads. Each can be served once the state machine has applied its read index.
     pub reads: Vec<ReadReady>,
-    /// Tickets whose outcome is known. The entry of a committed ticket is in `apply` of the same `Ready`.
+    /// The outcomes of completed requests. If a request was committed, its entry is in the `apply` field of
+    /// the same `Ready`.
     pub resolved: Vec<Resolved>,
-    /// Requests to read the log, answered by [`Input::LogRead`].
+    /// Requests to read log entries from disk. Return each result with [`Input::LogRead`].
     pub read_log: Vec<ReadLog>,
-    /// Snapshots to send to peers, answered by [`Input::SnapshotSent`].
+    /// Snapshots to send to peers. Report each result with [`Input::SnapshotSent`].
     pub send_snapshots: Vec<SendSnapshot>,
-    /// A received snapshot that the state machine must take over, answered by [`Input::Restored`]. It covers
-    /// all entries of `apply` so far, those of this `Ready` included. The ones that still wait may be applied
-    /// before it or dropped, but not applied after it. If they are dropped, nobody learns their results.
+    /// A snapshot received from the leader, from which the state machine must be restored. Report completion
+    /// with [`Input::Restored`].
+    ///
+    /// The snapshot covers all entries delivered in `apply` so far, including those in this `Ready`. Entries
+    /// that are still queued must be either applied before the restore or discarded, never applied afterward.
+    /// Discarded entries produce no results for waiting clients.
     pub restore: Option<SnapshotMeta>,
-    /// The log up to and including this entry is no longer needed.
+    /// The log compaction point. The caller may delete all entries up to and including this entry.
     pub compact: Option<EntryId>,
-    /// The members, at the start and after each change.
+    /// The active membership configuration. Set in the first `Ready` and whenever the configuration changes.
     pub configuration: Option<Arc<Configuration>>,
 }
 
 impl Ready {
-    /// Empties all fields. The vectors keep their memory.
+    /// Clears all fields, keeping the allocated capacity of the vectors.
     pub fn clear(&mut self) {
         // Named one by one, so that a new field cannot be forgotten here.
         let Self {
@@ -204,7 +224,7 @@ impl Ready {
         send_snapshots.clear();
     }
 
-    /// True if there is nothing to do.
+    /// Returns `true` if the batch contains no work.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
@@ -268,131 +288,145 @@ fn move_items<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
     }
 }
 
-/// A write to the log. The fields that are present are written in their order.
+/// An update to the node's persistent state. Write the fields in this order: `reset`, `hard_state`,
+/// `entries`.
 ///
-/// Term, vote and entries share one ordered stream, so that none can overtake another.
+/// The term, the vote and the log entries share a single write stream so that they cannot be reordered on
+/// disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The number of the write.
+    /// The sequence number to report in [`Input::Persisted`] once the write is durable.
     pub seq: WriteSeq,
-    /// The snapshot that replaces the whole log, entries after it included.
+    /// If set, discard the entire log, including entries after the snapshot index, and restart the log from
+    /// this snapshot.
     pub reset: Option<SnapshotMeta>,
-    /// The term and the vote.
+    /// The new term and vote, if either has changed.
     pub hard_state: Option<HardState>,
-    /// Entries to append. They replace everything in the log from the index of the first one on.
+    /// Entries to append. Existing entries at or after the index of the first new entry must be discarded.
     pub entries: Vec<Entry>,
 }
 
-/// The part of a node's state that elections rely on and that it must never forget (paper, figure 2).
+/// The election state that must be persisted across restarts (paper, figure 2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The highest term that the node has seen.
+    /// The node's current term (`currentTerm` in the paper).
     pub term: Term,
-    /// The node that got this node's vote in that term, if any.
+    /// The candidate that this node voted for in the current term, if any (`votedFor` in the paper).
     pub vote: Option<NodeId>,
 }
 
-/// A read that may be served.
+/// A read request whose read index has been confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadReady {
-    /// The caller's id for the read.
+    /// The request ID assigned by the caller.
     pub ticket: Ticket,
-    /// The index that the state machine must have applied first. It is committed, so it will be applied.
+    /// The read index. Serve the read after the state machine has applied this index. The index is already
+    /// committed, so it will eventually be applied.
     pub index: Index,
 }
 
-/// A ticket whose outcome is known.
+/// A completed request and its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolved {
-    /// The caller's id for the request.
+    /// The request ID assigned by the caller.
     pub ticket: Ticket,
-    /// The outcome.
+    /// The outcome of the request.
     pub outcome: Outcome,
 }
 
 /// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The request is committed as this entry.
+    /// The request was committed as the log entry with this ID.
     Committed(EntryId),
-    /// The other node leads.
+    /// The leadership transfer succeeded.
     Transferred,
-    /// The request had no effect and never will have. The client may try again.
+    /// The request did not take effect and never will, so it is safe to retry.
     Rejected(Rejection),
-    /// This node cannot find out the outcome. The request may or may not take effect.
+    /// The node cannot determine the outcome. The request may have taken effect, or may still take effect
+    /// later.
     Unknown,
 }
 
-/// The reason why a request was rejected.
+/// The reason a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// This node knows of no leader.
+    /// The node has no leader, for example because an election is in progress.
     NoLeader,
-    /// Another node leads, and did not accept the request.
+    /// The request reached a node that is not the leader, or was dropped before the leader completed it, for
+    /// example during a leader change.
     NotLeader {
-        /// The leader at that time, if known.
+        /// The leader at the time of the rejection, if known.
         leader: Option<NodeId>,
     },
-    /// The limits on uncommitted or waiting requests ([`Limits`]) are reached.
+    /// The limit on uncommitted entries or pending requests has been reached (see [`Limits`]).
     Overloaded,
-    /// The command is larger than [`Limits::max_command_bytes`], or the configuration with its descriptions
-    /// of members is.
+    /// The command, or the membership configuration including its member metadata, exceeds
+    /// [`Limits::max_command_bytes`].
     TooLarge,
-    /// The leader is handing over to another node.
+    /// A leadership transfer is in progress.
     Transferring,
-    /// The chosen node is no voter or does not catch up, or no other node can lead.
+    /// The target of the leadership transfer is not a voter, is a witness, or did not catch up in time. Also
+    /// returned if the leader was asked to select a target and no node is eligible.
     BadTransferee,
-    /// Another change of members is under way, or the leader has not committed anything in its term yet.
+    /// Another membership change is in progress, or the leader has not yet committed an entry in its current
+    /// term.
     ChangeInProgress,
-    /// The members are not those that the change was meant for.
+    /// The current membership does not match the [`Precondition`] of the membership change.
     PreconditionFailed,
-    /// Another change of members has replaced this one.
+    /// The membership change was superseded by a later membership change before it completed.
     Superseded,
-    /// A member cannot become a witness, nor a witness a full member. Remove it and add it under a new id.
+    /// The membership change would convert the specified node from a full member to a witness or vice versa,
+    /// which is not supported. Remove the node, then add it with a new ID.
     KindChange(NodeId),
-    /// This node is a witness, which stores no data.
+    /// This node is a witness, which stores no application data and cannot serve reads or proposals.
     Witness,
-    /// This node was removed from the group.
+    /// This node has been removed from the cluster.
     Removed,
 }
 
-/// A request for entries that the node does not hold in memory.
+/// A request to read log entries from disk because they are not cached in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLog {
-    /// The use of the entries.
+    /// The reason the entries are needed.
     pub purpose: Purpose,
-    /// The index of the first entry.
+    /// The index of the first entry to read.
     pub from: Index,
-    /// The index of the last entry that is wanted.
+    /// The index of the last entry to read (inclusive).
     pub to: Index,
-    /// The limit on the bytes of all entries together. The first entry is returned even if it is larger.
+    /// The maximum total size of the returned entries, in bytes. The first entry must be returned even if it
+    /// exceeds this limit.
     pub max_bytes: u64,
 }
 
-/// The use of entries that are read from the log.
+/// The reason for a [`ReadLog`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// They are sent to a follower that is behind.
+    /// The entries will be replicated to the specified lagging follower.
     Replicate(NodeId),
-    /// They are given to a pre-candidate that lacks them.
+    /// The entries will be sent to the specified pre-candidate, which requested them with
+    /// [`crate::Message::FetchLog`].
     Supply(NodeId),
-    /// They are applied.
+    /// The entries will be applied to the local state machine.
     Apply,
 }
 
-/// A request to send this node's newest snapshot to a peer, separately from the messages.
+/// A request to send the latest snapshot to a peer. The caller transfers the snapshot data out of band,
+/// separately from Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendSnapshot {
-    /// The kind of the peer. A witness stores no state, so it needs only the announcement.
+    /// Whether the peer is a full member or a witness. A witness has no state machine, so it needs only the
+    /// `announcement` message and no snapshot data.
     pub kind: MemberKind,
-    /// The message that the peer's node must receive once all of the data is on the peer's disk.
+    /// The InstallSnapshot message. Deliver it to the receiving node only after the peer has persisted all
+    /// snapshot data.
     pub announcement: Envelope,
-    /// The snapshot.
+    /// The metadata of the snapshot to send.
     pub meta: SnapshotMeta,
 }
 
 impl SendSnapshot {
-    /// The report to the node that the transfer has ended with `outcome`.
+    /// Creates the result to report with [`Input::SnapshotSent`] when this snapshot transfer finishes.
     #[must_use]
     pub fn ended(&self, outcome: Delivery) -> SnapshotSent {
         SnapshotSent {
@@ -404,49 +438,61 @@ impl SendSnapshot {
     }
 }
 
-/// The settings of a node.
+/// The settings used to start a node. For cluster membership, see [`Configuration`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The id of this node.
+    /// The ID of this node.
     pub id: NodeId,
-    /// The replicated log that this node belongs to.
+    /// The ID of the Raft group that this node belongs to.
     pub group: GroupId,
-    /// The kind of this node. The group's configuration must say the same.
+    /// Whether this node is a full member or a witness. Must match the kind recorded in the membership
+    /// configuration.
     pub kind: MemberKind,
-    /// A random number, drawn anew at each start of the node.
+    /// A random session ID. Generate a new value each time the node starts.
     pub session: Session,
-    /// The seed for random election timeouts.
+    /// The seed used to randomize election timeouts.
     pub seed: u64,
-    /// Ticks without a leader after which a follower campaigns. Each wait is drawn at random from this to 1.5
-    /// times this.
+    /// The election timeout, in ticks. A follower starts an election if it receives nothing from a leader for
+    /// a randomized period between 1 and 1.5 times this value. Must be more than twice `heartbeat_ticks`.
     pub election_ticks: u32,
-    /// Ticks between a leader's heartbeats.
+    /// The heartbeat interval, in ticks. Must be at least 1.
     pub heartbeat_ticks: u32,
-    /// The settings of leases; `None` if leaders hold none. All members must have the same. With leases, a
-    /// node that never gets [`Input::Now`] helps to elect nobody.
+    /// The leader lease settings, or `None` to disable leader leases. Must be identical on all members.
+    ///
+    /// If leases are enabled, the caller must supply [`Input::Now`]. Otherwise the node cannot detect that a
+    /// leader's lease has expired and withholds its vote indefinitely.
     pub leases: Option<Leases>,
-    /// The limits on memory.
+    /// The memory and flow control limits.
     pub limits: Limits,
 }
 
-/// Limits on what a node holds in memory, in bytes unless stated otherwise.
+/// The memory and flow control limits of a node.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The largest command. The same limit holds for a configuration, which may always have 2 KiB.
+    /// The maximum size of a command, in bytes. This limit also applies to membership configurations, except
+    /// that a configuration of up to 2 KiB is always allowed. Defaults to 2 MiB.
     pub max_command_bytes: u64,
-    /// The entries in one message. A single entry may be larger.
+    /// The maximum total size of the entries in one message, in bytes. A message with a single entry may
+    /// exceed this limit. Defaults to 1 MiB.
     pub max_message_bytes: u64,
-    /// Entries sent to one follower and not yet acknowledged.
+    /// The maximum total size of in-flight (sent but unacknowledged) entries per follower, in bytes. Must not
+    /// be 0. Defaults to 8 MiB.
     pub max_inflight_bytes: u64,
-    /// Entries that a leader has appended and that are not yet both committed and on its own disk.
+    /// The maximum total size, in bytes, of the entries that a leader has appended and that are not yet both
+    /// committed and persisted locally. Further proposals fail with [`Rejection::Overloaded`]. Defaults to 64
+    /// MiB.
     pub max_uncommitted_bytes: u64,
-    /// Entries handed out to be applied and not yet reported as applied.
+    /// The limit, in bytes, on entries passed to the state machine but not yet reported as applied. The node
+    /// stops delivering committed entries while this limit is reached. Must not be 0. Defaults to 16 MiB.
     pub max_applying_bytes: u64,
-    /// Entries kept in memory after they are on the disk, for followers a little behind.
+    /// The size of the in-memory cache of recent log entries, in bytes. The cache lets the leader serve
+    /// slightly lagging followers without disk reads. Entries are evicted only after they are persisted.
+    /// Defaults to 8 MiB.
     pub window_bytes: u64,
-    /// The number of reads that may wait for a quorum.
+    /// The maximum number of reads waiting for quorum confirmation. Defaults to 65,536.
     pub max_pending_reads: usize,
-    /// The number of entries before a snapshot that stay in the log, for followers a little behind.
+    /// The number of log entries to retain before the snapshot index, so that slightly lagging followers can
+    /// catch up without a snapshot transfer. Defaults to 5,000.
     pub retained_entries: u64,
 }
 
@@ -476,25 +522,27 @@ impl Default for Limits {
     }
 }
 
-/// The contents of a node's disk when it starts.
+/// The persistent state that the caller recovers from disk to start a node.
 #[derive(Clone, Debug)]
 pub struct Stored {
-    /// Its term and vote.
+    /// The persisted term and vote.
     pub hard_state: HardState,
-    /// Its newest snapshot, which the state machine was restored from. At index 0 for a new group.
+    /// The latest snapshot, from which the state machine was restored. For a new Raft group, the snapshot
+    /// index is 0.
     pub snapshot: SnapshotMeta,
-    /// The last entry that was compacted: the one before the first of the log. Not after the snapshot's.
+    /// The ID of the last compacted entry, which immediately precedes the log. Its index must not exceed the
+    /// snapshot index.
     pub base: EntryId,
-    /// The first entry of each term in the log, in order.
+    /// The ID of the first entry of each term in the log, in log order.
     pub terms: Vec<EntryId>,
-    /// The last entry of the log; `base` if the log is empty.
+    /// The ID of the last log entry, or `base` if the log is empty.
     pub last: EntryId,
-    /// The configurations among the log's entries after the snapshot, in order.
+    /// The configuration entries after the snapshot index, with their indexes, in log order.
     pub configurations: Vec<(Index, Arc<Configuration>)>,
 }
 
 impl Stored {
-    /// The first state of a member of a new group.
+    /// Creates the initial state for bootstrapping a Raft group with the given membership.
     #[must_use]
     pub fn new(configuration: Configuration) -> Self {
         Self {
@@ -511,37 +559,41 @@ impl Stored {
     }
 }
 
-/// The reason why a node cannot start.
+/// The error returned when a node is started with invalid settings or inconsistent persistent state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The election timeout is too short: followers would campaign between two heartbeats.
+    /// The heartbeat interval is 0, or the election timeout is not more than twice the heartbeat interval.
+    /// Such a short timeout would cause spurious elections.
     #[error(
-        "an election timeout of {election} ticks must be more than twice the heartbeat interval of \
-         {heartbeat} ticks, which must be at least 1"
+        "election timeout ({election} ticks) must be more than twice the heartbeat interval \
+         ({heartbeat} ticks), and the heartbeat interval must be at least 1 tick"
     )]
     ElectionTooShort {
-        /// [`Config::election_ticks`].
+        /// The value of [`Config::election_ticks`].
         election: u32,
-        /// [`Config::heartbeat_ticks`].
+        /// The value of [`Config::heartbeat_ticks`].
         heartbeat: u32,
     },
-    /// The election timeout is too long: multiples of it in ticks would overflow.
-    #[error("an election timeout of {election} ticks is more than the maximum of {most}: use longer ticks")]
+    /// The election timeout is so long that the timeouts derived from it would overflow.
+    #[error(
+        "election timeout ({election} ticks) exceeds the maximum of {most} ticks; reduce the timeout \
+         or use a longer tick interval"
+    )]
     ElectionTooLong {
-        /// [`Config::election_ticks`].
+        /// The value of [`Config::election_ticks`].
         election: u32,
-        /// The longest election timeout, in ticks.
+        /// The maximum election timeout, in ticks.
         most: u32,
     },
-    /// A limit is 0, so nothing could ever be replicated or applied.
-    #[error("limits.{limit} is 0, so nothing could be replicated or applied: set it to 1 or more")]
+    /// A flow control limit is 0, which would prevent entries from being replicated or applied.
+    #[error("limits.{limit} must be at least 1; a limit of 0 blocks log entry processing")]
     NoRoom {
-        /// The name of the field in [`Limits`].
+        /// The name of the invalid field in [`Limits`].
         limit: &'static str,
     },
-    /// The parts of [`Stored`] contradict each other.
-    #[error("the stored log is inconsistent: {0}")]
+    /// The fields of [`Stored`] are inconsistent with each other.
+    #[error("the stored Raft log is inconsistent: {0}")]
     Inconsistent(String),
 }
 
@@ -559,22 +611,38 @@ impl fmt::Display for Outcome {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoLeader => write!(f, "no leader is known"),
-            Self::NotLeader { leader: Some(leader) } => write!(f, "{leader} leads, not this node"),
-            Self::NotLeader { leader: None } => write!(f, "the leader did not carry it out"),
-            Self::Overloaded => write!(f, "too many requests are waiting"),
-            Self::TooLarge => write!(f, "it is too large"),
-            Self::Transferring => write!(f, "leadership is being handed over"),
-            Self::BadTransferee => write!(f, "that node cannot lead"),
-            Self::ChangeInProgress => write!(f, "another change of members is under way"),
-            Self::PreconditionFailed => write!(f, "the members are not those that the change was meant for"),
-            Self::Superseded => write!(f, "another change of members replaced it"),
+            Self::NoLeader => write!(f, "no leader is available"),
+            Self::NotLeader { leader: Some(leader) } => {
+                write!(f, "this node is not the leader; the leader is {leader}")
+            }
+            Self::NotLeader { leader: None } => {
+                write!(f, "the request was dropped, possibly due to a leader change")
+            }
+            Self::Overloaded => write!(f, "too many pending requests"),
+            Self::TooLarge => write!(f, "the request exceeds the size limit"),
+            Self::Transferring => write!(f, "a leadership transfer is in progress"),
+            Self::BadTransferee => write!(
+                f,
+                "leadership transfer requires a reachable, up-to-date voter that is not a witness"
+            ),
+            Self::ChangeInProgress => write!(
+                f,
+                "another membership change is in progress, or the leader was just elected"
+            ),
+            Self::PreconditionFailed => write!(
+                f,
+                "the current membership does not match the membership expected by the request"
+            ),
+            Self::Superseded => write!(f, "the membership change was superseded by a later change"),
             Self::KindChange(node) => write!(
                 f,
-                "{node} cannot become a witness or stop being one: remove it, then add it under a new id"
+                "cannot convert node {node} to or from a witness; remove the node, then add it with a new ID"
             ),
-            Self::Witness => write!(f, "this node is a witness and keeps no data"),
-            Self::Removed => write!(f, "this node was removed from the group"),
+            Self::Witness => write!(
+                f,
+                "this node is a witness and stores no data; send the request to another node"
+            ),
+            Self::Removed => write!(f, "this node has been removed from the cluster"),
         }
     }
 }

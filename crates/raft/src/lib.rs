@@ -1,103 +1,142 @@
-//! The Raft consensus algorithm as a state machine without I/O, clock, threads or randomness of its own.
+//! A deterministic, sans-I/O implementation of the Raft consensus algorithm.
 //!
-//! # Raft on one page
+//! This crate contains only the protocol logic. It performs no I/O, reads no clock, starts no threads, and
+//! derives all randomness from a seed. The caller provides storage, networking, timers and the state machine.
+//! To replicate a state machine without implementing storage and networking yourself, use the `quorate`
+//! crate.
 //!
-//! Several machines keep the same data by applying the same commands in the same order. That order is the
-//! *log*: a list of [`Entry`] values, each at its [`Index`], counted from 1. Each machine runs a [`Node`]
-//! with its own copy of the log. Raft makes the copies equal and says which entries are *committed*: those
-//! will never change and never be lost. Only committed entries are applied to the data, which this crate
-//! calls the state machine. The group works as long as a *quorum*, more than half of its voters, is running
-//! and connected. Any two quorums have a node in common, and nearly every argument for Raft's safety rests on
-//! that node.
+//! # Running a node
 //!
-//! **Terms and elections.** Time is divided into numbered [`Term`]s with at most one leader each. Every
-//! message carries its sender's term. A node that learns of a higher term moves to it, and stops leading if
-//! it led. The next paragraph has two exceptions.
+//! Create a [`Node`] from a [`Config`] and the [`Stored`] state recovered from disk, then drive it in a loop:
 //!
-//! A follower that has not heard of a leader for an election timeout *campaigns*: it tries to be elected.
-//! First, as a *pre-candidate*, it asks whether it could win ([`RequestPreVote`]), so that a node without a
-//! chance disturbs nobody. If a quorum says yes, it becomes a *candidate*: it raises its term and asks for
-//! votes ([`RequestVote`]). A node does not move to a higher term for the questions of a pre-candidate, nor
-//! for a candidate while it hears from a leader, unless that leader hands over.
+//! 1. Pass each [`Input`] to [`Node::step`]. Inputs include clock ticks, peer messages, client proposals and
+//!    I/O completions.
+//! 2. Call [`Node::ready`] until it returns `None`. Each [`Ready`] is a batch of work for the caller.
+//! 3. Send the messages in [`Ready::send`] immediately. The node holds back any message that depends on a
+//!    pending disk write.
+//! 4. Persist each [`Write`] in order. Once a write is durable, report it with [`Input::Persisted`].
+//! 5. Apply the entries in [`Ready::apply`] to the state machine, then report [`Input::Applied`].
+//! 6. Process the remaining fields of the `Ready`, and report each completion as a new input.
 //!
-//! A node gives one vote per term, and only to a candidate whose log is at least as up to date as its own:
-//! its last entry has a higher term, or the same term and no lower index. A quorum stores each committed
-//! entry and a quorum elects each leader. The node in both votes for nobody who lacks the entry, so every
-//! later leader has all committed entries. Since voters compare only last entries, that would not hold
-//! without the rule for commitment below.
+//! Steps 3 to 6 can run concurrently, subject to the ordering constraints in the [`io`] module. Assign a
+//! unique [`Ticket`] to every client request. The node reports exactly one result for each ticket.
 //!
-//! **Replication and the consistency check.** Only the leader adds entries. [`AppendEntries`] carries new
-//! entries and the [`EntryId`] (index and term) of the entry before them. A follower takes them only if its
-//! log contains exactly that entry. Otherwise it refuses, and the leader tries again further back. By
-//! induction, two logs that contain the same [`EntryId`] are equal up to that point. Where a follower's log
-//! differs after it, the leader's entries replace the follower's.
+//! # Raft overview
 //!
-//! **Commitment.** The leader commits an entry of its own term once the entry is on the disks of a quorum. It
-//! does not count copies of an entry of an earlier term, because such an entry can be on a quorum and still
-//! be lost (paper, figure 8; scenario S11). Say the leader of term 2 stores an entry on two of five nodes and
-//! crashes. The leader of term 3 stores another entry at the same index, only on its own disk, and crashes
-//! too. The first one leads again in term 4, brings its old entry to a third node, and crashes. Now the
-//! leader of term 3 can win again, since its last entry has the later term, and overwrite the entry that a
-//! quorum has. Once an entry of the leader's own term is on a quorum, no such node can win any more, and
-//! everything before that entry is committed with it. Therefore each new leader appends an empty entry,
-//! [`Payload::Noop`], at once.
+//! For a longer introduction with diagrams, run `quorate docs how-raft-works`.
 //!
-//! **Members.** A [`Configuration`] names the voters, and the learners, which receive the log and do not
-//! vote. A voter may be a *witness*, which stores no data, so that a small machine can be the third voter
-//! beside two that have the data. A configuration is an entry of the log too, and is in effect as soon as a
-//! node has it in its log. If the nodes switched from the old voters to the new ones at different moments,
-//! each set could elect a leader of its own. So a change goes through a *joint* configuration, in which every
-//! decision needs a majority of the old voters and a majority of the new ones.
+//! In state machine replication, replicas stay identical by applying the same deterministic commands in the
+//! same order. The order is defined by the *log*, a sequence of [`Entry`] values numbered by [`Index`],
+//! starting at 1. Each [`Node`] in a Raft *group* (a cluster that replicates one log) stores a copy of the
+//! log. Raft keeps the copies consistent and determines which entries are *committed*, meaning that they will
+//! never be changed or lost. Only committed entries are applied to the state machine.
 //!
-//! **Snapshots.** A log cannot grow for ever. The application saves its data as a snapshot, which
-//! [`SnapshotMeta`] identifies, and the entries before that point are deleted. A follower that still needs
-//! them is sent the snapshot instead ([`Message::InstallSnapshot`]).
+//! A group is available while a *quorum*, a majority of its voters, is running and connected. Any two quorums
+//! overlap in at least one node, which is the basis of Raft's safety guarantees.
 //!
-//! **Reads.** A leader may have been replaced without knowing it, and its data may be old. So it remembers
-//! its commit index, sends a [`Heartbeat`] to all, and answers the read when a quorum has replied and the
-//! state machine has applied the log up to the remembered index. A new leader first commits an entry of its
-//! own term: before that, its commit index may be behind what earlier leaders acknowledged. With [`Leases`]
-//! the quorum's earlier replies count for a while, and the leader answers at once.
+//! ## Terms and leader election
 //!
-//! **Disks.** Votes and acknowledgments must still be true after a restart, so they are sent only after the
-//! disk has stored what they say. One thing is not stored: with [`Leases`], a node that hears from a leader
-//! *promises* to help elect nobody else for a while. After a restart it may have made such a promise, so it
-//! first waits that long, and until then votes only for a node to which a leader hands over.
+//! Time is divided into numbered [`Term`]s, each with at most one leader. Every message carries the sender's
+//! term. A node that receives a higher term adopts that term and becomes a follower.
 //!
-//! # How to run a node
+//! A follower that receives nothing from a leader for an election timeout starts an election. It first
+//! becomes a *pre-candidate* and sends [`RequestPreVote`] without incrementing its term, so that a node that
+//! cannot win does not disrupt the group. If a quorum grants the pre-vote, the node becomes a *candidate*,
+//! increments its term, and sends [`RequestVote`].
 //!
-//! A [`Node`] is a pure function of its inputs. Its caller has the clock, the disk, the network and the state
-//! machine:
+//! There are two exceptions to adopting a higher term. Requests from a pre-candidate never change the
+//! receiver's term. In addition, a node that is in contact with a leader ignores vote requests from other
+//! nodes, unless the election is part of a leadership transfer.
 //!
-//! 1. Tell the node what happened with [`Node::step`]: a tick, a message, a proposal, a finished write.
-//! 2. Take what it wants done from [`Node::ready`] until there is nothing more.
-//! 3. Do all of it, and report what has finished as further inputs. The order is free, but for the exceptions
-//!    that [`io`] lists.
-//! 4. Send messages at once. Those that must wait for the disk are still inside the node.
-//! 5. Carry out writes in order, and report each with [`Input::Persisted`].
-//! 6. Give every request a [`Ticket`] that is never used again. Each ticket is resolved exactly once.
+//! A node grants one vote per term, and only to a candidate whose log is at least as up to date as its own:
+//! the candidate's last entry must have a higher term, or the same term and an equal or higher index. The
+//! quorum that elects a leader overlaps with every quorum that stored a committed entry. Together with the
+//! commit rule, this ensures that a new leader has all committed entries.
 //!
-//! # Reading order
+//! ## Log replication
 //!
-//! - The vocabulary: [`types`], [`entry`], [`snapshot`], [`message`]; then [`io`], the contract with the caller.
-//! - One node: `log` is its log, `core` the state that all roles share, `node` applies the rule about terms and
-//!   passes each input to the current role.
-//! - `follower`: it takes what its leader sends, and waits for a heartbeat.
-//! - `candidate`: it asks for votes. `elections` answers such requests in every role, `fetch` gets a pre-candidate the
-//!   entries that it lacks to be elected, `failover` reacts to a leader that seems to be gone, and `silence_timeout` learns
-//!   how long a leader may be silent.
-//! - `leader`: `progress` and `replicate` send the log to followers, `reads` and `lease` serve reads, `admission`
-//!   limits what is accepted, `change` carries out a change of members. `leadership_transfer` passes the leadership
-//!   on, and `auto_transfer` decides when a leader does so by itself.
-//! - `members`: [`configuration`] and [`membership`] define who votes.
-//! - `requests`: it resolves tickets, with `forwards` for commands and `pending_changes` for changes of members that
-//!   were sent to a leader.
-//! - [`invariants`] are true of every node after every step.
+//! Only the leader creates entries. Each [`AppendEntries`] request contains new entries and the [`EntryId`]
+//! (index and term) of the preceding entry. A follower rejects the request if its log does not contain the
+//! preceding entry, in which case the leader retries from an earlier index. By induction, this consistency
+//! check guarantees that two logs with the same [`EntryId`] are identical up to that entry. Conflicting
+//! entries in a follower's log are overwritten with the leader's entries.
 //!
-//! References are to Diego Ongaro's dissertation ("thesis") and to the extended Raft paper ("paper"). Numbers
-//! such as S11, V4 and D1 are scenarios: bugs of safety, of liveness and around disks that Raft
-//! implementations have had. `docs/internals/scenarios.md` lists them, and the files of `tests/traces` play
-//! them.
+//! ## The commit rule
+//!
+//! The leader commits an entry from its current term once a quorum has persisted the entry. It never commits
+//! an entry from an earlier term by counting replicas, because such an entry can be overwritten even though a
+//! quorum stores it (paper, figure 8; scenario S11). For example, with five nodes:
+//!
+//! 1. Node A, the leader of term 2, stores an entry on two nodes and crashes.
+//! 2. Node B, the leader of term 3, stores a different entry at the same index, only locally, and crashes.
+//! 3. A is elected in term 4, replicates its term 2 entry to a third node, and crashes again.
+//! 4. B can still be elected, because its last entry has a higher term. B then overwrites A's entry.
+//!
+//! If A had replicated a term 4 entry to a quorum, B could not have been elected. Committing an entry from
+//! the current term therefore also commits all preceding entries. Every new leader appends a
+//! [`Payload::Noop`] entry for this purpose.
+//!
+//! ## Membership changes
+//!
+//! A [`Configuration`] lists the voters and the *learners*, which replicate the log but do not vote. A voter
+//! can be a *witness*, which stores no application data, so a small machine can act as the tiebreaker between
+//! two full replicas.
+//!
+//! Configurations are stored as log entries and take effect on a node as soon as they are appended. Because
+//! nodes append an entry at different times, a direct switch could let the old and the new voters each elect
+//! a leader. Voter changes therefore use *joint consensus*: during the transition, elections and commits
+//! require a majority of the old voters and a majority of the new voters.
+//!
+//! ## Snapshots
+//!
+//! To bound the size of the log, the application periodically saves a snapshot of its state machine,
+//! described by a [`SnapshotMeta`]. Entries covered by the snapshot can then be compacted. If a follower
+//! needs compacted entries, the leader sends the snapshot instead ([`Message::InstallSnapshot`]).
+//!
+//! ## Linearizable reads
+//!
+//! A partitioned leader may already have been replaced, so its local state may be stale. Reads therefore use
+//! the ReadIndex protocol: the leader records its commit index and broadcasts a [`Heartbeat`]. The read is
+//! served once a quorum has responded and the state machine has applied the recorded index. A new leader must
+//! first commit an entry from its own term, because until then its commit index may not cover all
+//! acknowledged writes. With [`Leases`], the leader can skip the heartbeat round for a limited time after a
+//! quorum has responded.
+//!
+//! ## Durability
+//!
+//! Votes and append acknowledgments must remain valid after a crash, so a node sends them only after the
+//! corresponding state is durable.
+//!
+//! With [`Leases`], each message from the leader also starts a *lease promise*: a period during which the
+//! follower does not vote for any other node. Lease promises are not persisted. A restarted node therefore
+//! withholds its vote for one full promise period, except in an election started by a leadership transfer.
+//!
+//! # Source code guide
+//!
+//! The modules are easiest to read in this order:
+//!
+//! - [`types`], [`entry`], [`snapshot`] and [`message`] define the basic data types. [`io`] defines the
+//!   interface between a node and its caller.
+//! - `log` implements the Raft log, and `core` holds the state shared by all roles. `node` checks message
+//!   terms and dispatches each input to the current role.
+//! - `follower` handles messages from the leader and runs the election timer.
+//! - `candidate` runs elections. Its submodules handle incoming vote requests (`elections`), fetch the
+//!   entries that a pre-candidate needs to be elected (`fetch`), start an early election after a suspected
+//!   leader failure (`failover`), and adapt the failure detection timeout (`silence_timeout`).
+//! - `leader` implements log replication (`progress`, `replicate`), reads (`reads`, `lease`), admission
+//!   control (`admission`), membership changes (`change`), and manual and automatic leadership transfer
+//!   (`leadership_transfer`, `auto_transfer`).
+//! - `members` contains [`configuration`] and [`membership`], which define membership and quorums.
+//! - `requests` tracks pending client requests, including forwarded commands (`forwards`) and membership
+//!   changes (`pending_changes`).
+//! - [`invariants`] checks the properties that must hold on every node after every step.
+//!
+//! # References
+//!
+//! In this documentation, "paper" refers to the extended Raft paper and "thesis" to Diego Ongaro's
+//! dissertation. IDs such as S11, V4 and D1 identify test scenarios based on safety (S), liveness (V) and
+//! disk (D) bugs found in Raft implementations. The scenarios are listed in `docs/internals/scenarios.md` in
+//! the repository and tested by the golden traces in `tests/traces`.
 //!
 //! [`AppendEntries`]: message::AppendEntries
 //! [`Heartbeat`]: message::Heartbeat

@@ -287,7 +287,7 @@ impl Log {
     pub(crate) fn reset(&mut self, meta: SnapshotMeta) {
         assert!(
             meta.id.index > self.commit,
-            "a snapshot at {} would undo what is committed up to {}",
+            "cannot install snapshot {}: the snapshot index must be greater than commit index {}",
             meta.id,
             self.commit
         );
@@ -353,7 +353,7 @@ impl Log {
     pub(crate) fn on_applied(&mut self, index: Index) {
         assert!(
             index <= self.handed,
-            "entry {index} was reported applied, but only those up to {} were handed out",
+            "entry {index} was reported as applied, but the last entry passed to the state machine is {}",
             self.handed
         );
         self.applied = self.applied.max(index);
@@ -403,27 +403,27 @@ impl Log {
         let snapshot = self.snapshot.id;
         assert!(
             base.index <= snapshot.index,
-            "log: base {base} is after snapshot {snapshot}"
+            "log: last compacted entry {base} is beyond snapshot {snapshot}"
         );
         assert!(
             snapshot.index <= *commit,
-            "log: snapshot {snapshot} is after commit {commit}"
+            "log: snapshot {snapshot} is beyond commit index {commit}"
         );
         assert!(
             *commit <= last.index,
-            "log: commit {commit} is after the last entry {last}"
+            "log: commit index {commit} is beyond the last entry {last}"
         );
         assert!(
             handed <= commit,
-            "log: handed out {handed} is after commit {commit}"
+            "log: entry {handed} was passed to the state machine, but the commit index is only {commit}"
         );
         assert!(
             applied <= handed,
-            "log: applied {applied} is after handed out {handed}"
+            "log: applied index {applied} is beyond the last entry passed to the state machine ({handed})"
         );
         assert!(
             *durable <= last.index,
-            "log: durable {durable} is after the last entry {last}"
+            "log: durable index {durable} is beyond the last entry {last}"
         );
         self.window.check();
         if let Some(first) = self.window.iter().next() {
@@ -431,18 +431,18 @@ impl Log {
             assert_eq!(
                 Index(ends),
                 last.index,
-                "log: the window does not end with the last entry"
+                "log: the entry cache does not end at the last log index"
             );
             assert!(
                 first.id.index > base.index,
-                "log: the window holds compacted entries"
+                "log: the entry cache contains compacted entries"
             );
         }
         for entry in self.window.iter() {
             assert_eq!(
                 Some(entry.id.term),
                 self.term_at(entry.id.index),
-                "log: term of {}",
+                "log: cached entry {} does not match the term recorded for its index",
                 entry.id
             );
         }
@@ -475,7 +475,7 @@ impl Log {
     fn note_appended(&mut self, first: EntryId, last: EntryId) {
         assert!(
             first.index == self.last.index.next() && first.term >= self.last.term,
-            "entry {first} does not follow {}: appended without the check of paper §5.3",
+            "cannot append entry {first} after entry {}: the log consistency check was skipped (paper §5.3)",
             self.last
         );
         if self.terms.back().is_none_or(|run| run.term < first.term) {
@@ -487,7 +487,7 @@ impl Log {
     fn truncate(&mut self, from: Index) {
         assert!(
             from > self.commit,
-            "entry {from} is committed (up to {}) and cannot be replaced",
+            "cannot truncate the log at index {from}: entries up to index {} are committed",
             self.commit
         );
         self.window.truncate(from);
@@ -539,11 +539,13 @@ fn check_stored(stored: &Stored) -> Result<(), ConfigError> {
     let (base, snapshot, last) = (stored.base, stored.snapshot.id, stored.last);
     if base.index > snapshot.index {
         return inconsistent(format!(
-            "the log begins after {base}, its snapshot is older: {snapshot}"
+            "the log is compacted through entry {base}, but the snapshot only covers entries up to {snapshot}"
         ));
     }
     if last.index < snapshot.index {
-        return inconsistent(format!("the log ends at {last}, before its snapshot {snapshot}"));
+        return inconsistent(format!(
+            "the log ends at entry {last}, but the snapshot covers entries up to {snapshot}"
+        ));
     }
     let mut before = base;
     for first in &stored.terms {
@@ -552,19 +554,19 @@ fn check_stored(stored: &Stored) -> Result<(), ConfigError> {
         let goes_on = before != base && first.index > before.index && first.term > before.term;
         if !(starts_right || goes_on) || first.index > last.index {
             return inconsistent(format!(
-                "a run of terms begins at {first} after {before}; the last entry is {last}"
+                "invalid term boundary at entry {first} (previous boundary {before}, last entry {last})"
             ));
         }
         before = *first;
     }
     if before.term != last.term {
         return inconsistent(format!(
-            "the last entry is {last}, the last run of terms begins at {before}"
+            "the last entry {last} is not in the last recorded term, which starts at entry {before}"
         ));
     }
     if stored.hard_state.term < last.term {
         return inconsistent(format!(
-            "term {} is older than the last entry {last}",
+            "the persisted term {} is lower than the term of the last entry {last}",
             stored.hard_state.term
         ));
     }

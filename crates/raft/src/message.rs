@@ -1,7 +1,8 @@
-//! The messages between nodes: a variant for each request and each response.
+//! The requests and responses exchanged between nodes.
 //!
-//! Lost, repeated, delayed or reordered messages do no harm to safety. The sender's term travels in the
-//! [`Envelope`], since the rule about terms (paper §5.1) is the same for all messages.
+//! The protocol remains safe if messages are lost, duplicated, delayed or reordered. The sender's term is
+//! part of the [`Envelope`], because the receiver checks the term before dispatching any message
+//! (paper §5.1).
 
 use std::fmt;
 
@@ -13,276 +14,289 @@ use crate::members::membership::{Precondition, Target};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, GroupId, Index, NodeId, Round, Session, Term};
 
-/// A message with its sender, its receiver and the sender's term.
+/// A message together with its routing information and the sender's term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// The replicated log that the message is about.
+    /// The Raft group that the message belongs to.
     pub group: GroupId,
-    /// The sender.
+    /// The ID of the sending node.
     pub from: NodeId,
-    /// The receiver.
+    /// The ID of the receiving node.
     pub to: NodeId,
-    /// The sender's term when it was sent.
+    /// The sender's term when the message was sent.
     pub term: Term,
-    /// The content.
+    /// The message body.
     pub message: Message,
 }
 
-/// A request or a response.
+/// A Raft request or response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Asks whether the receiver would vote for the sender (thesis §9.6). Changes nothing at either end.
+    /// Asks whether the receiver would vote for the sender (thesis §9.6). Does not change the term or vote of
+    /// either node.
     RequestPreVote(RequestPreVote),
-    /// The answer to a [`RequestPreVote`].
+    /// The response to a [`RequestPreVote`].
     PreVoteResponse(PreVoteResponse),
-    /// Asks for the entries after this one, from a pre-candidate that cannot win only because its log is
-    /// behind. Changes nothing at the receiver.
+    /// Requests the log entries that follow the specified entry. Sent by a pre-candidate that could win an
+    /// election if its log were up to date. Does not change the receiver's term, vote or log.
     FetchLog(EntryId),
-    /// The answer to a [`Message::FetchLog`].
+    /// The response to a [`Message::FetchLog`].
     LogSuffix(LogSuffix),
-    /// Asks for the receiver's vote (paper §5.2).
+    /// Requests the receiver's vote in an election (paper §5.2).
     RequestVote(RequestVote),
-    /// The answer to a [`RequestVote`].
+    /// The response to a [`RequestVote`].
     VoteResponse(Verdict),
-    /// Entries to append, if the receiver's log contains the entry before them (paper §5.3).
+    /// Replicates log entries. The receiver appends the entries only if its log contains the preceding entry
+    /// (paper §5.3).
     AppendEntries(AppendEntries),
-    /// The answer to [`AppendEntries`] and to an installed snapshot.
+    /// The response to [`AppendEntries`] or [`Message::InstallSnapshot`].
     AppendEntriesResponse(AppendEntriesResponse),
-    /// Shows that the sender still leads. The receiver has nothing to compare and nothing to write.
+    /// A leader heartbeat. Unlike [`AppendEntries`], a heartbeat involves no log consistency check and
+    /// appends no entries.
     Heartbeat(Heartbeat),
-    /// The answer to a [`Heartbeat`].
+    /// The response to a [`Heartbeat`].
     HeartbeatResponse(HeartbeatResponse),
-    /// The leader's new commit index, within what the receiver is known to store. Has no answer.
+    /// Announces the leader's new commit index, capped at the receiver's match index. No response is sent.
     Commit(Index),
-    /// A snapshot whose data has arrived by another way and is on the receiver's disk (paper §7).
+    /// Instructs the receiver to install a snapshot (paper §7). The snapshot data is transferred out of band
+    /// and must already be persisted on the receiver.
     InstallSnapshot(SnapshotMeta),
-    /// Asks the receiver to campaign at once, because the leader hands over to it (thesis §3.10).
+    /// Instructs the target of a leadership transfer to start an election immediately (thesis §3.10).
     TimeoutNow,
-    /// Tells a leader that the envelope's term is higher than its own. Ends the leadership of one that was
-    /// cut off.
+    /// Notifies a stale leader of the higher term in the envelope, which causes that leader to step down, for
+    /// example after a network partition heals.
     StaleTerm,
-    /// Commands that clients proposed at a follower, for the leader to append.
+    /// Forwards client proposals from a follower to the leader.
     Forward(Forward),
-    /// The answer to a [`Forward`].
+    /// The response to a [`Forward`].
     ForwardResponse(ForwardResponse),
-    /// Asks up to which index a follower must have applied to answer a read (thesis §6.4).
+    /// Requests a read index from the leader, so that a follower can serve a linearizable read (thesis §6.4).
     ReadIndex(ReadId),
-    /// The answer to a [`Message::ReadIndex`].
+    /// The response to a [`Message::ReadIndex`].
     ReadIndexResponse(ReadIndexResponse),
-    /// A change of members that was asked for at a follower, for the leader to begin.
+    /// Forwards a membership change request from a follower to the leader.
     Reconfigure(Box<Reconfigure>),
-    /// The answer to a [`Reconfigure`].
+    /// The response to a [`Reconfigure`].
     ReconfigureResponse(ReconfigureResponse),
 }
 
-/// Asks whether the sender could win an election (thesis §9.6).
+/// A pre-vote request, which checks whether the sender could win an election (thesis §9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestPreVote {
-    /// The term in which the sender would campaign: its own plus one.
+    /// The term of the proposed election, which is the sender's current term plus one.
     pub term: Term,
-    /// The last entry of the sender's log.
+    /// The ID of the last entry in the sender's log.
     pub last: EntryId,
 }
 
-/// Answers a [`RequestPreVote`].
+/// The response to a [`RequestPreVote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreVoteResponse {
-    /// The term that was asked about.
+    /// The proposed election term, copied from the request.
     pub term: Term,
-    /// The answer, with the reason for a refusal.
+    /// Whether the pre-vote was granted and, if not, why.
     pub verdict: PreVerdict,
 }
 
-/// A node's answer to the question whether it would vote for the sender.
+/// A voter's decision on a pre-vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PreVerdict {
-    /// It would vote for the sender.
+    /// The voter would vote for the pre-candidate.
     Granted,
-    /// It would not: it heard of a leader so recently that no other should be elected (thesis §4.2.3). With
-    /// leases, also if its promise to a leader may still hold, as after a restart.
+    /// Rejected because the voter was recently in contact with a leader (thesis §4.2.3). With leader leases,
+    /// also returned while a lease may still be valid, such as shortly after the voter restarts.
     HasLeader,
-    /// It would not: its own log, which ends with this entry, is more up to date (paper §5.4.1).
+    /// Rejected because the voter's log is more up to date than the pre-candidate's log (paper §5.4.1).
+    /// Contains the ID of the voter's last entry.
     MoreUpToDate(EntryId),
-    /// It would not: its own term is already as high as that of the election.
+    /// Rejected because the voter's current term is greater than or equal to the proposed election term.
     TermPassed,
 }
 
-/// Answers a [`Message::FetchLog`].
+/// The response to a [`Message::FetchLog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogSuffix {
-    /// The entries after it, as many as fit into a message. Empty if it is the last one.
+    /// The entries that follow the requested entry, up to the message size limit. Empty if the requested
+    /// entry is the last entry in the responder's log.
     Entries(LogSlice),
-    /// The sender's log does not contain the entry.
+    /// The responder's log does not contain the entry specified in the request.
     Unknown {
-        /// The entry that was asked about.
+        /// The entry ID specified in the request.
         prev: EntryId,
-        /// The sender's last entry whose term and index do not exceed those of `prev`. The logs agree up to
-        /// there at most. The pre-candidate looks for such an entry in its own log, and asks again from that
-        /// one.
+        /// The responder's last entry whose term and index do not exceed those of `prev`. The two logs cannot
+        /// match beyond this entry. The pre-candidate uses this hint to skip conflicting entries when it
+        /// retries.
         hint: EntryId,
     },
 }
 
-/// Asks for a vote in the term of the envelope (paper §5.2).
+/// A candidate's request for a vote in the term specified by the [`Envelope`] (paper §5.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestVote {
-    /// The last entry of the candidate's log.
+    /// The ID of the last entry in the candidate's log (`lastLogIndex` and `lastLogTerm` in the paper).
     pub last: EntryId,
-    /// The reason for the campaign.
+    /// The reason the election was started.
     pub cause: Campaign,
 }
 
-/// The reason why a candidate campaigns.
+/// The reason a candidate started an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Campaign {
-    /// It heard of no leader for an election timeout.
+    /// The candidate's election timer expired without contact from a leader.
     Timeout,
-    /// The leader asked it to (thesis §3.10), so voters need not protect that leader.
+    /// The leader initiated a leadership transfer (thesis §3.10). Voters process the vote request even if
+    /// they are still in contact with the leader.
     Transfer,
 }
 
-/// A voter's answer to a candidate.
+/// A voter's decision on a [`RequestVote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The voter votes for the candidate.
+    /// The vote was granted.
     Granted,
-    /// The voter does not vote for the candidate.
+    /// The vote was denied.
     Denied,
 }
 
-/// Entries for a follower's log (paper §5.3).
+/// A request from the leader to append entries to a follower's log (paper §5.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEntries {
-    /// The entries, and the id of the entry that must come before them.
+    /// The entries to append and the ID of the preceding entry (`prevLogIndex` and `prevLogTerm` in the
+    /// paper).
     pub slice: LogSlice,
-    /// The leader's commit index when it sent this message.
+    /// The leader's commit index when the request was sent.
     pub commit: Index,
 }
 
-/// Answers [`AppendEntries`] and [`Message::InstallSnapshot`].
+/// The response to [`AppendEntries`] or [`Message::InstallSnapshot`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendEntriesResponse {
-    /// The follower's log equals the leader's up to `match_index`, and is stored on its disk that far.
+    /// The follower's log matches the leader's log and is durable up to `match_index`.
     Accepted {
-        /// The highest index at which the logs are known to be equal.
+        /// The highest index at which the follower's log is known to match the leader's log.
         match_index: Index,
     },
-    /// The follower's log does not contain the entry that must come before.
+    /// The consistency check failed: the follower's log does not contain the entry that precedes the new
+    /// entries.
     Rejected {
-        /// The entry that is missing.
+        /// The ID of the missing preceding entry, copied from the request.
         prev: EntryId,
-        /// The follower's last entry whose term and index do not exceed those of `prev`. The logs agree up to
-        /// there at most. The leader looks for such an entry in its own log, and sends what follows that one.
+        /// The follower's last entry whose term and index do not exceed those of `prev`. The two logs cannot
+        /// match beyond this entry. The leader uses this hint to skip conflicting entries when it retries.
         hint: EntryId,
     },
 }
 
-/// Shows that the sender leads.
+/// A message that the leader sends to maintain its leadership and to confirm linearizable reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The leader's commit index, but no more than the receiver has acknowledged. After that its log may have
-    /// entries of another leader, which it must not commit.
+    /// The leader's commit index, capped at the follower's match index. Beyond the match index, the
+    /// follower's log may contain entries from another leader that must not be committed.
     pub commit: Index,
-    /// The number of the leader's current round. A read waits for the answers to a round that began after it
-    /// (thesis §6.4).
+    /// The current heartbeat round. A linearizable read is confirmed when a quorum acknowledges a round that
+    /// started after the read arrived (thesis §6.4).
     pub round: Round,
 }
 
-/// Answers a [`Heartbeat`].
+/// The response to a [`Heartbeat`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatResponse {
-    /// The round that is answered.
+    /// The heartbeat round being acknowledged.
     pub round: Round,
-    /// The highest index at which the sender knows its log to agree with this leader's. After a restart it
-    /// knows less than the leader does.
+    /// The highest index at which the follower has verified that its log matches the leader's log. After the
+    /// follower restarts, this value can be lower than the match index tracked by the leader.
     pub verified: Index,
 }
 
-/// Commands that a follower forwards to the leader, which appends them at most once.
+/// A batch of proposals forwarded from a follower to the leader. The leader appends each batch at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
-    /// The session of the sender. Numbers of different sessions are not compared.
+    /// The sender's session ID. Sequence numbers are comparable only within a session.
     pub session: Session,
-    /// The number of the forward. It grows with each request of a session.
+    /// The sequence number, which increases with each request in a session.
     pub seq: u64,
-    /// The commands, in the order to append them.
+    /// The commands, in the order in which they must be appended.
     pub commands: Vec<Bytes>,
 }
 
-/// Answers a [`Forward`].
+/// The response to a [`Forward`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardResponse {
-    /// The session of the forward.
+    /// The session ID, copied from the request.
     pub session: Session,
-    /// The number of the forward.
+    /// The sequence number, copied from the request.
     pub seq: u64,
-    /// The leader's decision.
+    /// Whether the leader appended the forwarded commands.
     pub outcome: Forwarded,
 }
 
-/// A leader's decision about a [`Forward`].
+/// The result of a [`Forward`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forwarded {
-    /// Its commands are entries of the leader's term. The first one is at `first`.
+    /// The leader appended the commands as consecutive entries in its current term. The entries are not
+    /// necessarily committed yet.
     Appended {
-        /// The index of the first command.
+        /// The log index of the first command.
         first: Index,
     },
-    /// None of its commands was appended, and none will be.
+    /// The request was rejected. None of the commands were appended, and none will be appended later.
     Refused,
-    /// The same, because the leader's limits are reached.
+    /// The request was rejected because it exceeds the leader's flow control limits. None of the commands
+    /// were appended, and none will be appended later.
     Overloaded,
 }
 
-/// The id of a read request. It is never used twice: a retry gets a new one, so that a late answer cannot
-/// confirm it (docs/internals/scenarios.md S27).
+/// The unique ID of a ReadIndex request. A retry uses a new ID, so that a delayed response to an earlier
+/// attempt cannot confirm the retry (scenario S27 in `docs/internals/scenarios.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadId {
-    /// The session of the reader.
+    /// The session ID of the requesting node.
     pub session: Session,
-    /// The number of the request. It grows with each request of a session.
+    /// The sequence number, which increases with each request in a session.
     pub seq: u64,
 }
 
-/// Answers a [`Message::ReadIndex`].
+/// The response to a [`Message::ReadIndex`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndexResponse {
-    /// The read that is answered.
+    /// The ID of the ReadIndex request.
     pub id: ReadId,
-    /// The leader's answer.
+    /// The read index, or a rejection.
     pub outcome: ReadOutcome,
 }
 
-/// A leader's answer to a [`Message::ReadIndex`].
+/// The result of a [`Message::ReadIndex`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// The read may be served once the state machine has applied this index.
+    /// The confirmed read index. The read can be served once the state machine has applied this index.
     Ready(Index),
-    /// The sender does not lead, or has too many reads waiting.
+    /// The request was rejected because the responder is not the leader or has too many pending reads.
     Refused,
 }
 
-/// A change of members that a follower forwards to the leader, which begins it at most once.
+/// A membership change request forwarded from a follower to the leader. The leader executes each request at
+/// most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reconfigure {
-    /// The session of the sender.
+    /// The sender's session ID.
     pub session: Session,
-    /// The number of the request. It grows with each request of a session, [`Forward`]s included.
+    /// The sequence number, which increases with each request in a session. The counter is shared with
+    /// [`Forward`] requests.
     pub seq: u64,
-    /// The members after the change.
+    /// The desired membership.
     pub target: Target,
-    /// The condition on the members before the change.
+    /// The condition that the current membership must satisfy for the change to start.
     pub precondition: Precondition,
 }
 
-/// Answers a [`Reconfigure`].
+/// The response to a [`Reconfigure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReconfigureResponse {
-    /// The session of the request.
+    /// The session ID, copied from the request.
     pub session: Session,
-    /// The number of the request.
+    /// The sequence number, copied from the request.
     pub seq: u64,
-    /// The entry that begins the change, or the reason why it does not begin.
+    /// The ID of the log entry that starts the membership change, or the reason the change was rejected.
     pub outcome: Result<EntryId, Rejection>,
 }
 

@@ -27,7 +27,7 @@ use crate::snapshot::{LogBounds, SnapshotMeta};
 use crate::status::{RoleKind, Status};
 use crate::types::{EntryId, Index, Moment, NodeId, Term, Ticket};
 
-/// One member of one replicated log. The [crate's page](crate) says how to run it.
+/// A member of a Raft group. See the [crate documentation](crate) for how to drive a node.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub(crate) core: Core,
@@ -70,27 +70,34 @@ impl Next {
 }
 
 impl Node {
-    /// A node that starts from its disk.
+    /// Creates a node from its settings and persistent state. The node starts as a follower.
     ///
     /// # Errors
-    /// If the timeouts do not fit each other, or the parts of `stored` contradict each other.
+    /// Returns an error if `config` contains invalid timeouts or limits, or if `stored` is inconsistent.
     pub fn new(config: Config, stored: Stored) -> Result<Self, ConfigError> {
         Self::restarted(config, stored, Index::ZERO)
     }
 
-    /// Like [`Self::new`], for a caller that has kept [`Ready::committed`]. The node applies the entries up
-    /// to `committed` at once and never gives them up.
+    /// Creates a node like [`Self::new`], and also restores the commit index saved from [`Ready::committed`].
+    ///
+    /// Entries up to `committed` are applied without waiting for a leader and are never overwritten. If
+    /// `committed` is beyond the end of the log, the last log index is used instead.
     ///
     /// # Errors
-    /// The same. A log that ends before `committed` is no error.
+    /// Returns the same errors as [`Self::new`].
     pub fn restarted(config: Config, stored: Stored, committed: Index) -> Result<Self, ConfigError> {
         let mut core = Core::new(config, stored, committed)?;
         let role = Role::Follower(Follower::new(&mut core, None));
         Ok(Self { core, role })
     }
 
-    /// Tells the node what happened. Takes bounded time and does no I/O. No message of a peer can make it
-    /// panic.
+    /// Processes one input. Call [`Self::ready`] afterward to collect the resulting work.
+    ///
+    /// This method runs in bounded time and performs no I/O.
+    ///
+    /// # Panics
+    /// Panics if the caller violates the [`Input`] contract, for example by reporting a write that the node
+    /// never issued. Messages from peers never cause a panic.
     pub fn step(&mut self, input: Input) {
         let next = match input {
             Input::Tick => self.on_tick(),
@@ -132,27 +139,35 @@ impl Node {
         }
     }
 
-    /// Tells the node that messages to or from `peer` are arriving, but slowly: they wait behind large ones. A
-    /// follower then does not give up the requests that it has passed on. Repeat it while that lasts.
+    /// Reports that the connection to `peer` is working but congested, because messages are queued behind
+    /// large messages.
+    ///
+    /// If `peer` is the leader, this node postpones timing out the requests that it has forwarded. The report
+    /// expires after one election timeout, so repeat the call while the congestion lasts.
     pub fn peer_is_busy(&mut self, peer: NodeId) {
         if let Role::Follower(follower) = &mut self.role {
             follower.on_peer_busy(&self.core, peer);
         }
     }
 
-    /// Tells the node which members are out of space, until the next call. As a leader, it hands over if it is one of
-    /// them, and prefers other successors regardless of their priority. Safety does not depend on this information.
+    /// Sets the members that are out of disk space, replacing the previous set.
+    ///
+    /// A leader that is out of space transfers leadership to a voter that has free space. When the leader
+    /// selects a transfer target, free space takes precedence over leader priority. An inaccurate set does
+    /// not affect safety.
     pub fn set_members_without_space(&mut self, members: impl IntoIterator<Item = NodeId>) {
         self.core.without_space = members.into_iter().collect();
     }
 
-    /// Takes what the node wants done; `None` if there is nothing.
+    /// Returns the next batch of work for the caller, or `None` if no work is pending.
     pub fn ready(&mut self) -> Option<Ready> {
         self.has_ready().then(|| std::mem::take(self.core.gather_ready()))
     }
 
-    /// Like [`Self::ready`], but writes into `ready` and returns true if there is anything. The old contents
-    /// are dropped and the memory of the vectors is used again, so that a busy caller allocates nothing.
+    /// Like [`Self::ready`], but reuses the buffers in `ready` to avoid allocations.
+    ///
+    /// If work is pending, replaces the contents of `ready` and returns `true`. Otherwise, leaves `ready`
+    /// unchanged and returns `false`.
     pub fn ready_into(&mut self, ready: &mut Ready) -> bool {
         let has_ready = self.has_ready();
         if has_ready {
@@ -161,7 +176,7 @@ impl Node {
         has_ready
     }
 
-    /// The node's state, for operators and metrics.
+    /// Returns the node's current status, for monitoring and diagnostics.
     #[must_use]
     pub fn status(&self) -> Status {
         let log = &self.core.log;
@@ -191,14 +206,14 @@ impl Node {
         }
     }
 
-    /// The last index that is known to be on the node's disk.
+    /// Returns the highest log index known to be persisted on this node.
     #[must_use]
     #[inline]
     pub fn durable_index(&self) -> Index {
         self.core.log.durable_index()
     }
 
-    /// The part of the state that [`crate::invariants`] compares between two steps.
+    /// Returns the state that [`crate::invariants::check_step`] compares before and after a step.
     #[must_use]
     pub fn view(&self) -> View {
         let log = &self.core.log;
@@ -214,7 +229,8 @@ impl Node {
         }
     }
 
-    /// The moment by this node's clock until which it may answer reads by its lease; `None` if it may not.
+    /// Returns the expiration time of this node's leader lease on the local clock, or `None` if the node
+    /// cannot currently serve lease-based reads.
     #[must_use]
     pub fn lease_until(&self) -> Option<Moment> {
         match &self.role {
@@ -223,13 +239,15 @@ impl Node {
         }
     }
 
-    /// The last promise to help elect nobody but a leader, even if it has ended; `None` without leases.
+    /// Returns the node's most recent lease promise (the period during which it votes for no node other than
+    /// the leader), even if the promise has expired. Returns `None` if leader leases are disabled or no
+    /// promise has been made.
     #[must_use]
     pub fn promised(&self) -> Option<Promised> {
         self.core.promise.made()
     }
 
-    /// The ticks that the node has waited for a leader, and those after which it campaigns; `None` if it leads.
+    /// Returns the election timer as `(elapsed, timeout)` in ticks, or `None` if the node is the leader.
     #[must_use]
     pub fn election_timer(&self) -> Option<(u32, u32)> {
         match &self.role {
@@ -240,16 +258,17 @@ impl Node {
         }
     }
 
-    /// The term of the entry at `index`; `None` if the log does not contain that entry, or not any more.
+    /// Returns the term of the entry at `index`, or `None` if `index` is beyond the end of the log or
+    /// precedes the last compacted entry.
     #[must_use]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.core.log.term_at(index)
     }
 
-    /// Checks what must be true of the node at any moment.
+    /// Checks the node's internal invariants. The cost is linear in the number of log entries in memory.
     ///
     /// # Panics
-    /// If it is not true: a bug of this crate or of its caller. Costs a pass over the entries in memory.
+    /// Panics if an invariant is violated, which indicates a bug in this crate or in the caller.
     pub fn check(&self) {
         self.core.check();
         match &self.role {
@@ -573,8 +592,8 @@ impl Node {
     fn on_snapshot_saved(&mut self, meta: SnapshotMeta) -> Next {
         assert!(
             !meta.configuration.is_unknown(),
-            "{} saved a snapshot as of {} that names no members: nobody could take it. The caller must not save one \
-             before it is told who the members are",
+            "{}: snapshot {} has no membership configuration, so no peer could install it; the caller \
+             must not save a snapshot before the node has received the membership",
             self.core.id(),
             meta.id
         );
@@ -593,7 +612,7 @@ impl Node {
         }
     }
 
-    /// Sets the bounds of the log, and deletes the entries that are not kept within them.
+    /// Sets the log retention bounds and compacts any entries that no longer need to be retained.
     pub fn bound_log(&mut self, bounds: LogBounds) {
         self.core.log_bounds = bounds;
         self.core.compact(self.keep_after());

@@ -19,9 +19,12 @@ impl Rng {
 
     /// A random number from `low` to `high`, both included.
     pub(crate) fn between(&mut self, low: u32, high: u32) -> u32 {
-        assert!(low <= high, "no number lies between {low} and {high}");
+        assert!(
+            low <= high,
+            "invalid random number range: {low} is greater than {high}"
+        );
         let span = u64::from(high - low) + 1;
-        low + u32::try_from(self.next() % span).expect("the remainder is within a span of u32")
+        low + u32::try_from(self.next() % span).expect("the random offset should fit in a u32")
     }
 
     fn next(&mut self) -> u64 {

@@ -1,4 +1,6 @@
-//! The identity of snapshots. A node never sees their data: its caller saves, sends and restores it.
+//! Snapshot metadata and log retention bounds.
+//!
+//! A node handles only snapshot metadata. The caller saves, transfers and restores the snapshot data.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,14 +8,15 @@ use std::sync::Arc;
 use crate::members::configuration::Configuration;
 use crate::types::{EntryId, Index};
 
-/// The identity of a snapshot (paper §7, figure 12).
+/// The metadata that identifies a snapshot (paper §7, figure 12).
 ///
-/// A new group starts from the snapshot at index 0: an empty state machine and the first members.
+/// A new Raft group is bootstrapped from a snapshot at index 0, which represents an empty state machine and
+/// the initial membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The last entry whose effect is in the snapshot. It was committed.
+    /// The ID of the last entry included in the snapshot. This entry is always committed.
     pub id: EntryId,
-    /// The members as of that entry.
+    /// The membership configuration as of the last included entry.
     pub configuration: Arc<Configuration>,
 }
 
@@ -23,12 +26,15 @@ impl fmt::Display for SnapshotMeta {
     }
 }
 
-/// The part of the log before the snapshot that is kept, where the number of entries does not decide: the caller knows
-/// their bytes, the room on its disk, and its older snapshots.
+/// Log compaction bounds that override [`crate::Limits::retained_entries`].
+///
+/// The caller can use these bounds to base log retention on entry sizes, free disk space or older snapshots.
+/// Set them with [`crate::Node::bound_log`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogBounds {
-    /// Entries up to this one go once a snapshot covers them, unless a follower that is being sent one needs them.
+    /// Entries up to and including this index are compacted as soon as a snapshot covers them, unless a
+    /// follower needs them to catch up after an ongoing snapshot transfer.
     pub delete_through: Index,
-    /// Entries after this one stay, unless `delete_through` reaches them.
+    /// Entries after this index are retained. If the two bounds conflict, `delete_through` takes precedence.
     pub keep_after: Option<Index>,
 }

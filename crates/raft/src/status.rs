@@ -1,4 +1,4 @@
-//! The state of a node, as it reports it to operators.
+//! Node status for monitoring and diagnostics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,81 +7,86 @@ use crate::members::configuration::{Configuration, Stage};
 use crate::members::membership::Target;
 use crate::types::{EntryId, Index, NodeId, Term};
 
-/// The state of a node, for operators and metrics.
+/// The current state of a node, as returned by [`crate::Node::status`].
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The id of the node.
+    /// The node ID.
     pub id: NodeId,
-    /// Its term.
+    /// The node's current term.
     pub term: Term,
-    /// Its role in that term.
+    /// The node's current role.
     pub role: RoleKind,
-    /// The leader that it follows; itself if it leads.
+    /// The ID of the current leader, if known. A leader reports its own ID.
     pub leader: Option<NodeId>,
-    /// The highest index known to be committed.
+    /// The highest log index known to be committed.
     pub commit_index: Index,
-    /// The highest index applied.
+    /// The highest log index applied to the state machine.
     pub applied_index: Index,
-    /// The last entry of its log.
+    /// The ID of the last log entry.
     pub last: EntryId,
-    /// The last index known to be on its disk.
+    /// The highest log index known to be persisted on this node.
     pub durable_index: Index,
-    /// The last entry that was compacted: the one before the first of its log.
+    /// The ID of the last compacted entry. The log starts immediately after this entry.
     pub base: EntryId,
-    /// Its newest snapshot.
+    /// The ID of the last entry included in the latest snapshot.
     pub snapshot: EntryId,
-    /// The members.
+    /// The active membership configuration, which may not be committed yet.
     pub configuration: Arc<Configuration>,
-    /// The index of the entry with that configuration; 0 for the first members of the group.
+    /// The index of the log entry or snapshot that contains the active configuration. The bootstrap
+    /// configuration has index 0.
     pub configuration_index: Index,
-    /// True if the node is known to have been removed. A removed node that compacts its log and restarts does
-    /// not know it any more.
+    /// Whether the node has been removed from the cluster. This flag is derived from the log, so it reverts
+    /// to `false` if a removed node compacts its log and then restarts.
     pub removed: bool,
-    /// The leader that it does not follow because that leader lacks entries committed here; `None` once it
-    /// has followed another.
+    /// The leader that this node rejected because the leader's log is missing committed entries. Reset to
+    /// `None` once the node accepts entries from a leader with a matching log.
     pub refuses: Option<IncompleteLeader>,
-    /// The progress of each other member, if the node leads; empty otherwise.
+    /// The replication progress of each peer. Empty unless this node is the leader.
     pub progress: BTreeMap<NodeId, PeerStatus>,
-    /// The memory that it uses.
+    /// The node's memory usage and pending read count.
     pub load: Load,
 }
 
-/// A leader whose log lacks committed entries. A member that voted for it has lost them, through an old copy
-/// of its data directory or a damaged disk.
+/// A leader whose log is missing committed entries.
+///
+/// This indicates that a member that voted for the leader has lost acknowledged entries, because its data
+/// directory was restored from an older copy or its disk is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IncompleteLeader {
-    /// The id of the leader.
+    /// The node ID of the leader.
     pub leader: NodeId,
-    /// The index of the first entry that it is known to lack.
+    /// The index of the first committed entry known to be missing from the leader's log.
     pub from: Index,
-    /// The index of the last entry that is known to be committed.
+    /// The commit index of the node that detected the missing entries.
     pub to: Index,
 }
 
 impl IncompleteLeader {
-    /// Advice for the operator.
-    pub const ADVICE: &str = "a member that voted for that leader has lost them, through an older copy of \
-                              its data directory or a damaged disk. Both histories are kept: save the data \
-                              of both members before either is removed";
+    /// The cause and the recommended operator action, for use in error and log messages.
+    pub const ADVICE: &str = "the logs have diverged because a member that voted for the leader lost \
+                              committed entries (its data directory was restored from an older copy, or \
+                              its disk is corrupt). Both histories are kept; back up the data directories \
+                              of this member and the leader before removing either member";
 }
 
-/// The memory that a node uses, as far as [`crate::Limits`] bounds it. In bytes unless stated otherwise.
+/// A node's current usage of the resources bounded by [`crate::Limits`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Entries that the node appended as leader and that are not committed.
+    /// The total size, in bytes, of the entries that this node has appended as leader and that are not yet
+    /// both committed and persisted locally.
     pub uncommitted_bytes: u64,
-    /// Entries sent to one follower and not acknowledged: the largest sum of any follower.
+    /// The largest amount of in-flight (sent but unacknowledged) entry data for any one follower, in bytes.
     pub inflight_bytes: u64,
-    /// Entries handed out to be applied and not reported as applied.
+    /// The total size, in bytes, of the entries passed to the state machine but not yet reported as applied.
     pub applying_bytes: u64,
-    /// All entries of the log that are in memory.
+    /// The total size of the log entries cached in memory, in bytes.
     pub window_bytes: u64,
-    /// The number of reads that wait for a quorum.
+    /// The number of reads waiting for quorum confirmation.
     pub pending_reads: usize,
 }
 
 impl Status {
-    /// The change of members under way, if there is one.
+    /// Returns the membership change in progress, if any.
     #[must_use]
     pub fn reconfiguration(&self) -> Option<Reconfiguration> {
         let target = self.configuration.pending()?;
@@ -101,60 +106,61 @@ impl Status {
     }
 }
 
-/// A change of members under way.
+/// The status of a membership change in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reconfiguration {
-    /// The stage that the change has reached.
+    /// The current stage of the membership change.
     pub stage: ChangeStage,
-    /// The members after the change.
+    /// The membership after the change completes.
     pub target: Target,
-    /// The nodes that are to vote and do not yet, each with the number of entries that it lacks. Only a
-    /// leader knows that number.
+    /// The nodes waiting to be promoted to voter, each with its replication lag in entries. The lag is
+    /// available only on the leader and is `None` on other nodes.
     pub newcomers: BTreeMap<NodeId, Option<u64>>,
 }
 
-/// The stage that a change of members has reached.
+/// The stage of a membership change in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeStage {
-    /// New voters receive the log and do not vote yet.
+    /// The future voters are catching up with the log as learners.
     CatchingUp,
-    /// Decisions need a majority of the old voters and one of the new voters.
+    /// Joint consensus: elections and commits require a majority of both the old and the new voters.
     Joint,
 }
 
-/// The roles of the paper's figure 4, and the pre-candidate of thesis §9.6.
+/// The Raft role of a node (paper, figure 4), including the pre-candidate role (thesis §9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleKind {
-    /// It follows a leader, or waits for one.
+    /// The node is replicating the leader's log, or waiting for a leader to be elected.
     Follower,
-    /// It asks whether it could win an election.
+    /// The node is running a pre-vote to check whether it could win an election.
     PreCandidate,
-    /// It asks for votes.
+    /// The node has started an election and is requesting votes.
     Candidate,
-    /// It leads.
+    /// The node is the leader of its current term.
     Leader,
 }
 
-/// A leader's knowledge of one follower.
+/// The replication progress of a follower, as tracked by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The highest index at which its log is known to equal the leader's.
+    /// The highest index at which the follower's log is known to match the leader's log.
     pub match_index: Index,
-    /// The index of the next entry to send.
+    /// The index of the next entry to send to the follower.
     pub next_index: Index,
-    /// The way in which it is sent the log.
+    /// The follower's replication mode.
     pub mode: PeerMode,
-    /// True if the leader heard from it within the last election timeout.
+    /// Whether the leader received a message from the follower within the last election timeout.
     pub active: bool,
 }
 
-/// The way in which a leader sends its log to a follower.
+/// The mode in which the leader replicates its log to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerMode {
-    /// One message at a time, to find out where the logs agree.
+    /// The leader sends one AppendEntries request at a time until it finds the last index at which the logs
+    /// match.
     Probe,
-    /// Many messages at a time, without waiting for answers.
+    /// The leader pipelines AppendEntries requests without waiting for responses.
     Replicate,
-    /// A snapshot, because the follower needs entries that were deleted.
+    /// The leader is sending a snapshot, because the entries that the follower needs have been compacted.
     Snapshot,
 }

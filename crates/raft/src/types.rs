@@ -1,8 +1,8 @@
-//! The numbers of the protocol, each with a type of its own.
+//! Newtypes for the IDs and counters used by the protocol.
 //!
-//! - A [`Term`] and an [`Index`] are never mixed up, and never with a node's id.
-//! - No arithmetic overflows, whatever number a peer sends.
-//! - [`EntryId`] orders like the paper's "more up to date": first by term, then by index.
+//! - Distinct types prevent mixing up a [`Term`], an [`Index`] and a [`NodeId`].
+//! - Arithmetic saturates, so a value received from a peer cannot cause an overflow.
+//! - [`EntryId`] is ordered by term and then by index, which matches Raft's "up to date" comparison.
 
 use std::fmt;
 
@@ -21,50 +21,50 @@ macro_rules! number {
 }
 
 number!(
-    /// The id of one node of a cluster. An id is never given to another node, even after its node is removed.
+    /// The unique ID of a node in a cluster. An ID must never be reused, even after its node is removed.
     NodeId, "n"
 );
 number!(
-    /// The id of one replicated log (a group) among those that share a process, a disk and a connection.
+    /// The ID of a Raft group. Distinguishes replicated logs that share a process, a disk and a connection.
     GroupId, "g"
 );
 number!(
-    /// A period with at most one leader, and the logical clock of elections (paper §5.1). Term 0 is before
-    /// the first election.
+    /// A Raft term: a numbered period with at most one leader (paper §5.1). Terms act as a logical clock.
+    /// Term 0 precedes the first election.
     Term, ""
 );
 number!(
-    /// The position of an entry in the log. The first entry has index 1; index 0 is the position before it.
+    /// A log index. The first entry has index 1; index 0 denotes the position before the first entry.
     Index, ""
 );
 number!(
-    /// The number of a write that a node hands to its disk, counted from 1 since the node started.
+    /// The sequence number of a disk write. Numbering begins at 1 each time the node starts.
     WriteSeq, "w"
 );
 number!(
-    /// The number of a leader's round of heartbeats, counted from 1 within its term (thesis §6.4).
+    /// The sequence number of a leader's heartbeat round. Numbering begins at 1 in each term (thesis §6.4).
     Round, "r"
 );
 number!(
-    /// A reading of the node's own clock, in microseconds since an arbitrary origin. Readings of different
-    /// nodes cannot be compared.
+    /// A timestamp from the node's monotonic clock, in microseconds since an arbitrary origin. Timestamps
+    /// from different nodes are not comparable.
     Moment, "us"
 );
 number!(
-    /// The caller's id for one of its requests. Never reused while the process runs.
+    /// A request ID assigned by the caller. It must be unique for the lifetime of the process.
     Ticket, "t"
 );
 number!(
-    /// A random number drawn at each start of a node. It tells the node's requests from those it sent before
-    /// a restart.
+    /// A random ID generated each time a node starts. Distinguishes the node's current requests from requests
+    /// sent before a restart.
     Session, "s"
 );
 
 impl Term {
-    /// The term before the first election.
+    /// The initial term, before any election.
     pub const ZERO: Self = Self(0);
 
-    /// The term after this one.
+    /// Returns the next term.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -72,16 +72,16 @@ impl Term {
 }
 
 impl Index {
-    /// The position before the first entry.
+    /// The index that precedes the first log entry.
     pub const ZERO: Self = Self(0);
 
-    /// The position after this one.
+    /// Returns the next index.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The position before this one; 0 for 0.
+    /// Returns the previous index, saturating at 0.
     #[must_use]
     pub fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -89,7 +89,7 @@ impl Index {
 }
 
 impl Moment {
-    /// The reading `micros` microseconds later.
+    /// Returns this timestamp advanced by `micros` microseconds.
     #[must_use]
     pub fn after(self, micros: u64) -> Self {
         Self(self.0.saturating_add(micros))
@@ -97,7 +97,7 @@ impl Moment {
 }
 
 impl WriteSeq {
-    /// The write after this one.
+    /// Returns the next write sequence number.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -105,36 +105,37 @@ impl WriteSeq {
 }
 
 impl Round {
-    /// The round after this one.
+    /// Returns the next heartbeat round number.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
-/// The identity of an entry in all logs. Two logs that contain an entry with the same id are equal up to and
-/// including it (paper §5.3).
+/// The index and term that uniquely identify a log entry.
 ///
-/// The derived order compares `term` first, then `index`: the paper's "at least as up to date" (§5.4.1).
+/// If two logs contain an entry with the same ID, they are identical up to and including that entry
+/// (paper §5.3). IDs are ordered by `term` and then by `index`, so comparing the last entry IDs of two logs
+/// determines which log is more up to date (paper §5.4.1).
 ///
-/// It is printed as index@term: `2@3` is the entry at index 2 that the leader of term 3 made. For nodes the
-/// notation is node@term: `n1@4` is n1 in term 4.
+/// An entry ID is displayed as `index@term`: `2@3` is the entry at index 2 from term 3. Traces use a similar
+/// notation for nodes: `n1@4` is node 1 in term 4.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
-    /// The term of the leader that made the entry.
+    /// The term in which the entry was created.
     pub term: Term,
-    /// The position of the entry in the log.
+    /// The log index of the entry.
     pub index: Index,
 }
 
 impl EntryId {
-    /// The id of the position before the first entry.
+    /// The sentinel ID that precedes the first log entry (index 0, term 0).
     pub const ZERO: Self = Self {
         term: Term::ZERO,
         index: Index::ZERO,
     };
 
-    /// The id of the entry at `index` that a leader of `term` made.
+    /// Creates an entry ID from an index and a term.
     #[must_use]
     pub fn new(index: Index, term: Term) -> Self {
         Self { term, index }

@@ -129,8 +129,8 @@ impl PreCandidate {
         fetch.entries.extend(slice.into_entries());
         if last > core.log.last() {
             let entries = std::mem::take(&mut fetch.entries);
-            let slice = LogSlice::new(fetch.agreed, entries)
-                .expect("each slice was asked for after the end of the one before");
+            let slice =
+                LogSlice::new(fetch.agreed, entries).expect("fetched log slices should be contiguous");
             fetch.agreed = last;
             if !self.splice(core, from, slice) {
                 return Next::Stay;
@@ -238,6 +238,6 @@ impl Node {
 }
 
 fn send_suffix(core: &mut Core, to: NodeId, prev: EntryId, entries: Vec<Entry>) {
-    let slice = LogSlice::new(prev, entries).expect("entries that the log contains follow each other");
+    let slice = LogSlice::new(prev, entries).expect("entries read from the log should be contiguous");
     core.send(to, Message::LogSuffix(LogSuffix::Entries(slice)));
 }

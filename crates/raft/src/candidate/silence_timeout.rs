@@ -34,11 +34,14 @@ struct Silence {
 }
 
 impl Node {
-    /// Lets the node take its leader for gone before the election timeout, if heartbeats have been on time. It then
-    /// waits for four ticks more than the interval of heartbeats. Members that learn and members that do not work
-    /// together.
+    /// Enables adaptive leader failure detection.
     ///
-    /// With [`Config::leases`] this has no effect, because a promise to the leader lasts an election timeout.
+    /// If heartbeats have been arriving on time, the node starts failover after the heartbeat interval plus
+    /// four ticks without a message from the leader. Late heartbeats increase this timeout, up to the
+    /// election timeout. A cluster can mix nodes with and without this option.
+    ///
+    /// This option has no effect if [`Config::leases`] is set, because followers cannot elect a new leader
+    /// until the leader lease expires.
     #[must_use]
     pub fn with_learned_timeout(mut self) -> Self {
         let config = &self.core.config;
@@ -46,7 +49,7 @@ impl Node {
         self
     }
 
-    /// The name of [`Self::with_learned_timeout`] in release 0.2.0.
+    /// Deprecated alias for [`Self::with_learned_timeout`], kept for compatibility with release 0.2.0.
     #[deprecated(note = "use `with_learned_timeout`")]
     #[must_use]
     pub fn with_learned_patience(self) -> Self {

@@ -36,7 +36,10 @@ impl Uncommitted {
 
     pub(crate) fn check(&self) {
         let bytes: u64 = self.batches.iter().map(|(_, bytes)| bytes).sum();
-        assert_eq!(bytes, self.bytes, "leader: uncommitted bytes");
+        assert_eq!(
+            bytes, self.bytes,
+            "leader: uncommitted byte counter does not match the total size of the uncommitted entries"
+        );
     }
 }
 

@@ -15,28 +15,33 @@ use std::time::Duration;
 
 use crate::types::{Moment, NodeId, Round};
 
-/// The way in which a read is kept from returning old data.
+/// The mechanism used to prevent stale reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consistency {
-    /// A quorum confirms that the answer contains everything acknowledged before the read (thesis §6.4).
+    /// Confirms the read with a quorum, using the ReadIndex protocol (thesis §6.4). The result reflects every
+    /// write acknowledged before the read started.
     #[default]
     Linearizable,
-    /// The same guarantee, as long as no clock runs wrong: a leader with a lease asks nobody. Without a lease
-    /// a quorum is asked.
+    /// Skips the quorum round trip if this node is the leader and holds a valid leader lease; otherwise falls
+    /// back to ReadIndex. The read is linearizable provided that clock drift stays within the configured
+    /// [`DriftBound`].
     Lease,
 }
 
-/// The settings of leases. All members must have the same, because a leader relies on the promises of all.
+/// Settings for leader leases, which let the leader serve reads without contacting a quorum.
+///
+/// The settings must be identical on all members, because the leader uses its own settings to calculate how
+/// long followers withhold their votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leases {
-    /// The time for which a node that hears from a leader helps to elect nobody else. Best set to an election
-    /// timeout: longer promises delay the election of the next leader.
+    /// How long a follower refuses to vote for other nodes after receiving a message from the leader. The
+    /// recommended value is the election timeout; longer values delay failover.
     pub promise: Duration,
-    /// The difference between clocks that is allowed for.
+    /// The maximum clock drift to tolerate. The leader shortens its lease accordingly.
     pub drift: DriftBound,
 }
 
-/// The most by which one node's clock may run faster than another's, in parts per million.
+/// The maximum difference between the clock rates of any two nodes, in parts per million.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DriftBound(pub u32);
 
@@ -57,13 +62,15 @@ impl Leases {
     }
 }
 
-/// A promise to help elect nobody but one leader, until a moment of this node's clock.
+/// A lease promise: a follower's commitment not to vote for any node other than the leader until a deadline.
+/// Leader leases depend on these promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promised {
-    /// The leader; `None` if it is unknown, because the promise was made before a restart or before the clock
-    /// was read.
+    /// The leader whose lease the promise protects. `None` if the promise was made before a restart or before
+    /// the first [`crate::Input::Now`].
     pub to: Option<NodeId>,
-    /// The end of the promise; `None` if the clock was not read yet.
+    /// The expiration time of the promise on the local clock. `None` until the node receives its first
+    /// [`crate::Input::Now`].
     pub until: Option<Moment>,
 }
 

@@ -412,20 +412,20 @@ impl Progress {
     pub(crate) fn check(&self, last: Index) {
         assert!(
             self.match_index < self.next_index(),
-            "progress: match {} is not before next {}",
+            "progress: match index {} is not less than next index {}",
             self.match_index,
             self.next_index()
         );
         assert!(
             self.match_index <= last,
-            "progress: match {} is after the last entry {last}",
+            "progress: match index {} is beyond the last log index {last}",
             self.match_index
         );
         if let Mode::Replicate { inflight, .. } = &self.mode {
             assert_eq!(
                 inflight.bytes,
                 inflight.sent.iter().map(|(_, bytes)| bytes).sum::<u64>(),
-                "progress: bytes"
+                "progress: in-flight byte counter does not match the total size of the in-flight entries"
             );
         }
     }

@@ -68,7 +68,7 @@ pub(crate) fn send_entries(core: &mut Core, to: Replica, progress: &mut Progress
         MemberKind::Witness => Vec::from_iter(batch.entries.iter().map(Entry::stripped)).into(),
     };
     let slice = LogSlice::new(EntryId::new(prev_index, prev_term), entries)
-        .expect("entries that the log contains follow each other");
+        .expect("entries read from the log should be contiguous");
     let commit = core.log.commit_index();
     progress.on_sent(slice.last().index, bytes);
     progress.note_told_commit(commit.min(slice.last().index));
@@ -80,7 +80,8 @@ pub(crate) fn compare(core: &mut Core, peer: NodeId, index: Index) -> bool {
     let Some(term) = core.log.term_at(index) else {
         return false;
     };
-    let slice = LogSlice::new(EntryId::new(index, term), Vec::new()).expect("an empty slice has no gap");
+    let slice =
+        LogSlice::new(EntryId::new(index, term), Vec::new()).expect("an empty log slice should be valid");
     let commit = core.log.commit_index();
     core.send(peer, Message::AppendEntries(AppendEntries { slice, commit }));
     true

@@ -130,19 +130,30 @@ impl Window {
 
     /// Checks what is kept beside the entries. Costs a pass over them.
     pub(super) fn check(&self) {
-        assert_eq!(self.offsets.len(), self.entries.len(), "log: window offsets");
+        assert_eq!(
+            self.offsets.len(),
+            self.entries.len(),
+            "log: the entry cache has different numbers of offsets and entries"
+        );
         let mut end = self.offset(0);
         for (entry, offset) in self.entries.iter().zip(&self.offsets) {
-            assert_eq!(*offset, end, "log: offset of {}", entry.id);
+            assert_eq!(
+                *offset, end,
+                "log: cached entry {} has an incorrect byte offset",
+                entry.id
+            );
             end += entry.weight();
         }
         let mut commands = self.since(self.commands_from);
         assert!(
             commands.all(|entry| matches!(entry.payload, Payload::Command(_))),
-            "log: not all entries from {} on are commands",
+            "log: expected only command entries in the entry cache from index {}",
             self.commands_from
         );
-        assert_eq!(self.end, end, "log: window bytes");
+        assert_eq!(
+            self.end, end,
+            "log: the end offset of the entry cache does not match the sizes of the cached entries"
+        );
     }
 
     fn drop_oldest(&mut self, count: usize) {
@@ -191,7 +202,7 @@ fn for_each_slice(ring: &VecDeque<Entry>, range: Range<usize>, mut visit: impl F
 fn clone_commands(entries: &[Entry], out: &mut Vec<Entry>) {
     out.extend(entries.iter().map(|entry| {
         let Payload::Command(command) = &entry.payload else {
-            unreachable!("the window took another entry for a command")
+            unreachable!("log: found a non-command entry in a cached range marked as commands only")
         };
         let command = command.slice(..);
         Entry {

@@ -1,9 +1,10 @@
-//! The members of a group, and the rule by which they make a quorum.
+//! Membership configurations and quorum calculation.
 //!
-//! - A configuration is simple, with one set of voters, or joint, with an outgoing set as well. In a joint
-//!   one every decision needs a majority of each set (thesis §4.3).
-//! - Learners receive the log and never count.
-//! - A configuration says where a change under way leads, so whoever leads next can complete it.
+//! - A *simple* configuration has one set of voters. A *joint* configuration has an incoming and an outgoing
+//!   set, and a quorum requires a majority of each (thesis §4.3).
+//! - Learners replicate the log but do not count toward a quorum.
+//! - During a membership change, the configuration also records the target membership, so that a new leader
+//!   can complete the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,10 +12,10 @@ use std::fmt;
 use crate::members::membership::{MemberInfo, MemberKind, Priority, Target, list, weight_of_info};
 use crate::types::{Index, NodeId};
 
-/// The members of a group from some entry of its log on.
+/// The membership of a Raft group at a given point in the log.
 ///
-/// Always true if built by [`Configuration::new`] or [`Configuration::joint`]: there is at least one voter,
-/// no learner votes, and only members have descriptions.
+/// A configuration created by [`Configuration::new`] or [`Configuration::joint`] has at least one voter, has
+/// no node that is both a voter and a learner, and holds metadata only for its members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     voters: BTreeSet<NodeId>,
@@ -24,40 +25,40 @@ pub struct Configuration {
     pending: Option<Box<Target>>,
 }
 
-/// The stage that a change of members has reached.
+/// The stage of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage<'a> {
-    /// No change is under way.
+    /// No membership change is in progress.
     Settled,
-    /// New voters receive the log and do not vote yet. The change leads to this target.
+    /// The future voters are catching up with the log as learners. Contains the target membership.
     CatchingUp(&'a Target),
-    /// Decisions need a majority of the old voters and one of the new voters.
+    /// Joint consensus: elections and commits require a majority of both the old and the new voters.
     Joint,
 }
 
-/// The reason why sets of nodes are not a configuration.
+/// The error returned when a membership configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigurationError {
-    /// There is no voter, so nothing could ever be decided.
-    #[error("a configuration needs at least one voter")]
+    /// The configuration has no voters, so it could never form a quorum.
+    #[error("the membership must include at least one voter")]
     NoVoters,
-    /// A node is both a voter and a learner.
-    #[error("{0} cannot be a voter and a learner at once")]
+    /// A node is listed as both a voter and a learner.
+    #[error("node {0} cannot be both a voter and a learner")]
     VotingLearner(NodeId),
-    /// All voters are witnesses, so nobody would store the data.
-    #[error("a configuration needs a voter that is not a witness, since witnesses store no data")]
+    /// All voters are witnesses, so no voter would store the application data.
+    #[error("the membership must include a voter that is not a witness, because witnesses store no data")]
     OnlyWitnesses,
-    /// A node has a description but is not a member.
-    #[error("{0} has a description but is not a member")]
+    /// Member metadata was provided for a node that is not in the configuration.
+    #[error("member metadata was provided for node {0}, which is not a voter or learner")]
     DescribedStranger(NodeId),
 }
 
 impl Configuration {
-    /// A simple configuration.
+    /// Creates a simple (non-joint) configuration.
     ///
     /// # Errors
-    /// If there is no voter, or a voter is also a learner.
+    /// Returns an error if `voters` is empty or a node is both a voter and a learner.
     pub fn new(
         voters: impl IntoIterator<Item = NodeId>,
         learners: impl IntoIterator<Item = NodeId>,
@@ -65,11 +66,11 @@ impl Configuration {
         Self::joint(voters, [], learners)
     }
 
-    /// A joint configuration, on the way from the voters `outgoing` to `voters`. Simple if `outgoing` is
-    /// empty.
+    /// Creates a joint configuration for the transition from the `outgoing` voters to `voters`. If `outgoing`
+    /// is empty, the result is a simple configuration.
     ///
     /// # Errors
-    /// If there is no voter, or a voter of either set is also a learner.
+    /// Returns an error if `voters` is empty or a voter in either set is also a learner.
     pub fn joint(
         voters: impl IntoIterator<Item = NodeId>,
         outgoing: impl IntoIterator<Item = NodeId>,
@@ -95,8 +96,8 @@ impl Configuration {
         }
     }
 
-    /// The configuration of a node that joins a group and has not heard from it yet. It has no members and
-    /// never a quorum.
+    /// Creates the placeholder configuration for a joining node that has not yet received the membership. The
+    /// placeholder has no members and can never form a quorum.
     #[must_use]
     pub fn unknown() -> Self {
         Self {
@@ -108,16 +109,16 @@ impl Configuration {
         }
     }
 
-    /// True if this is [`Configuration::unknown`].
+    /// Returns `true` if this is the placeholder created by [`Configuration::unknown`].
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.voters.is_empty()
     }
 
-    /// The same members with these descriptions. A member without one is an ordinary member.
+    /// Replaces the member metadata. Members not listed in `info` are full members with the default priority.
     ///
     /// # Errors
-    /// If a node with a description is not a member, or all voters are witnesses.
+    /// Returns an error if `info` lists a node that is not a member, or if all voters would be witnesses.
     pub fn with_info(
         mut self,
         info: impl IntoIterator<Item = (NodeId, MemberInfo)>,
@@ -133,32 +134,33 @@ impl Configuration {
         Ok(self)
     }
 
-    /// The same members on the way to `pending`; `None` if no change is under way.
+    /// Sets the target of the membership change in progress. Pass `None` if no change is in progress.
     #[must_use]
     pub fn with_pending(mut self, pending: Option<Target>) -> Self {
         self.pending = pending.map(Box::new);
         self
     }
 
-    /// The description of `node`. The default one if it was never described.
+    /// Returns the metadata of `node`, or the default metadata if none is set.
     #[must_use]
     pub fn info(&self, node: NodeId) -> MemberInfo {
         self.info.get(&node).cloned().unwrap_or_default()
     }
 
-    /// The members with descriptions.
+    /// Returns the explicitly stored member metadata, keyed by node ID.
     #[must_use]
     pub fn described(&self) -> &BTreeMap<NodeId, MemberInfo> {
         &self.info
     }
 
-    /// The kind of `node`: a full member unless described as a witness.
+    /// Returns whether `node` is a full member or a witness. Defaults to [`MemberKind::Full`] if the node has
+    /// no metadata.
     #[must_use]
     pub fn kind(&self, node: NodeId) -> MemberKind {
         self.info.get(&node).map_or(MemberKind::Full, |info| info.kind)
     }
 
-    /// The priority of `node` as a leader.
+    /// Returns the leader priority of `node`.
     #[must_use]
     pub fn priority(&self, node: NodeId) -> Priority {
         self.info
@@ -166,13 +168,13 @@ impl Configuration {
             .map_or(Priority::default(), |info| info.priority)
     }
 
-    /// The target of the change under way.
+    /// Returns the target of the membership change in progress, if any.
     #[must_use]
     pub fn pending(&self) -> Option<&Target> {
         self.pending.as_deref()
     }
 
-    /// The stage that a change of members has reached.
+    /// Returns the current stage of the membership change, or [`Stage::Settled`] if no change is in progress.
     #[must_use]
     pub fn stage(&self) -> Stage<'_> {
         match &self.pending {
@@ -182,7 +184,7 @@ impl Configuration {
         }
     }
 
-    /// The nodes that are to vote and do not yet.
+    /// Returns the nodes that are voters in the target membership but have not been promoted yet.
     #[must_use]
     pub fn newcomers(&self) -> BTreeSet<NodeId> {
         let target = self.pending.as_deref().map(Target::voters);
@@ -194,15 +196,15 @@ impl Configuration {
             .collect()
     }
 
-    /// The old name of [`Self::with_learning_voters`].
+    /// Deprecated alias for [`Self::with_learning_voters`].
     #[deprecated(since = "0.2.0", note = "renamed to `with_learning_voters`")]
     #[must_use]
     pub fn toward(&self, target: &Target) -> Self {
         self.with_learning_voters(target)
     }
 
-    /// The first configuration on the way from this simple one to `target`: new voters are learners at first,
-    /// so that they can catch up (thesis §4.2.1).
+    /// Returns the first configuration in a change from this simple configuration to `target`. Future voters
+    /// are added as learners, so that they can catch up before they count toward a quorum (thesis §4.2.1).
     #[must_use]
     pub fn with_learning_voters(&self, target: &Target) -> Self {
         let mut learners = self.learners.clone();
@@ -222,8 +224,9 @@ impl Configuration {
         configuration
     }
 
-    /// The joint configuration, in which the voters of this simple one and those of `target` decide together
-    /// (thesis §4.3). If the voters are the same, this is `target` itself.
+    /// Returns the joint configuration for a change from this simple configuration to `target` (thesis §4.3).
+    /// If the voters are unchanged, joint consensus is unnecessary and the final configuration is returned
+    /// instead.
     #[must_use]
     pub fn enter(&self, target: &Target) -> Self {
         if self.voters == *target.voters() {
@@ -242,7 +245,7 @@ impl Configuration {
         configuration
     }
 
-    /// The simple configuration that follows this joint one.
+    /// Returns the simple configuration that results from leaving joint consensus.
     #[must_use]
     pub fn leave(&self) -> Self {
         match &self.pending {
@@ -258,7 +261,7 @@ impl Configuration {
         }
     }
 
-    /// True if these are the members of `target` and no change is under way.
+    /// Returns `true` if the membership equals `target` and no membership change is in progress.
     #[must_use]
     pub fn is_at(&self, target: &Target) -> bool {
         *self == Self::at(target)
@@ -286,43 +289,44 @@ impl Configuration {
         self.info = info;
     }
 
-    /// The voters; in a joint configuration the incoming ones.
+    /// Returns the voters. For a joint configuration, returns only the incoming voters.
     #[must_use]
     pub fn voters(&self) -> &BTreeSet<NodeId> {
         &self.voters
     }
 
-    /// The outgoing voters of a joint configuration; empty in a simple one.
+    /// Returns the outgoing voters of a joint configuration. The set is empty if the configuration is not
+    /// joint.
     #[must_use]
     pub fn outgoing(&self) -> &BTreeSet<NodeId> {
         &self.outgoing
     }
 
-    /// The members that receive the log and do not vote.
+    /// Returns the learners, which replicate the log but do not vote.
     #[must_use]
     pub fn learners(&self) -> &BTreeSet<NodeId> {
         &self.learners
     }
 
-    /// True if two majorities are needed.
+    /// Returns `true` if this is a joint configuration.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// True if `node` votes, in either set.
+    /// Returns `true` if `node` is an incoming or outgoing voter.
     #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.outgoing.contains(&node)
     }
 
-    /// True if `node` is a voter or a learner.
+    /// Returns `true` if `node` is a voter or a learner.
     #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {
         self.is_voter(node) || self.learners.contains(&node)
     }
 
-    /// All voters and learners, each once.
+    /// Returns the IDs of all voters and learners.
     #[must_use]
     pub fn members(&self) -> BTreeSet<NodeId> {
         let mut members = self.voters.clone();
@@ -331,7 +335,7 @@ impl Configuration {
         members
     }
 
-    /// The size that counts towards [`crate::Limits`], in bytes.
+    /// Returns the size of the configuration in bytes, as counted against [`crate::Limits`].
     #[must_use]
     #[cold]
     pub fn weight(&self) -> u64 {
@@ -340,28 +344,28 @@ impl Configuration {
         8 * members as u64 + weight_of_info(&self.info) + pending
     }
 
-    /// True if the nodes for which `agrees` is true are a quorum: a majority of each set of voters (thesis
-    /// §4.3).
+    /// Returns `true` if the nodes that satisfy `agrees` form a quorum. A joint configuration requires a
+    /// majority of each voter set (thesis §4.3).
     pub fn has_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         has_majority(&self.voters, &agrees)
             && (self.outgoing.is_empty() || has_majority(&self.outgoing, &agrees))
     }
 
-    /// True if no quorum is possible without the nodes for which `refuses` is true.
+    /// Returns `true` if a quorum cannot be formed after excluding the nodes that satisfy `refuses`.
     pub fn cannot_have_quorum(&self, refuses: impl Fn(NodeId) -> bool) -> bool {
         !self.has_quorum(|node| !refuses(node))
     }
 
-    /// The highest index that a quorum has reached, where `reached` is the index of each voter.
+    /// Returns the highest index replicated on a quorum. `reached` must return the match index of each voter.
     ///
-    /// The entry there need not be committed: a leader must also check that it is of its own term (paper
-    /// §5.4.2).
+    /// The entry at the returned index is not necessarily committed. The leader must also check that the
+    /// entry is from its current term (paper §5.4.2).
     pub fn quorum_index(&self, reached: impl Fn(NodeId) -> Index) -> Index {
         self.quorum_value(|node| reached(node).0)
             .map_or(Index::ZERO, Index)
     }
 
-    /// The old name of [`Self::quorum_index`].
+    /// Deprecated alias for [`Self::quorum_index`].
     #[deprecated(since = "0.2.0", note = "renamed to `quorum_index`")]
     pub fn committed_index(&self, reached: impl Fn(NodeId) -> Index) -> Index {
         self.quorum_index(reached)

@@ -1,8 +1,10 @@
-//! Descriptions of members, and the target of a change of members.
+//! Member metadata and membership change requests.
 //!
-//! - A [`Target`] is valid as soon as it is built: at least one voter stores data, and no voter is a learner.
-//! - `configuration` has the way to the target: new voters first learn, then both sets of voters decide
-//!   together, then the new set alone (thesis §4.3).
+//! A [`Target`] describes the desired membership. It is validated on construction: at least one voter must be
+//! a full member, and no node can be both a voter and a learner.
+//!
+//! The leader reaches the target through a sequence of [`Configuration`]s. It adds future voters as learners,
+//! enters joint consensus once they have caught up, and then switches to the new voters (thesis §4.3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,32 +14,34 @@ use bytes::Bytes;
 use crate::members::configuration::{Configuration, ConfigurationError};
 use crate::types::NodeId;
 
-/// The kind of a member: with data or without.
+/// Specifies whether a member stores application data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum MemberKind {
-    /// The member has a state machine and the whole log.
+    /// A regular member, which stores complete log entries and runs the state machine.
     #[default]
     Full,
-    /// The member votes, and stores terms and the ids of entries, but no commands and no state.
+    /// A member that votes and stores log metadata (entry indexes and terms), but no commands or state
+    /// machine data. A witness never becomes leader.
     Witness,
 }
 
-/// The priority of a member as a leader. The higher one is preferred.
+/// The leader priority of a member. The leader automatically transfers leadership to an up-to-date voter with
+/// a higher priority. Defaults to 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Priority(pub u32);
 
-/// The description of a member in a configuration.
+/// The metadata stored for a member in the membership configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemberInfo {
-    /// The kind of the member. It never changes.
+    /// Whether the member is a full member or a witness. Cannot be changed after the member is added.
     pub kind: MemberKind,
-    /// The priority of the member as a leader.
+    /// The member's leader priority. Members with higher values are preferred as leader.
     pub priority: Priority,
-    /// The caller's own data, such as an address or a name. The node only stores it.
+    /// Application-defined data, such as the member's address or name. The bytes are opaque to Raft.
     pub context: Bytes,
 }
 
-/// The members after a change, with their descriptions.
+/// The desired result of a membership change: the voters, the learners and their metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
     voters: BTreeSet<NodeId>,
@@ -45,13 +49,14 @@ pub struct Target {
     info: BTreeMap<NodeId, MemberInfo>,
 }
 
-/// A condition for beginning a change of members. It keeps two operators from undoing each other's work
-/// unnoticed.
+/// A condition that must hold for a membership change to start. Use a precondition to prevent concurrent
+/// changes from silently overwriting each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    /// No condition.
+    /// Start the change regardless of the current membership.
     Any,
-    /// The members must be exactly these, and no change may be under way except the one that they name.
+    /// Start the change only if the current configuration equals this configuration, including the target of
+    /// any change in progress.
     Current(Box<Configuration>),
 }
 
@@ -66,10 +71,11 @@ impl Precondition {
 }
 
 impl Target {
-    /// A target with these voters and learners.
+    /// Creates a target membership with the given voters and learners.
     ///
     /// # Errors
-    /// If no voter stores data, or a voter is also a learner.
+    /// Returns an error if there is no voter other than witnesses, or if a node is both a voter and a
+    /// learner.
     pub fn new(
         voters: impl IntoIterator<Item = (NodeId, MemberInfo)>,
         learners: impl IntoIterator<Item = (NodeId, MemberInfo)>,
@@ -87,7 +93,8 @@ impl Target {
         .checked()
     }
 
-    /// The members of `configuration`, or the target of its change under way. A start for another change.
+    /// Returns the membership of `configuration` as a starting point for a new change. If a membership change
+    /// is already in progress, returns the target of that change.
     #[must_use]
     pub fn of(configuration: &Configuration) -> Self {
         if let Some(target) = configuration.pending() {
@@ -102,10 +109,10 @@ impl Target {
         }
     }
 
-    /// The same target with `node` as a voter, even if it was a learner.
+    /// Adds or updates `node` as a voter. If the node is a learner, it is promoted.
     ///
     /// # Errors
-    /// If then no voter stores data.
+    /// Returns an error if all voters would be witnesses.
     pub fn with_voter(mut self, node: NodeId, info: MemberInfo) -> Result<Self, ConfigurationError> {
         self.learners.remove(&node);
         self.voters.insert(node);
@@ -113,10 +120,11 @@ impl Target {
         self.checked()
     }
 
-    /// The same target with `node` as a lasting learner, even if it was a voter.
+    /// Adds or updates `node` as a learner that is not promoted automatically. If the node is a voter, it is
+    /// demoted.
     ///
     /// # Errors
-    /// If then no voter stores data.
+    /// Returns an error if no voter other than witnesses would remain.
     pub fn with_learner(mut self, node: NodeId, info: MemberInfo) -> Result<Self, ConfigurationError> {
         self.voters.remove(&node);
         self.learners.insert(node);
@@ -124,10 +132,10 @@ impl Target {
         self.checked()
     }
 
-    /// The same target without `node`.
+    /// Removes `node` from the target membership.
     ///
     /// # Errors
-    /// If then no voter stores data.
+    /// Returns an error if no voter other than witnesses would remain.
     pub fn without(mut self, node: NodeId) -> Result<Self, ConfigurationError> {
         self.voters.remove(&node);
         self.learners.remove(&node);
@@ -135,25 +143,25 @@ impl Target {
         self.checked()
     }
 
-    /// The voters after the change.
+    /// Returns the voters in the target membership.
     #[must_use]
     pub fn voters(&self) -> &BTreeSet<NodeId> {
         &self.voters
     }
 
-    /// The learners after the change.
+    /// Returns the learners in the target membership.
     #[must_use]
     pub fn learners(&self) -> &BTreeSet<NodeId> {
         &self.learners
     }
 
-    /// The descriptions of the members.
+    /// Returns the member metadata, keyed by node ID.
     #[must_use]
     pub fn info(&self) -> &BTreeMap<NodeId, MemberInfo> {
         &self.info
     }
 
-    /// The size that counts towards [`crate::Limits`], in bytes.
+    /// Returns the size of the target membership in bytes, as counted against [`crate::Limits`].
     #[must_use]
     pub fn weight(&self) -> u64 {
         8 * (self.voters.len() + self.learners.len()) as u64 + weight_of_info(&self.info)

@@ -202,13 +202,16 @@ impl Forwards {
 
     pub(crate) fn check(&self) {
         let bytes: u64 = self.out.values().map(|forward| forward.bytes).sum();
-        assert_eq!(bytes, self.bytes, "bytes of commands on their way to the leader");
+        assert_eq!(
+            bytes, self.bytes,
+            "forwarded byte counter does not match the total size of the pending forwarded proposals"
+        );
         let looked_for: usize = self.next.values().map(BTreeSet::len).sum();
         let have_next = |forward: &&Forward| forward.next < forward.commands.len();
         let to_look_for = self.out.values().filter(have_next).count();
         assert_eq!(
             to_look_for, looked_for,
-            "forwards whose next command is looked for"
+            "the command lookup table is out of sync with the pending forwarded proposals"
         );
     }
 
@@ -289,11 +292,15 @@ impl Forwards {
 }
 
 impl Node {
-    /// Tells the node how to recognize unique commands. If `is_unique` returns true for the bytes of a
-    /// command, no other command may ever have the same bytes, unless either one serves the clients of both.
+    /// Sets a predicate that identifies unique commands, such as commands that contain a request ID.
     ///
-    /// With unique commands a follower can find out what became of a command that it forwarded to a leader
-    /// which then died. Without them the outcome is unknown if an equal command was committed.
+    /// If the leader fails before responding to a forwarded proposal, the follower looks for the command
+    /// among the committed entries. For a unique command, a match proves that the proposal was committed. For
+    /// any other command, the match could be another client's proposal, so the outcome is reported as
+    /// unknown.
+    ///
+    /// `is_unique` must return `true` only if no other proposal can have the same bytes, or if committing
+    /// either of two identical proposals satisfies both clients.
     #[must_use]
     pub fn with_unique_commands(mut self, is_unique: fn(&[u8]) -> bool) -> Self {
         self.core.requests.forwards.is_unique = is_unique;

@@ -98,7 +98,10 @@ impl Requests {
 
     /// Swaps the outcomes that the caller has yet to be told into two vectors, which must be empty.
     pub(crate) fn take_outcomes(&mut self, resolved: &mut Vec<Resolved>, reads: &mut Vec<ReadReady>) {
-        debug_assert!(resolved.is_empty() && reads.is_empty(), "news would be told late");
+        debug_assert!(
+            resolved.is_empty() && reads.is_empty(),
+            "output buffers must be empty before request outcomes are collected"
+        );
         std::mem::swap(&mut self.resolved, resolved);
         std::mem::swap(&mut self.ready_reads, reads);
     }
@@ -425,7 +428,7 @@ impl Requests {
         for (id, ticket) in &self.appended {
             assert!(
                 (id.index, id.term) > (before.index, before.term),
-                "{ticket} waits for {id} after {before}: it would never be resolved"
+                "request {ticket} for entry {id} is queued out of order after {before} and cannot complete"
             );
             before = *id;
         }
