@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Runs a cluster's usual work, so that an instrumented program counts which of its code runs often (ADR 0070).
+"""Runs typical cluster workloads on an instrumented binary to collect data for profile-guided optimization (ADR 0070).
 
-The compiler treats code that does not run here as cold. A process writes its counts only if it ends in order.
+The compiler treats code that does not run here as cold. A process writes its profile only if it exits cleanly.
 """
 
 import argparse
@@ -40,7 +40,7 @@ def main() -> None:
             try:
                 train(cluster, scheme)
             except Failure as failure:
-                sys.exit(f"the training has failed: {failure}\n{cluster.last_lines()}")
+                sys.exit(f"failed to collect the optimization profile: {failure}\n{cluster.last_lines()}")
 
 
 def train(cluster: Cluster, scheme: str) -> None:

@@ -1,5 +1,5 @@
-# Three members of Quorate in the namespace quorate. See "Without Helm" in docs/3-run/helm.md.
-# packaging/kubernetes/generate makes this file from the Helm chart.
+# Deploys a three-member Quorate cluster in the "quorate" namespace. See `quorate docs helm installing-without-helm`.
+# Generated from the Helm chart by packaging/kubernetes/generate.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -64,7 +64,8 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
 ---
-# The members read this list while they run. It must have as many members as the StatefulSet has replicas.
+# The members file declares the cluster membership, and running members reload it when it changes.
+# The number of members listed must match the replica count of the StatefulSet.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -119,7 +120,8 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: quorate-setup}
 subjects:
   - {kind: ServiceAccount, name: quorate-setup, namespace: "quorate"}
 ---
-# It gives each pod its name in DNS. Members must find each other before they are ready.
+# Headless Service that gives each pod a stable DNS name. It includes pods that are not ready, because members must
+# connect to each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -141,7 +143,7 @@ spec:
     - {name: peer, port: 2380, targetPort: peer}
     - {name: metrics, port: 2381, targetPort: metrics}
 ---
-# It leads clients to the members that are ready.
+# Client Service, which routes connections to ready members.
 apiVersion: v1
 kind: Service
 metadata:
@@ -172,7 +174,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: quorate-members
-  # No pod is ready until others run, so none may wait for another.
+  # Pods must start in parallel, because a member cannot become ready until the cluster has quorum.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:
@@ -188,7 +190,7 @@ spec:
         app.kubernetes.io/name: quorate
     spec:
       automountServiceAccountToken: false
-      # The variables for a Service named quorate would look like settings.
+      # Service links would inject QUORATE_* environment variables, which could be mistaken for Quorate settings.
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -244,9 +246,10 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # Restores need room for temporary files, and only the volume can be written to.
+            # Restores create temporary files. The root file system is read-only, so the files go on the data volume.
             - {name: TMPDIR, value: /var/lib/quorate}
-            # This ConfigMap has a state once the cluster has begun. A container that starts after that begins no empty cluster.
+            # The ConfigMap key is set to "existing" after the initial bootstrap. This prevents containers that start later
+            # from bootstrapping a new, empty cluster.
             - name: QUORATE_INITIAL_CLUSTER_STATE
               valueFrom:
                 configMapKeyRef: {name: quorate-begun, key: state, optional: true}
@@ -259,8 +262,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 900
-          # Only /livez may restart a member. It succeeds while the member waits or restores. /readyz also fails when the
-          # others are at fault. Neither depends on the backup of a running cluster.
+          # Use only /livez for liveness. It succeeds while the member is waiting to join or restoring a backup, whereas
+          # /readyz can fail because other members are down. Backup failures in a running cluster affect neither probe.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -303,7 +306,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-tls-140bfdd0
+  name: quorate-tls-32b9a682
   namespace: quorate
 spec:
   backoffLimit: 1000000
@@ -318,7 +321,7 @@ spec:
       terminationGracePeriodSeconds: 1
       serviceAccountName: quorate-setup
       automountServiceAccountToken: true
-      # The variables for a Service named quorate would look like settings.
+      # Service links would inject QUORATE_* environment variables, which could be mistaken for Quorate settings.
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532
@@ -353,7 +356,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/name: quorate
-  name: quorate-setup-f77213f0
+  name: quorate-setup-9cb1c939
   namespace: quorate
 spec:
   backoffLimit: 1000000
@@ -368,7 +371,7 @@ spec:
       terminationGracePeriodSeconds: 1
       serviceAccountName: quorate-setup
       automountServiceAccountToken: true
-      # The variables for a Service named quorate would look like settings.
+      # Service links would inject QUORATE_* environment variables, which could be mistaken for Quorate settings.
       enableServiceLinks: false
       securityContext:
         fsGroup: 65532

@@ -148,7 +148,7 @@ def from_a_file() -> None:
     load.stop()
     with tempfile.TemporaryDirectory() as folder:
         file = f"FILE={folder}/backup.db"
-        follow("Saving a file", file, "PASSWORD=unused")
+        follow("Saving a snapshot", file, "PASSWORD=unused")
         release.destroy(0, 1, 2)
         waits(release, "--initial-cluster-state existing")
         follow("Restoring a file", file)

@@ -31,29 +31,29 @@ for settings in size=3 size=1,networkPolicy.enabled=false "witness=true,tls.clie
     check_like "helm lint with $settings" " 0 chart\(s\) failed" "$(helm lint --strict $chart --set "$settings" 2>&1)"
 done
 
-refused size=0 "A cluster cannot have 0 members: set size to 1, or to 3 or more\."
-refused size=2 "Two members stop if either fails: set size to 3, with witness=true"
-refused size=5,witness=true "A witness is the third of three members"
-refused "recover=quorate-3 1f 9@2" "NAME is one of quorate-0, quorate-1, quorate-2\."
-refused "recover=quorate-2 1f 9@2,witness=true" "NAME is one of quorate-0, quorate-1\."
-refused "recover=quorate-0 1f" "Set recover to NAME CLUSTER-ID INDEX@TERM"
-check_like "a Kubernetes without cert-manager is refused" "^Error: .*This Kubernetes has no cert-manager" \
+refused size=0 "invalid cluster size 0; set size to 1, or to 3 or more"
+refused size=2 "a two-member cluster loses quorum if either member fails; set size to 3, and add witness=true"
+refused size=5,witness=true "witness=true requires a three-member cluster"
+refused "recover=quorate-3 1f 9@2" 'NAME is one of "quorate-0", "quorate-1", "quorate-2";'
+refused "recover=quorate-2 1f 9@2,witness=true" 'NAME is one of "quorate-0", "quorate-1";'
+refused "recover=quorate-0 1f" "invalid recover value: expected NAME CLUSTER-ID INDEX@TERM"
+check_like "a Kubernetes without cert-manager is refused" "^Error: .*cert-manager is not installed" \
     "$(render tls.source=cert-manager --api-versions apps/v1/StatefulSet)"
-refused fullnameOverride=a.b "a release name or a fullnameOverride that begins with a letter"
-refused witness=true,service.type=NodePort "A release with a witness has no Service for clients"
+refused fullnameOverride=a.b 'invalid StatefulSet name "a\.b".*change the release name or fullnameOverride'
+refused witness=true,service.type=NodePort "no client Service for a cluster with a witness"
 refused history=week "schema.*history"
 refused image.digest=latest "schema.*digest"
 refused size=three "schema.*size"
 refused replicas=5 "schema.*replicas"
 refused tls.source=none "schema.*source"
-refused backup.autoRestore=true "There is no backup without backup\.url"
-refused backup.url=/mnt/backups "a folder needs backup\.claim"
-refused backup.url=https://host/b "the address of a service in backup\.env\.AWS_ENDPOINT_URL"
-refused backup.url=s3://b/f,backup.claim=c "the name of a folder on that claim"
-refused backup.url=s3://b/f,backup.encrypt=true "a Secret with the entry backup\.key"
+refused backup.autoRestore=true "backup\.url is required"
+refused backup.url=/mnt/backups "backup\.claim to back up to a volume"
+refused backup.url=https://host/b "backup\.env\.AWS_ENDPOINT_URL for a custom S3 endpoint"
+refused backup.url=s3://b/f,backup.claim=c "a relative directory path on that volume"
+refused backup.url=s3://b/f,backup.encrypt=true "a Secret that contains backup\.key"
 refused backup.url=s3://b/f,backup.retention=7days "schema.*retention"
-check "a URL with a password is refused, and is not shown" "Credentials belong" \
-    "$(render backup.url=s3://id:sesame@b/f | grep -oE 'sesame|Credentials belong')"
+check "a URL with a password is refused, and is not shown" "secret for credentials" \
+    "$(render backup.url=s3://id:sesame@b/f | grep -oE 'sesame|secret for credentials')"
 
 check_like "the whole line of the log is accepted" $'\n    recover quorate-1 1f 9@2$' "$(part members.yaml "recover=recover quorate-1 1f 9@2")"
 check "the size and a recovery restart no pod" "$(part statefulset.yaml size=3 | grep -v replicas:)" \
@@ -130,4 +130,15 @@ check "the chart names the image as it is called" "$(grep -o 'localhost/quorate/
 check "packaging/kubernetes/generate has made the plain manifests" "" \
     "$(packaging/kubernetes/generate 2>&1 | diff packaging/kubernetes/quorate.yaml -)"
 check "the plain manifests have no key" 0 "$(grep -cE 'tls\.key: ' packaging/kubernetes/quorate.yaml)"
+
+check "the values reference is current (regenerate it with tests/kubernetes/helm_values.py)" "" \
+    "$(tests/kubernetes/helm_values.py 2>&1 | diff docs/6-reference/helm-values.md -)"
+# reference_after SED_SCRIPT: generates the values reference from a copy of the chart with an edited values.yaml.
+reference_after() {
+    cp -r $chart "$scratch" && sed -i "$1" "$scratch/quorate/values.yaml"
+    tests/kubernetes/helm_values.py "$scratch/quorate" 2>&1
+}
+check_like "a value without a comment is reported" "^no description for image\.tag;" "$(reference_after '/# Container image tag/d')"
+check_like "a value that is only in the schema is reported" "^no description for spread;" "$(reference_after '/^spread:/d')"
+check_like "a value that is not in the schema is reported" "^image\.label is not declared" "$(reference_after 's/^  tag:/  label:/')"
 summary

@@ -71,9 +71,9 @@ def resize(release: Release, load: Load) -> None:
         grow(release, load)
         if is_first:
             release.refuses("shrinking below a majority is refused", "set size to 3 first", "size=1")
-            release.refuses("shrinking with a restart is refused", "an upgrade of its own", "size=3", "history=1h")
+            release.refuses("shrinking with a restart is refused", "in a separate upgrade", "size=3", "history=1h")
             with frozen_follower(release, load, 5) as sick:
-                release.refuses("shrinking beside a sick pod is refused", f"these pods are ready: {sick.name}.", "size=3")
+                release.refuses("shrinking beside a sick pod is refused", f'pods are not ready: "{sick.name}";', "size=3")
         notes = release.upgrade("size=3")
         release.voters(3)
         load.check(3)
@@ -101,7 +101,7 @@ def upgrade(release: Release, load: Load) -> None:
 
 def sick_pod(release: Release, load: Load) -> None:
     with frozen_follower(release, load, 3) as sick, tempfile.NamedTemporaryFile("w") as file:
-        release.refuses("a restart beside a sick pod is refused", f"these pods are ready: {sick.name}.", "history=2h")
+        release.refuses("a restart beside a sick pod is refused", f'pods are not ready: "{sick.name}";', "history=2h")
         allowed = ["get", "pdb", "quorate", "-o", "jsonpath={.status.disruptionsAllowed}"]
         wait_for("the budget allows no disruption", lambda: release.kubectl(*allowed) == "0")
         print(json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "quorate-2"}}), file=file, flush=True)
@@ -208,13 +208,13 @@ def other_values() -> None:
     puts = [{"request_put": {"key": encode(key)}} for key in "ab"]
     _, text = release.ready(1)[0].ask(2379, "/v3/kv/txn", {"success": puts})
     expect("the member has the variable", "too many operations" in text, text)
-    release.refuses("another name is refused", "set fullnameOverride to store.", "fullnameOverride=other")
+    release.refuses("another name is refused", 'set fullnameOverride to "store"', "fullnameOverride=other")
     release.uninstall()
 
 
 def plain_manifests() -> None:
     release = Release("quorate", namespace="quorate")
-    follow("Without Helm")
+    follow("Installing without Helm")
     load = Load(release)
     load.check(3)
     lost_volume(release, load)

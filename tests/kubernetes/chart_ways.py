@@ -42,7 +42,7 @@ def guarded(release: Release) -> None:
     expect("the certificates stay", "tls.key" in before and release.kubectl(*certificates) == before)
     with tempfile.TemporaryDirectory() as folder:
         file = f"FILE={folder}/backup.db"
-        follow("Saving a file", file, f"PASSWORD={release.password}")
+        follow("Saving a snapshot", file, f"PASSWORD={release.password}")
         for _ in range(2):
             release.destroy(0, 1, 2)
             backups.waits(release, "--initial-cluster-state existing")

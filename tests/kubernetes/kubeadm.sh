@@ -60,12 +60,12 @@ serves() {
     objects >"$scratch/objects"
 }
 
-blocks $page "The image" sh "$scratch/image"
-blocks $page "A new control plane" yaml "$scratch/new"
+blocks $page "Loading the image" sh "$scratch/image"
+blocks $page "Creating a control plane" yaml "$scratch/new"
 blocks $page "Flags, probes and memory" yaml "$scratch/memory"
 blocks $page "Live migration" sh "$scratch/beside"
-blocks $page "Moving a control plane" sh "$scratch/there"
-blocks $page "Moving it back" sh "$scratch/back"
+blocks $page "Offline migration" sh "$scratch/there"
+blocks $page "Migrating back to etcd" sh "$scratch/back"
 blocks docs/3-run/disaster-recovery.md "Before you begin" sh "$scratch/shell"
 blocks docs/3-run/disaster-recovery.md "Kubernetes control plane" sh "$scratch/node"
 blocks docs/3-run/disaster-recovery.md "Restoring a backup" sh "$scratch/restore"

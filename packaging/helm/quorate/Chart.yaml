@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: A key-value store with etcd's API, whose members heal, grow and shrink by themselves
+description: An etcd-compatible distributed key-value store with automatic member replacement and declarative scaling
 type: application
 version: 0.2.2
 appVersion: 3.7.1-quorate.0.2.2

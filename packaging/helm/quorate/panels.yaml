@@ -1,5 +1,5 @@
-# The panels of the Grafana dashboard, three in a row. OURS stands for the labels that select the release.
-- title: Members that know a leader
+# Grafana dashboard panels, three per row. OURS is replaced with the label matchers that select the release's metrics.
+- title: Members with a leader
   unit: none
   queries:
     members: sum(etcd_server_has_leader{OURS})
@@ -7,50 +7,50 @@
   unit: none
   queries:
     "{{pod}}": etcd_server_is_leader{OURS}
-- title: Problems
+- title: Health findings
   unit: none
   queries:
     "{{member}} {{cause}}": max by (member, cause) (quorate_health_trouble{OURS,cause!="none"})
-- title: Age of the oldest write that is not in the backup
+- title: Backup lag (age of the oldest write not yet backed up)
   unit: s
   queries:
-    age: max(quorate_backup_lag_seconds{OURS})
-- title: Calls
+    lag: max(quorate_backup_lag_seconds{OURS})
+- title: gRPC request rate
   unit: reqps
   queries:
     "{{grpc_method}}": sum by (grpc_method) (rate(grpc_server_started_total{OURS}[$__rate_interval])) > 0
-- title: Failed calls
+- title: gRPC error rate
   unit: reqps
   queries:
     "{{grpc_code}}": sum by (grpc_code) (rate(grpc_server_handled_total{OURS,grpc_code!="OK"}[$__rate_interval])) > 0
-- title: Duration of calls, 99th percentile
+- title: Unary request latency (p99)
   unit: s
   queries:
     "{{pod}}": histogram_quantile(0.99, sum by (pod, le) (rate(grpc_server_handling_seconds_bucket{OURS,grpc_type="unary"}[$__rate_interval])))
-- title: Duration of disk syncs, 99th percentile
+- title: WAL fsync latency (p99)
   unit: s
   queries:
     "{{pod}}": histogram_quantile(0.99, sum by (pod, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{OURS}[$__rate_interval])))
-- title: Round trips between members, 99th percentile
+- title: Peer round-trip time (p99)
   unit: s
   queries:
     "{{pod}}": histogram_quantile(0.99, sum by (pod, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{OURS}[$__rate_interval])))
-- title: Writes that wait
+- title: Pending proposals
   unit: none
   queries:
     "{{pod}}": etcd_server_proposals_pending{OURS}
-- title: Data
+- title: Database size
   unit: bytes
   queries:
-    with history: max(etcd_mvcc_db_total_size_in_bytes{OURS})
-    current: max(quorate_keyspace_live_bytes{OURS})
+    including history: max(etcd_mvcc_db_total_size_in_bytes{OURS})
+    excluding history: max(quorate_keyspace_live_bytes{OURS})
     limit: min(etcd_server_quota_backend_bytes{OURS} > 0)
 - title: Keys and watchers
   unit: short
   queries:
     keys: max(etcd_debugging_mvcc_keys_total{OURS})
     watchers: sum(etcd_debugging_mvcc_watcher_total{OURS})
-- title: Memory
+- title: Resident memory
   unit: bytes
   queries:
     "{{pod}}": process_resident_memory_bytes{OURS}

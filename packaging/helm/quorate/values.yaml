@@ -1,87 +1,83 @@
-# The number of members, including a witness: 1, or 3 or more. Changing it restarts no pod.
+# Default values for the Quorate chart. Run `quorate docs helm` for the installation guide.
+# NAME stands for the StatefulSet name (see `fullnameOverride`).
+
+## Cluster
+
+# Number of cluster members, including the witness if there is one. Must be 1, or between 3 and 64. Changing the size
+# does not restart the existing pods.
 size: 3
 
-# With a size of 3, this makes the third member a witness, which votes and keeps no data.
+# Run the third member as a witness, which counts toward quorum but stores no key-value data. Requires `size: 3`. The
+# chart then creates no client Service, so clients must connect directly to the first two members. On an existing
+# cluster, a change takes effect only after the third member's volume is replaced.
 witness: false
 
-# After a majority has lost its data: the line from the survivor's log, such as "quorate-0 88969dbf9c292978 5120@3".
-# Setting it restarts no pod.
+# How long to retain key history before automatic compaction, for example `30m`, `24h` or `7d`. `"0"` disables automatic
+# compaction, so history is retained until a client compacts it.
+history: 24h
+
+# Additional command-line flags for `quorate start`, for example `--quota-backend-bytes=4Gi`.
+extraArgs: []
+
+# Additional environment variables for the member containers, in the format of a container's `env` field.
+extraEnv: []
+
+## Recovery and safety checks
+
+# Rebuild the cluster from one surviving member after a majority of the members have lost their data. Copy the value
+# from the `recover` line in the surviving member's log, for example `quorate-0 88969dbf9c292978 5120@3` (member name,
+# cluster ID, and last Raft log index and term). Setting this value does not restart the pods.
 recover: ""
 
-# Once the cluster has begun, members whose volumes are all empty wait instead of beginning an empty cluster.
+# Prevent the members from bootstrapping a new, empty cluster if all volumes are lost after the initial bootstrap. The
+# members wait for a restore instead.
 preventEmptyRestart: true
 
-# Turns authentication on, with the user root. If it is on already, the password stays as it is.
-auth:
-  # The name of your Secret with root's password, and of the entry in it.
-  secret: ""
-  key: password
-
-# If the chart is only rendered, Jobs make the certificates and record that the cluster has begun, through Kubernetes' API.
-setup:
-  # Uses these Jobs with Helm too, as --no-hooks and --dry-run=server need. It counts only at the install.
-  jobs: false
-  # Variables for the Jobs, such as KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT where cluster IPs do not work.
-  env: {}
-  # The resources of each container of a Job, including the Job that Helm runs as a hook.
-  resources:
-    requests:
-      cpu: 10m
-      memory: 64Mi
-    limits:
-      cpu: 200m
-      memory: 64Mi
-  # These override entries of podLabels and podAnnotations for the Jobs, for example to turn off a sidecar that never exits.
-  podLabels: {}
-  podAnnotations: {}
-
-# Allows an upgrade that restarts the pods although a pod is not ready, so that the cluster loses its majority meanwhile.
+# Allow a `helm upgrade` that restarts the pods even if the restart can cause temporary quorum loss, for example because
+# another pod is not ready. Reset this value to `false` after the upgrade.
 allowDowntime: false
 
-# The name of the StatefulSet, with which all other names begin. The default is the release's name, and "-quorate" if
-# that lacks the word. It cannot change later, because the volumes are named after it.
+## Names and labels
+
+# Name of the StatefulSet, and prefix for the names of all other resources. Defaults to the release name, with
+# `-quorate` appended unless the release name contains `quorate`. Cannot be changed after installation, because the
+# PersistentVolumeClaim names are derived from the StatefulSet name.
 fullnameOverride: ""
 
-# Labels for all objects and the members' pods. Changing them restarts the pods.
+# Labels added to all of the chart's resources and pods. Changing these labels restarts the pods.
 commonLabels: {}
 
-# The continuous backup. Changing any of these restarts the pods.
-backup:
-  # s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER. The bucket must exist. Without a URL there is no backup.
-  url: ""
-  # The name of your Secret with the credentials, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Each of its
-  # entries becomes a variable, and a file in /etc/quorate/backup.
-  secret: ""
-  # If all volumes are empty and the backup is not, the cluster restores it. Otherwise it waits until you set this.
-  autoRestore: false
-  # The time for which every revision can be restored.
-  retention: 7d
-  # Encrypts the backup with the entry backup.key of the Secret. Keep a copy of that key outside Kubernetes.
-  encrypt: false
-  # Variables that are not in the Secret, such as AWS_REGION and AWS_ENDPOINT_URL.
-  env: {}
-  # For a workload identity in place of credentials. The service account has the name of the StatefulSet.
-  serviceAccountAnnotations: {}
-  # The name of your claim that all pods can mount at once, in place of a bucket. `url` is then a folder on it.
-  claim: ""
+# Additional labels for the member pods and the setup Job pods.
+podLabels: {}
+
+# Additional annotations for the member pods and the setup Job pods.
+podAnnotations: {}
+
+## Image
 
 image:
+  # Container image repository. The default refers to a locally built image that you have loaded on every node.
   repository: localhost/quorate/etcd
-  # The default is the chart's appVersion.
+  # Container image tag. Defaults to the chart's `appVersion`.
   tag: ""
-  # Such as sha256:4f0c…. It counts in place of the tag.
+  # Container image digest, written as `sha256:` followed by 64 hexadecimal digits. Takes precedence over the tag.
   digest: ""
+  # Image pull policy: `Always`, `IfNotPresent` or `Never`.
   pullPolicy: IfNotPresent
-  # The names of Secrets for the registry.
+  # Names of the Secrets that contain credentials for the image registry.
   pullSecrets: []
 
-# Each member's volume. Kubernetes does not let an upgrade change these two.
+## Storage and resources
+
 storage:
+  # Size of each member's persistent volume. Kubernetes does not allow `helm upgrade` to change this value.
   size: 8Gi
-  # The default is the default class of Kubernetes.
+  # StorageClass for the members' persistent volumes. If empty, the default StorageClass is used. Kubernetes does not
+  # allow `helm upgrade` to change this value.
   className: ""
 
-# A member stays within its memory limit. The limit restricts the number of keys and revisions.
+# Resource requests and limits for each member container. A member keeps its memory usage within the memory limit, so
+# the limit determines how many keys and revisions the member can store.
 resources:
   requests:
     cpu: 100m
@@ -89,58 +85,108 @@ resources:
   limits:
     memory: 1Gi
 
-# The history that is kept, such as 30m, 24h or 7d. "0" keeps all, and leaves compaction to the clients.
-history: 24h
+## Continuous backup
+# Changing the backup configuration restarts the pods.
 
-# More flags for `quorate start`, such as --quota-backend-bytes=4Gi.
-extraArgs: []
+backup:
+  # Backup location: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. The bucket must already
+  # exist. If empty, continuous backup is disabled.
+  url: ""
+  # Name of an existing Secret with the object storage credentials, such as `AWS_ACCESS_KEY_ID` and
+  # `AWS_SECRET_ACCESS_KEY`. Each key in the Secret is exposed to the members as an environment variable and as a file
+  # in `/etc/quorate/backup`.
+  secret: ""
+  # Restore the cluster automatically if all volumes are empty and the backup location contains a backup. If `false`,
+  # the members wait until you enable this value or restore the backup manually.
+  autoRestore: false
+  # Backup retention period. You can restore any revision written within this period.
+  retention: 7d
+  # Encrypt the backup with the key stored as `backup.key` in the Secret named by `backup.secret`. Keep a copy of the
+  # key outside Kubernetes, because the backup cannot be restored without the key.
+  encrypt: false
+  # Object storage environment variables that are not stored in the Secret, such as `AWS_REGION` and `AWS_ENDPOINT_URL`.
+  env: {}
+  # Annotations for the members' ServiceAccount, for accessing the bucket with a cloud workload identity instead of
+  # static credentials. The ServiceAccount has the same name as the StatefulSet.
+  serviceAccountAnnotations: {}
+  # Name of an existing PersistentVolumeClaim in which to store the backup instead of a bucket. All member pods must be
+  # able to mount the volume at the same time. Set `backup.url` to a relative directory path on the volume.
+  claim: ""
 
-# More variables for the members, as the `env` of a container.
-extraEnv: []
-
-# The Service for clients. Other types than ClusterIP can be reached from outside Kubernetes: set tls.clients for them,
-# and admit the callers in networkPolicy.clients.
-service:
-  type: ClusterIP
-  annotations: {}
+## TLS and authentication
+# Peer traffic between members always uses TLS.
 
 tls:
-  # The maker of the certificates. Members always use TLS among themselves.
-  #   helm:          the chart makes them at the install, for ten years, and upgrades keep them.
-  #   cert-manager:  cert-manager makes and renews them.
-  #   existing:      you make the Secrets NAME-peer-tls, and for `clients` NAME-server-tls and NAME-client-tls.
-  #                  Each has the keys ca.crt, tls.crt and tls.key.
+  # How TLS certificates are provisioned.
+  # With `helm`, the chart generates certificates at installation. They are valid for ten years and kept on upgrade.
+  # With `cert-manager`, cert-manager issues and renews the certificates.
+  # With `existing`, you create the Secret `NAME-peer-tls` and, if `tls.clients` is enabled, `NAME-server-tls` and
+  # `NAME-client-tls`. Each Secret must contain `ca.crt`, `tls.crt` and `tls.key`.
   source: helm
-  # The client port uses TLS too, and admits only clients with a certificate. The Secret NAME-client-tls has one.
+  # Enable TLS on the client port. Unless `tls.clientCertificates` is `false`, clients must present a certificate, such
+  # as the certificate in the Secret `NAME-client-tls`.
   clients: false
-  # With false, `clients` asks for no certificate. There is no NAME-client-tls then, and the CA is in NAME-server-tls.
+  # Require client certificates when `tls.clients` is enabled. If `false`, the Secret `NAME-client-tls` is not created,
+  # and clients verify the server with `ca.crt` from the Secret `NAME-server-tls`.
   clientCertificates: true
 
-# It works only if the network plugin of Kubernetes enforces network policies.
+auth:
+  # Name of an existing Secret that contains the password for the `root` user. If set, a Job creates the user and
+  # enables authentication. If authentication is already enabled, the Job does not change the password.
+  secret: ""
+  # Key under which the `root` password is stored in the Secret named by `auth.secret`.
+  key: password
+
+## Networking
+
+service:
+  # Type of the client Service: `ClusterIP`, `NodePort` or `LoadBalancer`. `NodePort` and `LoadBalancer` expose the
+  # client port outside Kubernetes, so also enable `tls.clients` and add external clients to `networkPolicy.clients`.
+  type: ClusterIP
+  # Annotations for the client Service.
+  annotations: {}
+
 networkPolicy:
+  # Create a NetworkPolicy that restricts ingress to the member pods. Has no effect unless the Kubernetes network plugin
+  # enforces network policies.
   enabled: true
-  # Who may reach the client port, as the `from` of a NetworkPolicy. The default is the pods of the same namespace.
+  # Sources allowed to connect to the client port (2379), in the format of a NetworkPolicy's `from` field. The default
+  # allows all pods in the release's namespace.
   clients:
     - podSelector: {}
-  # Who may reach the port for metrics and health. The default is the pods of all namespaces.
+  # Sources allowed to connect to the metrics and health port (2381), in the format of a NetworkPolicy's `from` field.
+  # The default allows all pods in all namespaces.
   metrics:
     - namespaceSelector: {}
 
-# With `preferred`, members share a node only if they must. With `required`, they never do.
-spread: preferred
-# The `affinity` of the members' pods. A podAntiAffinity in it takes the place of `spread`.
-affinity: {}
-nodeSelector: {}
-tolerations: []
-priorityClassName: ""
-# Labels and annotations for all pods, those of the members and those of the Jobs.
-podLabels: {}
-podAnnotations: {}
+# DNS domain of the Kubernetes cluster, used in member URLs and certificates.
+clusterDomain: cluster.local
 
-# Set this on a platform that assigns user and group IDs, such as OpenShift. It omits runAsUser, runAsGroup and fsGroup
-# from all pods. Unlike setting them to null, it also works in the values.yaml of a parent chart.
+## Scheduling
+
+# Pod anti-affinity mode. With `preferred`, Kubernetes schedules the members on different nodes where possible. With
+# `required`, two members never run on the same node. Use `required` in production.
+spread: preferred
+
+# Affinity rules for the member pods. A `podAntiAffinity` rule set here overrides `spread`.
+affinity: {}
+
+# Node selector for the member pods and the setup Job pods.
+nodeSelector: {}
+
+# Tolerations for the member pods and the setup Job pods.
+tolerations: []
+
+# PriorityClass for the member pods and the setup Job pods.
+priorityClassName: ""
+
+## Pod security
+
+# Omit `runAsUser`, `runAsGroup` and `fsGroup` from all pods. Enable this value on platforms that assign user and group
+# IDs, such as OpenShift. Unlike setting the three fields to `null`, this also works in a parent chart's `values.yaml`.
 platformAssignsIds: false
 
+# Security context for the member pods and the setup Job pods.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -150,17 +196,44 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
-clusterDomain: cluster.local
+## Setup Jobs
+# When you deploy with `helm template`, Argo CD or Kustomize, two Jobs use the Kubernetes API to store generated
+# certificates in Secrets and to record in a ConfigMap that the cluster has been bootstrapped.
+
+setup:
+  # Use Jobs to generate the certificates and record the cluster bootstrap even when installing with `helm install`.
+  # Required with Helm's `--no-hooks` and `--dry-run=server`. Changing this value after installation has no effect.
+  jobs: false
+  # Environment variables for the setup Jobs. For example, set `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`
+  # if pods cannot reach the Kubernetes API through its cluster IP.
+  env: {}
+  # Resource requests and limits for each setup Job container, including the Job that runs as a Helm hook.
+  resources:
+    requests:
+      cpu: 10m
+      memory: 64Mi
+    limits:
+      cpu: 200m
+      memory: 64Mi
+  # Labels for the setup Job pods, which override matching entries in `podLabels`. For example, disable the injection of
+  # a sidecar that would prevent the Jobs from completing.
+  podLabels: {}
+  # Annotations for the setup Job pods, which override matching entries in `podAnnotations`.
+  podAnnotations: {}
+
+## Monitoring
 
 monitoring:
-  # A PodMonitor or a ServiceMonitor, for the Prometheus Operator. One of them is enough.
+  # Create a PodMonitor for the Prometheus Operator.
   podMonitor: false
+  # Create a ServiceMonitor for the Prometheus Operator. Ignored if `monitoring.podMonitor` is enabled.
   serviceMonitor: false
-  # A PrometheusRule with alerts.
+  # Create a PrometheusRule with alerting rules for the cluster.
   alerts: false
-  # The labels by which your Prometheus selects these objects.
+  # Labels for the PodMonitor, ServiceMonitor and PrometheusRule. Set the labels that your Prometheus instance selects.
   labels: {}
-  # A ConfigMap with a dashboard, and the labels by which Grafana's sidecar finds it.
+  # Create a ConfigMap that contains a Grafana dashboard.
   dashboard: false
+  # Labels for the dashboard ConfigMap. Grafana's sidecar uses these labels to discover dashboards.
   dashboardLabels:
     grafana_dashboard: "1"

@@ -5,7 +5,7 @@ What the backup adds to a member's pod, as YAML. Its settings are variables, so 
 {{- $backup := .Values.backup -}}
 {{- if $backup.url -}}
 {{- with $backup.serviceAccountAnnotations }}
-# A pod gets its identity only when it is made.
+# Workload identity is assigned at pod creation, so this checksum restarts the pods when the identity changes.
 annotations:
   quorate/identity-checksum: {{ toJson . | sha256sum | quote }}
 {{- end }}
@@ -47,14 +47,14 @@ volumes:
 {{- with .Values.backup -}}
   {{- if not .url -}}
     {{- if or .secret .autoRestore .encrypt .claim -}}
-      {{- fail "There is no backup without backup.url: set it, or clear the other values of backup." -}}
+      {{- fail "backup.url is required when backup.secret, backup.autoRestore, backup.encrypt or backup.claim is set; set backup.url or unset those values" -}}
     {{- end -}}
   {{- else if and .claim (not (regexMatch `^\w[\w.-]*(/\w[\w.-]*)*$` .url)) -}}
-    {{- fail "With backup.claim, set backup.url to the name of a folder on that claim, such as quorate." -}}
+    {{- fail `invalid backup.url: when backup.claim is set, backup.url must be a relative directory path on that volume, such as "quorate"` -}}
   {{- else if and (not .claim) (not (regexMatch `^(s3|gs|az)://[\w.-]+(/[^@?]*)?$` .url)) -}}
-    {{- fail "Set backup.url to s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER. Credentials belong in backup.secret, the address of a service in backup.env.AWS_ENDPOINT_URL, and a folder needs backup.claim." -}}
+    {{- fail "invalid backup.url: expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; use backup.secret for credentials, backup.env.AWS_ENDPOINT_URL for a custom S3 endpoint, or backup.claim to back up to a volume" -}}
   {{- else if and .encrypt (not .secret) -}}
-    {{- fail "There is no key for backup.encrypt: set backup.secret to a Secret with the entry backup.key." -}}
+    {{- fail "backup.encrypt requires an encryption key; set backup.secret to a Secret that contains backup.key" -}}
   {{- end -}}
 {{- end -}}
 {{- end }}

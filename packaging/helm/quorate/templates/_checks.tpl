@@ -3,20 +3,20 @@
 {{- $name := include "quorate.name" . -}}
 {{- $size := int .Values.size -}}
 {{- if lt $size 1 -}}
-  {{- fail (printf "A cluster cannot have %d members: set size to 1, or to 3 or more." $size) -}}
+  {{- fail (printf "invalid cluster size %d; set size to 1, or to 3 or more" $size) -}}
 {{- else if eq $size 2 -}}
-  {{- fail "Two members stop if either fails: set size to 3, with witness=true if only two should keep the data." -}}
+  {{- fail "a two-member cluster loses quorum if either member fails; set size to 3, and add witness=true if only two members should store data" -}}
 {{- else if gt $size 64 -}}
-  {{- fail "A cluster has at most 64 members: set size to 3, 5 or 7." -}}
+  {{- fail "size exceeds the maximum of 64 members; use a smaller size, such as 3, 5 or 7" -}}
 {{- else if and .Values.witness (ne $size 3) -}}
-  {{- fail "A witness is the third of three members: set size to 3, or witness to false." -}}
+  {{- fail "witness=true requires a three-member cluster; set size to 3 or witness to false" -}}
 {{- else if or (gt (len $name) 52) (not (regexMatch "^[a-z][a-z0-9-]*$" $name)) -}}
-  {{- fail (printf "Kubernetes cannot name the pods after %s: choose a release name or a fullnameOverride that begins with a letter, has no dot, and has at most 44 characters." $name) -}}
+  {{- fail (printf "invalid StatefulSet name %q: the name must start with a letter, contain only lowercase letters, digits and hyphens, and be at most 52 characters long; change the release name or fullnameOverride" $name) -}}
 {{- else if and .Values.witness (ne ((.Values.service).type | default "ClusterIP") "ClusterIP") -}}
-  {{- fail "A release with a witness has no Service for clients: clear service.type, or set witness to false." -}}
+  {{- fail "service.type cannot be used with witness=true, because the chart creates no client Service for a cluster with a witness; unset service.type or set witness to false" -}}
 {{- /* Only a real Kubernetes lists kinds. So `helm template` alone cannot know whether there is a cert-manager. */ -}}
 {{- else if and (eq .Values.tls.source "cert-manager") (.Capabilities.APIVersions.Has "apps/v1/StatefulSet") (not (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
-  {{- fail "This Kubernetes has no cert-manager: install it first, or set tls.source to helm." -}}
+  {{- fail "cert-manager is not installed in this Kubernetes cluster; install cert-manager or set tls.source to helm" -}}
 {{- end -}}
 {{- with include "quorate.recover" . -}}
   {{- $survivors := list -}}
@@ -24,7 +24,7 @@
     {{- $survivors = append $survivors (printf "%s-%d" $name .) -}}
   {{- end -}}
   {{- if not (regexMatch (printf "^(%s) [0-9a-fA-F]{1,16} [0-9]+@[0-9]+$" (join "|" $survivors)) .) -}}
-    {{- fail (printf "Set recover to NAME CLUSTER-ID INDEX@TERM as the survivor's log shows it, where NAME is one of %s." (join ", " $survivors)) -}}
+    {{- fail (printf `invalid recover value: expected NAME CLUSTER-ID INDEX@TERM, where NAME is one of "%s"; copy the value from the surviving member's log` (join `", "` $survivors)) -}}
   {{- end -}}
 {{- end -}}
 {{- end }}
@@ -35,7 +35,7 @@
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
   {{- $labels := dig "spec" "selector" "matchLabels" dict . -}}
   {{- if and (ne .metadata.name $name) (deepEqual $labels (include "quorate.memberLabels" $ | fromYaml)) -}}
-    {{- fail (printf "Under another name the members would begin without their data: set fullnameOverride to %s." .metadata.name) -}}
+    {{- fail (printf "cannot rename the StatefulSet, because the members would start with new, empty volumes; set fullnameOverride to %q" .metadata.name) -}}
   {{- end -}}
 {{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
@@ -59,17 +59,17 @@
   {{- $ready := sub $staying (len $sick) -}}
 
   {{- if and (lt $new $old) (eq $old 3) -}}
-    {{- fail "Three members cannot shrink, because one is no majority of them: keep size at 3, or restore a backup into a new release." -}}
+    {{- fail "cannot scale down a three-member cluster, because the remaining member would not have quorum; keep size at 3, or restore a backup into a new Helm release" -}}
   {{- else if lt $new $majority -}}
-    {{- fail (printf "Shrinking from %d to %d stops a majority at once: set size to %d first." $old $new (max $majority 3)) -}}
+    {{- fail (printf "scaling down from %d members to %d in one step would cause quorum loss; set size to %d first" $old $new (max $majority 3)) -}}
   {{- else if and (lt $new $old) (lt $ready $majority) -}}
-    {{- fail (printf "Shrinking now would leave no majority: wait until these pods are ready: %s." (join ", " $sick)) -}}
+    {{- fail (printf `scaling down would cause quorum loss, because these pods are not ready: "%s"; retry when the pods are ready` (join `", "` $sick)) -}}
   {{- else if $.Values.allowDowntime -}}
   {{- else if and (lt $new $old) $restarts -}}
-    {{- fail "This upgrade would restart pods while others leave: change size in an upgrade of its own." -}}
+    {{- fail "cannot scale down and restart the pods in the same upgrade; change size in a separate upgrade" -}}
   {{- /* Kubernetes restarts the pods from the highest down, and waits only for those that it has restarted. */ -}}
   {{- else if and $restarts $passed (ge $ready $majority) (le (sub $old (len $passed)) $majority) -}}
-    {{- fail (printf "Restarting a pod now would leave no majority: set allowDowntime=true, or wait until these pods are ready: %s." (join ", " $passed)) -}}
+    {{- fail (printf `a rolling restart would cause quorum loss, because these pods are not ready: "%s"; retry when the pods are ready, or set allowDowntime=true to upgrade anyway` (join `", "` $passed)) -}}
   {{- end -}}
 {{- end -}}
 {{- end }}

@@ -41,10 +41,11 @@ spec:
         - name: POD_NAME
           valueFrom:
             fieldRef: {fieldPath: metadata.name}
-        # Restores need room for temporary files, and only the volume can be written to.
+        # Restores create temporary files. The root file system is read-only, so the files go on the data volume.
         - {name: TMPDIR, value: /var/lib/quorate}
         {{- if .Values.preventEmptyRestart }}
-        # This ConfigMap has a state once the cluster has begun. A container that starts after that begins no empty cluster.
+        # The ConfigMap key is set to "existing" after the initial bootstrap. This prevents containers that start later
+        # from bootstrapping a new, empty cluster.
         - name: QUORATE_INITIAL_CLUSTER_STATE
           valueFrom:
             configMapKeyRef: {name: {{ $name }}-begun, key: state, optional: true}
@@ -68,8 +69,8 @@ spec:
         periodSeconds: 2
         timeoutSeconds: 5
         failureThreshold: 900
-      # Only /livez may restart a member. It succeeds while the member waits or restores. /readyz also fails when the
-      # others are at fault. Neither depends on the backup of a running cluster.
+      # Use only /livez for liveness. It succeeds while the member is waiting to join or restoring a backup, whereas
+      # /readyz can fail because other members are down. Backup failures in a running cluster affect neither probe.
       livenessProbe:
         httpGet: {path: /livez, port: metrics}
         periodSeconds: 10
@@ -121,7 +122,7 @@ metadata:
 
 {{- define "quorate.podSettings" -}}
 automountServiceAccountToken: false
-# The variables for a Service named quorate would look like settings.
+# Service links would inject QUORATE_* environment variables, which could be mistaken for Quorate settings.
 enableServiceLinks: false
 securityContext:
   {{- if .Values.platformAssignsIds }}

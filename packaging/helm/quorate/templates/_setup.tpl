@@ -88,7 +88,7 @@ env:
         {{- if or $records $auth.secret }}
         command: [quorate, kubernetes, setup]
         {{- else }}
-        # Like `kubernetes setup`, this needs a majority and no login. The image of any release has it.
+        # Waits for quorum. This command needs no credentials and is available in every Quorate image version.
         command: [quorate, ctl, auth, status, --dial-timeout=5m, --command-timeout=5m]
         {{- end }}
         args:
@@ -118,7 +118,7 @@ env:
       {{- include "quorate.certificateVolume" (list $root .) | nindent 6 }}
       {{- end }}
       {{- with $auth.secret }}
-      # Without this Secret, the Job still records the beginning, and then says what it lacks.
+      # Optional, so that the Job can record the cluster bootstrap and log an error if the Secret is missing.
       - name: auth
         secret: {secretName: {{ quote . }}, defaultMode: 0440, optional: true}
       {{- end }}

@@ -9,32 +9,42 @@ spec:
   groups:
     - name: {{ $cluster }}
       rules:
-        # A member that waits for a place serves no metrics, so this must fire without any series.
+        # A member that is waiting to join the cluster exports no metrics, so this alert must also fire without series.
         - alert: QuorateNoLeader
           expr: absent(etcd_server_has_leader{ {{- $ours }}} == 1)
           for: 1m
           labels: {severity: critical, namespace: {{ quote .Release.Namespace }}}
           annotations:
-            summary: No member of {{ $cluster }} reports a leader. The logs of its pods say what to do.
+            summary: No member of Quorate cluster {{ $cluster }} reports a leader.
+            description: >-
+              The cluster has no leader, or Prometheus cannot scrape the members. Check the pod logs for the cause
+              and the recovery steps.
         - alert: QuorateMemberMissing
           expr: count by (namespace, job) (etcd_server_is_learner{ {{- $ours }}} == 0) < {{ int .Values.size }}
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: Only {{ "{{ $value }}" }} of the {{ int .Values.size }} members of {{ $cluster }} run and vote.
+            summary: Only {{ "{{ $value }}" }} of {{ int .Values.size }} voting members of Quorate cluster {{ $cluster }} are up.
+            description: >-
+              At least one member is down, cannot be scraped, or has not yet become a voting member. Check the pod
+              status and logs.
         - alert: QuorateWritesFail
           expr: quorate_health{ {{- $ours }},state="failing"} == 1
           for: 2m
           labels: {severity: critical}
           annotations:
-            summary: Writes through {{ "{{ $labels.pod }}" }} of {{ $cluster }} fail. Its log names the cause.
+            summary: Writes to member "{{ "{{ $labels.pod }}" }}" of Quorate cluster {{ $cluster }} are failing.
+            description: >-
+              The member's health status is "failing". Check the member's log for the cause.
         - alert: QuorateAlarm
           expr: max by (namespace, job, alarm_type) (etcd_debugging_server_alarms{ {{- $ours }}}) > 0
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: The alarm {{ "{{ $labels.alarm_type }}" }} is raised in {{ $cluster }}.
-        # The finding also shows wrong credentials while nothing is written.
+            summary: Quorate cluster {{ $cluster }} has an active {{ "{{ $labels.alarm_type }}" }} alarm.
+            description: >-
+              Run `quorate ctl alarm list` to identify the member that raised the alarm.
+        # The backup_behind health finding also detects invalid credentials on an idle cluster, which has no backup lag.
         - alert: QuorateBackupBehind
           expr: >-
             max by (namespace, job) (quorate_backup_lag_seconds{ {{- $ours }}}) > 60
@@ -42,20 +52,28 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: The backup of {{ $cluster }} does not keep up. The log of its leader names the cause.
-        # The causes include slow disks, low space and certificates that expire.
+            summary: Continuous backup of Quorate cluster {{ $cluster }} is lagging or failing.
+            description: >-
+              The backup lag exceeds 60 seconds, or a member reports the backup_behind health finding. Check the
+              leader's log for the cause.
+        # Health findings include slow disks, low disk space and expiring certificates.
         - alert: QuorateTrouble
           expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }},cause!="backup_behind"}) > 0
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: The cluster {{ $cluster }} has the problem {{ "{{ $labels.cause }}{{ with $labels.member }} at {{ . }}{{ end }}" }}.
+            summary: Quorate cluster {{ $cluster }} reports health finding {{ `{{ $labels.cause }}{{ with $labels.member }} on member "{{ . }}"{{ end }}` }}.
+            description: >-
+              Run `quorate ctl endpoint health` for details. For a description of each health finding,
+              see `quorate docs health`.
         - alert: QuorateLeaderChangesOften
           expr: max by (namespace, job) (increase(etcd_server_leader_changes_seen_total{ {{- $ours }}}[15m])) > 5
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: The leader of {{ $cluster }} has changed more than five times in 15 minutes.
+            summary: Quorate cluster {{ $cluster }} has had more than five leader changes in 15 minutes.
+            description: >-
+              Check for pod restarts, slow disks and network problems between the members.
         - alert: QuorateClientsRefused
           expr: >-
             rate(quorate_client_memory_refusals_total{ {{- $ours }}}[5m]) > 0
@@ -63,5 +81,8 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: Clients have reached the limits of {{ "{{ $labels.pod }}" }} of {{ $cluster }}. Give it more memory.
+            summary: Member "{{ "{{ $labels.pod }}" }}" of Quorate cluster {{ $cluster }} is rejecting requests or closing client connections.
+            description: >-
+              Clients have reached the member's request memory budget or connection limits. Increase
+              resources.limits.memory in the Helm values.
 {{- end }}

@@ -36,7 +36,8 @@ data:
   state: existing
 {{- end }}
 ---
-# Helm does not uninstall what a hook has made. This hook replaces the ConfigMap, and is then deleted.
+# Helm does not delete hook resources on uninstall. This hook removes the ConfigMap by replacing it with a copy that
+# Helm then deletes.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,5 +1,6 @@
 {{- $name := include "quorate.name" . -}}
-# The members read this list while they run. It must have as many members as the StatefulSet has replicas.
+# The members file declares the cluster membership, and running members reload it when it changes.
+# The number of members listed must match the replica count of the StatefulSet.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,5 +1,5 @@
 {{- if .Values.backup.url -}}
-# The identity to which a cloud can grant the bucket. It has no rights in Kubernetes.
+# ServiceAccount for accessing the backup bucket with a cloud workload identity. It is granted no Kubernetes permissions.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,4 +1,5 @@
-# It gives each pod its name in DNS. Members must find each other before they are ready.
+# Headless Service that gives each pod a stable DNS name. It includes pods that are not ready, because members must
+# connect to each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +15,7 @@ spec:
     - {name: metrics, port: 2381, targetPort: metrics}
 {{- if not .Values.witness }}
 ---
-# It leads clients to the members that are ready.
+# Client Service, which routes connections to ready members.
 apiVersion: v1
 kind: Service
 metadata:

@@ -10,7 +10,7 @@ metadata:
 spec:
   replicas: {{ int .Values.size }}
   serviceName: {{ include "quorate.name" . }}-members
-  # No pod is ready until others run, so none may wait for another.
+  # Pods must start in parallel, because a member cannot become ready until the cluster has quorum.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   selector:

@@ -18,7 +18,7 @@ spec:
   commonName: {{ $name }}-{{ . }}-ca
   secretName: {{ $name }}-{{ . }}-ca
   duration: 87600h
-  # With the same key, certificates from before and after a renewal of the authority trust each other.
+  # The CA keeps its private key on renewal, so certificates issued before and after a renewal are both trusted.
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {name: {{ $name }}-self-signed}
 ---
