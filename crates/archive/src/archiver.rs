@@ -24,7 +24,7 @@ use crate::archive::Archive;
 use crate::base_manager::Policy;
 use crate::objects::Point;
 use crate::timeline::Timeline;
-use crate::tracker::Tracker;
+use crate::tracker::{BackupProblem, Tracker};
 
 /// The continuous backup of one member.
 pub struct Archiver {
@@ -139,6 +139,12 @@ impl Archiver {
     /// This member's troubles with the backup.
     pub fn findings(&self) -> Vec<Finding> {
         self.findings.lock().clone()
+    }
+
+    /// The reason why [`Self::findings`] reports that the backup is behind. `None` if it does not, or if the finding is
+    /// only about settings that differ between members.
+    pub fn problem(&self) -> Option<BackupProblem> {
+        self.tracker.lock().problem.clone()
     }
 
     /// Ships entries at once, for a member that is about to stop or to step down, until the result is dropped.

@@ -69,3 +69,4 @@ pub use loops::{BaseLoop, SaveLoop, ShipLoop};
 pub use objects::{Point, rfc3339};
 pub use replay::{Goal, Moment, Replayed, Workspace};
 pub use survey::{Loss, Span, Survey};
+pub use tracker::BackupProblem;

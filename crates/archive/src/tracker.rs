@@ -28,6 +28,8 @@ pub(crate) struct Tracker {
     pub(crate) predecessor: Option<Predecessor>,
     /// The reason why this member, as a follower, does not find the backup at its path.
     pub(crate) unseen: Option<ArchiveError>,
+    /// The problem that the last tick reported.
+    pub(crate) problem: Option<BackupProblem>,
     /// The other members' settings.
     pub(crate) agreement: Agreement,
     /// The objects that the current or the previous leader has verified.
@@ -38,6 +40,17 @@ pub(crate) struct Tracker {
     leading: Option<Leading>,
     /// The last time at which this member has found that the backup lacks a part of the history.
     gap: Option<SystemTime>,
+}
+
+/// The reason for a member's [`Cause::BackupBehind`] finding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupProblem {
+    /// This follower cannot find the backup at its own path. The leader may still be writing it.
+    NotVisible(ArchiveError),
+    /// One of the leader's tasks is failing, but no write is overdue yet.
+    Failing(ArchiveError),
+    /// Writes are overdue. Contains the leader's error, if there is one.
+    Lagging(Option<ArchiveError>),
 }
 
 /// The work of a member as the leader of a term.
@@ -73,6 +86,7 @@ impl Tracker {
             timeline,
             predecessor,
             unseen: None,
+            problem: None,
             agreement: Agreement::new(Self::place(&url), settings),
             verified: None,
             inherited: EntryId::ZERO,
@@ -213,12 +227,14 @@ impl Tracker {
         lag = lag.max(self.timeline.lag(now));
         verdict.backup_lag = Some(lag);
 
+        let (problem, behind) = self.behind(verdict, leader, lag, now).unzip();
+        self.problem = problem;
         let url = &self.url;
         let gap = self.gap.filter(|at| distance(now, *at) < GAP_SHOWN_FOR);
         let rivals = self.leading.as_ref().and_then(|it| it.check.as_ref());
         let rivals = rivals.and_then(|check| Some((check.lineage.0, check.rival?.0)));
         let details = [
-            (Cause::BackupBehind, self.behind(verdict, leader, lag, now)),
+            (Cause::BackupBehind, behind),
             (
                 Cause::BackupGap,
                 gap.map(|_| format!("has found that {url} lacks a part of the history")),
@@ -243,14 +259,14 @@ impl Tracker {
         findings
     }
 
-    /// The reason why writes do not reach the backup, if they do not.
+    /// The reason why writes do not reach the backup, if they do not, and the text of its finding.
     fn behind(
         &self,
         verdict: &Verdict,
         leader: Option<NodeId>,
         lag: Duration,
         now: SystemTime,
-    ) -> Option<String> {
+    ) -> Option<(BackupProblem, String)> {
         // After a start, the saved writes may have been shipped long ago.
         let is_late = lag >= LATE
             && verdict
@@ -265,16 +281,16 @@ impl Tracker {
         });
         let Some(leading) = &self.leading else {
             if let Some(error) = &self.unseen {
-                return Some(format!("cannot see the backup: {error}"));
+                let detail = format!("cannot see the backup: {error}");
+                return Some((BackupProblem::NotVisible(error.clone()), detail));
             }
             let mut of_leader = verdict.findings.iter().filter(|it| it.member == leader);
             // A follower waits longer, so that the leader's report comes first.
             let is_unexplained =
                 lag >= LATE + LATE / 2 && !of_leader.any(|it| it.cause == Cause::BackupBehind);
             let late = late.filter(|_| is_unexplained && leader.is_some())?;
-            return Some(format!(
-                "{late}: check that the leader has the same settings for it"
-            ));
+            let detail = format!("{late}: check that the leader has the same settings for it");
+            return Some((BackupProblem::Lagging(None), detail));
         };
         let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
         let is_verifying = leading.head.is_some() && leading.check.as_ref().is_none_or(Check::is_verifying);
@@ -283,15 +299,22 @@ impl Tracker {
             .iter()
             .enumerate()
             .find_map(|(task, it)| Some((task, it.as_ref()?)));
+        let lagging = |detail| {
+            let error = failure.map(|(_, (error, _))| error.clone());
+            Some((BackupProblem::Lagging(error), detail))
+        };
         match (failure, late) {
-            (Some((_, (error, _))), Some(late)) => Some(format!("{late}: {error}")),
+            (Some((_, (error, _))), Some(late)) => lagging(format!("{late}: {error}")),
             (Some((task, (error, since))), None) if error.is_lasting() || distance(now, *since) >= LATE => {
                 let verb = ["write", "check", "renew or expire"][if has_base { task } else { SHIP }];
-                Some(format!("cannot {verb} the backup: {error}"))
+                let detail = format!("cannot {verb} the backup: {error}");
+                Some((BackupProblem::Failing(error.clone()), detail))
             }
-            (None, Some(late)) if is_verifying => Some(format!("{late}: it is still verifying {}", self.url)),
-            (None, Some(late)) if has_base => Some(format!("{late}: {} is too slow", self.url)),
-            (None, Some(late)) => Some(format!("{late}: it is still writing a full copy to {}", self.url)),
+            (None, Some(late)) if is_verifying => {
+                lagging(format!("{late}: it is still verifying {}", self.url))
+            }
+            (None, Some(late)) if has_base => lagging(format!("{late}: {} is too slow", self.url)),
+            (None, Some(late)) => lagging(format!("{late}: it is still writing a full copy to {}", self.url)),
             (_, None) => None,
         }
     }

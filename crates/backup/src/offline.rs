@@ -5,6 +5,7 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::backup::{Rebuild, Replay, Stopped, Unreadable, copy_records};
@@ -22,7 +23,7 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use crate::export::{Contents, ExportError, measure, write};
-use crate::replaying::{Replaying, UNKNOWN};
+use crate::replaying::Replaying;
 
 /// The part of the log that is applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -132,11 +133,21 @@ impl OfflineState {
             Entries::All => quorate::backup::Entries::All,
             Entries::Committed => quorate::backup::Entries::Committed,
         };
-        let replay = stopped.replay(Replaying::new(None, losses), take);
-        // No loss excuses a command that this version does not know.
-        let unknown = stopped.notes.last().filter(|it| it.ends_with(UNKNOWN));
-        let unknown = unknown.and_then(|_| first_unknown(&directory, data_dir));
-        let replay = unknown.map_or(Ok(replay), Err)?.map_err(|error| match error {
+        let machine = Replaying::new(None, losses);
+        let has_unknown_command = Arc::clone(&machine.has_unknown_command);
+        let replay = stopped.replay(machine, take);
+        // An unknown command is an error, unless a partial read has already reported it as missing committed entries.
+        let is_reported_as_loss = match &replay {
+            Ok(replay) => replay.last().index < directory.committed()?,
+            Err(_) => false,
+        };
+        if has_unknown_command.load(Ordering::Relaxed)
+            && !is_reported_as_loss
+            && let Some(error) = first_unknown(&directory, data_dir)
+        {
+            return Err(error);
+        }
+        let replay = replay.map_err(|error| match error {
             Unreadable::Witness => OfflineStateError::Witness(data_dir.to_owned()),
             Unreadable::Storage(error) => error.into(),
             Unreadable::Incomplete(what) => OfflineStateError::Incomplete {

@@ -1,6 +1,8 @@
 //! The keyspace as a machine that only applies entries, for a stopped member's directory and for a continuous backup.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
@@ -19,6 +21,8 @@ pub(crate) struct Replaying {
     pub(crate) losses: Losses,
     /// The entries that were left out, as sentences.
     pub(crate) notes: Vec<String>,
+    /// Set when a command cannot be decoded. Shared, because a failed replay drops the machine.
+    pub(crate) has_unknown_command: Arc<AtomicBool>,
 }
 
 impl Replaying {
@@ -29,6 +33,7 @@ impl Replaying {
             until,
             losses,
             notes: Vec::new(),
+            has_unknown_command: Arc::default(),
         }
     }
 
@@ -95,7 +100,10 @@ impl Machine for Replaying {
     }
 
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyError> {
-        let unknown = |error| ApplyError(format!("entry {id}: {error}; {UNKNOWN}"));
+        let unknown = |error| {
+            self.has_unknown_command.store(true, Ordering::Relaxed);
+            ApplyError(format!("entry {id}: {error}; use the release that wrote it"))
+        };
         if let Some(entry) = FollowEntry::decode(&command).map_err(unknown)? {
             return self.follow(id, *entry);
         }
@@ -146,6 +154,21 @@ impl Machine for Replaying {
     }
 }
 
-/// The end of the error for a command that this release does not know.
-pub(crate) const UNKNOWN: &str = "use the release that wrote it";
 const COMPACTION_STEP: usize = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_command_is_recorded() {
+        let mut machine = Replaying::new(None, Losses::Accepted);
+        assert!(!machine.has_unknown_command.load(Ordering::Relaxed));
+        assert!(
+            machine
+                .apply(EntryId::ZERO, Bytes::from_static(&[0xff; 4]))
+                .is_err()
+        );
+        assert!(machine.has_unknown_command.load(Ordering::Relaxed));
+    }
+}

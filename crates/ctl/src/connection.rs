@@ -267,7 +267,7 @@ impl Client {
     async fn print_cause(&self, failure: Result<Failure, Elapsed>) -> Failure {
         let is_late = failure.is_err();
         let failure = failure.unwrap_or_else(|_| Failure::deadline());
-        if is_late || failure.message().contains(failure::OF_CONNECTION) {
+        if is_late || failure.is_transport_error() {
             let last_error = self.state().last_error.take().filter(|_| is_late);
             if let Some(reason) = self.explanation().await.or(last_error) {
                 output::print_error(&reason);

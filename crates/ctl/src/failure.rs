@@ -16,6 +16,8 @@ pub(crate) enum Failure {
         code: u8,
         /// The text after `Error: `.
         message: String,
+        /// The gRPC status that caused the failure, if any.
+        status: Option<Box<Status>>,
     },
     /// An exit code alone: the messages are printed already.
     Silent(u8),
@@ -41,6 +43,7 @@ impl Failure {
         Self::Said {
             code,
             message: message.into(),
+            status: None,
         }
     }
 
@@ -59,7 +62,15 @@ impl Failure {
     /// The same failure with the message that `wrap` makes of its own.
     pub(super) fn within(self, wrap: impl FnOnce(&str) -> String) -> Self {
         match self {
-            Self::Said { code, message } => Self::with(code, wrap(&message)),
+            Self::Said {
+                code,
+                message,
+                status,
+            } => Self::Said {
+                code,
+                message: wrap(&message),
+                status,
+            },
             Self::Silent(_) | Self::StdoutClosed => self,
         }
     }
@@ -67,9 +78,27 @@ impl Failure {
     /// The same failure with another exit code.
     pub(super) fn exits_with(self, code: u8) -> Self {
         match self {
-            Self::Said { message, .. } => Self::with(code, message),
+            Self::Said { message, status, .. } => Self::Said {
+                code,
+                message,
+                status,
+            },
             Self::Silent(_) | Self::StdoutClosed => self,
         }
+    }
+
+    /// The gRPC status that caused the failure, if any.
+    pub(super) fn status(&self) -> Option<&Status> {
+        match self {
+            Self::Said { status, .. } => status.as_deref(),
+            Self::Silent(_) | Self::StdoutClosed => None,
+        }
+    }
+
+    /// True if the connection failed for a reason other than a timeout.
+    pub(super) fn is_transport_error(&self) -> bool {
+        self.status()
+            .is_some_and(|status| is_of_connection(status) && status.code() != Code::DeadlineExceeded)
     }
 
     /// The message, or an empty text if there is none.
@@ -83,7 +112,11 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        Self::error(text(&status))
+        Self::Said {
+            code: code::ERROR,
+            message: text(&status),
+            status: Some(Box::new(status)),
+        }
     }
 }
 
@@ -102,9 +135,6 @@ impl fmt::Display for Failure {
     }
 }
 
-/// A part of each message about a broken connection. No message of a server has it.
-pub(super) const OF_CONNECTION: &str = " desc = transport: ";
-
 /// The message of a status as etcd's Go client shows it: errors of etcd's own without a code.
 pub(super) fn text(status: &Status) -> String {
     let message = status.message();
@@ -115,7 +145,10 @@ pub(super) fn text(status: &Status) -> String {
     } else if code == Code::DeadlineExceeded {
         DEADLINE.to_string()
     } else if is_of_connection(status) {
-        format!("rpc error: code = Unavailable{OF_CONNECTION}{}", cause(status))
+        format!(
+            "rpc error: code = Unavailable desc = transport: {}",
+            cause(status)
+        )
     } else {
         format!("rpc error: code = {} desc = {message}", name(code))
     }
@@ -150,5 +183,14 @@ mod tests {
         let foreign = Status::cancelled("no");
         assert_eq!(text(&foreign), "rpc error: code = Canceled desc = no");
         assert_eq!(text(&Status::deadline_exceeded("x")), DEADLINE);
+    }
+
+    #[test]
+    fn a_transport_error_is_recognized_after_its_message_is_replaced() {
+        let mut status = Status::unavailable("reset");
+        assert!(!Failure::from(status.clone()).is_transport_error());
+        status.set_source(std::sync::Arc::new(fmt::Error));
+        let failure = Failure::from(status).within(|_| String::new());
+        assert!(failure.exits_with(code::BAD_CONNECTION).is_transport_error());
     }
 }

@@ -23,7 +23,7 @@ use tonic::metadata::AsciiMetadataValue;
 
 /// The flags that every command takes.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Global options")]
+#[command(next_help_heading = crate::help::GLOBAL_HEADING)]
 pub(crate) struct Global {
     /// Client endpoints, separated by commas
     #[arg(long, global = true, value_name = "LIST", default_value = "127.0.0.1:2379")]

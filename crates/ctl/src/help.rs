@@ -4,12 +4,18 @@ use super::failure::Failure;
 use std::ffi::OsString;
 use std::fmt::Write;
 
+/// The help heading of the flags that every command accepts.
+pub(super) const GLOBAL_HEADING: &str = "Global options";
+
 /// The text of `options`: the flags that every command takes. `program` is the definition of the whole command line.
 pub(super) fn options(program: clap::Command) -> String {
     let mut text = "The following options can be passed to any command:\n\n".to_owned();
     let help = built(program).find_subcommand("ctl").cloned();
     let help = help.unwrap_or_default().render_help().to_string();
-    let listed = help.split("Global options:\n").nth(1).unwrap_or_default();
+    let listed = help
+        .split(&format!("{GLOBAL_HEADING}:\n"))
+        .nth(1)
+        .unwrap_or_default();
     for line in listed
         .lines()
         .take_while(|line| line.is_empty() || line.starts_with(' '))

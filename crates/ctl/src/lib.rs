@@ -123,7 +123,7 @@ pub async fn run<P: Program>(options: Options<P>) -> ExitCode {
     match options.run().await {
         Ok(()) | Err(Failure::StdoutClosed) => ExitCode::SUCCESS,
         Err(Failure::Silent(code)) => ExitCode::from(code),
-        Err(Failure::Said { code, message }) => {
+        Err(Failure::Said { code, message, .. }) => {
             output::print_to_stderr(&format!("Error: {message}"));
             ExitCode::from(code)
         }

@@ -29,21 +29,39 @@ pub(crate) async fn fetch(
     let mut answer = client.ask(Idempotency::Idempotent, ask).await;
     // During an upgrade, another endpoint may have the reports.
     for _ in 1..client.endpoints().len() {
-        if answer
-            .as_ref()
-            .is_err_and(|failure| failure.message().ends_with(NO_REPORTS))
-        {
-            client.leave(&Status::unimplemented(NO_REPORTS));
+        if answer.as_ref().is_err_and(is_unsupported) {
+            client.leave(&unsupported());
             answer = client.ask(Idempotency::Idempotent, ask).await;
         }
     }
-    // The reason is a sentence of ours, which needs no code in front of it.
-    let plain = |text: &str| {
-        text.split_once("desc = quorate: ")
-            .map_or(text, |(_, rest)| rest)
-            .to_owned()
-    };
-    answer.map_err(|failure| failure.within(plain))
+    answer.map_err(without_code)
+}
+
+/// The error for a server that does not implement these calls.
+fn unsupported() -> Status {
+    Status::with_details(
+        Code::Unimplemented,
+        NO_REPORTS,
+        Bytes::from_static(UNSUPPORTED_TAG),
+    )
+}
+
+fn is_unsupported(failure: &Failure) -> bool {
+    failure
+        .status()
+        .is_some_and(|status| status.details() == UNSUPPORTED_TAG)
+}
+
+/// Shows Quorate's own errors without the gRPC code. Timeouts keep etcdctl's text.
+fn without_code(failure: Failure) -> Failure {
+    let status = failure
+        .status()
+        .filter(|status| status.code() != Code::DeadlineExceeded);
+    let reason = status.and_then(|status| status.message().strip_prefix(OWN_ERROR_PREFIX));
+    match reason.map(str::to_owned) {
+        Some(reason) => failure.within(|_| reason),
+        None => failure,
+    }
 }
 
 /// One call.
@@ -106,7 +124,7 @@ impl<'a> Call<'a> {
         if !response.headers().contains_key(FROM_CTL)
             && response.status() != http::StatusCode::TOO_MANY_REQUESTS
         {
-            return Err(Status::unimplemented(NO_REPORTS));
+            return Err(unsupported());
         }
         let is_success = response.status().is_success();
         let response = response.map(Body::new);
@@ -144,5 +162,27 @@ fn broken(error: tonic::transport::Error) -> Status {
 
 /// The header that tells a member that no browser makes the call.
 const FROM_CTL: &str = "quorate-ctl";
+/// Starts each status message that is not etcd's. It is part of the protocol and must not be reworded.
+const OWN_ERROR_PREFIX: &str = "quorate: ";
+/// The status details that distinguish [`unsupported`] from an `Unimplemented` error that a member returns.
+const UNSUPPORTED_TAG: &[u8] = b"unsupported";
 const NO_REPORTS: &str = "quorate: this server has no reports: it is etcd, or an earlier release of Quorate";
 const MAX_BYTES: usize = 64 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_without_reports_is_skipped() {
+        assert!(is_unsupported(&unsupported().into()));
+        assert!(!is_unsupported(&Status::unimplemented("other").into()));
+    }
+
+    #[test]
+    fn only_our_own_errors_lose_their_code() {
+        let shown = |message| without_code(Status::internal(message).into()).to_string();
+        assert_eq!(shown("quorate: reason"), "reason");
+        assert_eq!(shown("reason"), "rpc error: code = Internal desc = reason");
+    }
+}

@@ -14,6 +14,9 @@ export const session = {
   local: null,
 };
 
+/** The states of a watch, with their labels. */
+export const WATCH_STATE = { live: "Live", reconnecting: "Reconnecting" };
+
 export const sleep = (millis) => new Promise((resolve) => setTimeout(resolve, millis));
 
 /** True if a new login would cure the error. */
@@ -71,7 +74,7 @@ export async function transact(txn, conflict) {
 /**
  * Watches keys until `signal` aborts. After a broken connection it goes on with the next event.
  * A hidden tab holds no connection, because a browser allows only six to a server.
- * `onState` gets "Live" or "Reconnecting". `onCaughtUp` is called when all past events have been delivered.
+ * `onState` gets a `WATCH_STATE`. `onCaughtUp` is called when all past events have been delivered.
  */
 export async function watch(request, signal, onEvents, { onState = () => {}, onCaughtUp } = {}) {
   const position = { revision: request.start_revision, delivered: 0 };
@@ -91,7 +94,7 @@ export async function watch(request, signal, onEvents, { onState = () => {}, onC
       attempt.abort();
     }
     if (signal.aborted) return;
-    onState("Reconnecting");
+    onState(WATCH_STATE.reconnecting);
     await sleep(1000);
   }
 }
@@ -119,7 +122,7 @@ async function follow(request, position, signal, { onEvents, onState, onCaughtUp
       const reason = compacted ? `The history before revision ${compacted} was compacted.` : result.cancel_reason;
       throw Object.assign(failure({ message: reason ?? "The watch was canceled." }), { isFinal: true, compacted });
     }
-    onState("Live");
+    onState(WATCH_STATE.live);
     if (!result.created && !result.events) onCaughtUp?.();
     const events = (result.events ?? [])
       .filter(() => repeated-- <= 0)

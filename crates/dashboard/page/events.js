@@ -22,6 +22,9 @@ const EVENTS = feed(
   }),
 );
 
+/** Marks the `detail` of an event that ends a problem. It is part of the protocol and must not be reworded. */
+const ENDED_SUFFIX = " ended";
+
 export const useEvents = (members) => useFeed(EVENTS, members).reports;
 
 /** One line from the reports of several members, the newest first. What several have seen appears once. */
@@ -47,7 +50,7 @@ export function Events({ reports }) {
   const now = Date.now() / 1000;
   const events = mergeEvents(reports).filter(({ time }) => time > now - SPANS[span]);
   const length = Math.max(60, now - (events.at(-1)?.time ?? now));
-  const tone = ({ kind, detail }) => (detail.endsWith(" ended") ? "good" : (TONES[kind] ?? "unknown"));
+  const tone = ({ kind, detail }) => (detail.endsWith(ENDED_SUFFIX) ? "good" : (TONES[kind] ?? "unknown"));
   const mark = (event) =>
     html`<span class=${tone(event)} title="${when(event.time)} ${event.text}"
       style=${{ right: `${Math.max(0, (100 * (now - event.time)) / length)}%` }}></span>`;

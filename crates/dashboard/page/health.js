@@ -4,6 +4,9 @@ import { folderOf, fromText, shellWord } from "./bytes.js";
 import { count } from "./format.js";
 
 const LEVELS = { well: "good", unknown: "unknown", degraded: "warn", failing: "bad" };
+// These two strings are part of the protocol and must not be reworded: members of every release send them.
+const CAUSE_SEPARATOR = ": ";
+const SET_ASIDE = "set-aside";
 const CLIENT_TROUBLES = { watcher: "a watcher does not keep up", flood: "one client causes most of the load" };
 
 /**
@@ -125,7 +128,7 @@ function advise({ member: id, cause, text, advice }, status, lacksMajority) {
 
 function aboutAlarm(alarms, view) {
   const [{ kind, member, source, isForDisk }, ...same] = alarms;
-  const cause = (text) => text.slice(text.lastIndexOf(": "));
+  const cause = (text) => text.slice(text.lastIndexOf(CAUSE_SEPARATOR));
   const others = same.map((alarm) => {
     const name = view.members.find(({ id }) => id === alarm.member)?.name;
     return name && cause(alarm.source) === cause(source) ? name : alarm.source;
@@ -167,7 +170,7 @@ function freeing({ historyBytes = 0, bytes }) {
 }
 
 /** A compaction does not help a member whose old data is in the way. */
-const isAboutKeys = ({ cause, text }) => cause === "space_low" && !text.includes("set-aside");
+const isAboutKeys = ({ cause, text }) => cause === "space_low" && !text.includes(SET_ASIDE);
 
 /** False without the member's report, because advice to discard history needs evidence. */
 const doKeysFillDisk = (member, status) => healthOf(member, status)?.disk?.isDataNegligible === false;

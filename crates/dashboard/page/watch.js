@@ -1,7 +1,7 @@
 // Recent and live changes under a prefix, grouped by revision. Deleted keys are found here.
 
 import { OwnPermissions } from "./access.js";
-import { timesOf, watch } from "./api.js";
+import { timesOf, watch, WATCH_STATE } from "./api.js";
 import { fromText, prefixRange, printable } from "./bytes.js";
 import { KEPT_REVISIONS, collect, oldestRevision, searchBackward } from "./changes.js";
 import { clock, count } from "./format.js";
@@ -46,7 +46,7 @@ export function Watch({ query, status }) {
   const label = error ? "Stopped" : paused ? "Paused" : state;
   return html`<div class="row">
       <h1>Watch</h1>
-      <span class="grow dot ${label === "Live" ? "good" : "warn"}">${label}</span>
+      <span class="grow dot ${label === WATCH_STATE.live ? "good" : "warn"}">${label}</span>
       <button onClick=${() => setPaused(!paused)}>${paused ? "Resume" : "Pause"}</button>
     </div>
     <${Form} class="row" action=${(fields) => filter({ prefix: fromText(fields.prefix) })}>

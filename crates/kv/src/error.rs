@@ -5,6 +5,10 @@ use thiserror::Error;
 
 use crate::{LeaseId, Revision};
 
+/// The message of [`Error::StaleFollower`]. It is part of the protocol and must not be reworded: `quorate ctl follow`,
+/// including released versions, recognizes the error by this suffix of the gRPC status message.
+const STALE_FOLLOWER: &str = "the follower's request is out of date";
+
 /// The reason why a request was refused. A refused request has changed nothing, unless its variant says so.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -49,7 +53,7 @@ pub enum Error {
     #[error("this cluster is a read-only copy of another: write there, or see `quorate ctl follow status`")]
     Closed,
     /// A follower's request was made for another epoch or revision.
-    #[error("the follower's request is out of date")]
+    #[error("{STALE_FOLLOWER}")]
     StaleFollower,
     /// The members' data differ: see [`crate::AlarmKind::Corrupt`].
     #[error("corrupt cluster")]

@@ -231,6 +231,19 @@ impl StartError {
         Self::config("the backup", problem)
     }
 
+    /// True for the errors whose message starts with the path of the data directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn names_directory(&self) -> bool {
+        match self {
+            Self::Storage(error) => error.names_directory(),
+            Self::State { .. } => true,
+            Self::Config { .. } | Self::Core(_) | Self::Listen { .. } | Self::Tls(_) | Self::System(_) => {
+                false
+            }
+        }
+    }
+
     /// The damage that keeps the node from starting, if that is the reason.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {

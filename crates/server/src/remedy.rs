@@ -13,8 +13,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate::Stopped;
+use quorate::machine::ApplyError;
 use quorate::storage::Remedy;
+use quorate::{EntryId, Stopped};
 use quorate_backup::{Entries, Losses, OfflineState, Remains};
 use quorate_kv::Member;
 
@@ -79,14 +80,41 @@ impl StartError {
 /// The way to replace a member of a cluster that manages its members.
 pub(crate) const START_EMPTY: &str = "move its data away, and start it with an empty directory";
 
+/// A committed command that could not be applied because the keyspace's storage failed.
+#[derive(Debug)]
+pub(crate) struct StorageFailure {
+    pub(crate) entry: EntryId,
+    pub(crate) error: quorate_kv::Error,
+}
+
+impl StorageFailure {
+    /// The error that the state machine returns to the replica.
+    pub(crate) fn with_general_advice(&self) -> ApplyError {
+        let ApplyError(problem) = self.without_advice();
+        ApplyError(format!(
+            "{problem}; start this member again while the others run, or replace it"
+        ))
+    }
+
+    fn without_advice(&self) -> ApplyError {
+        ApplyError(format!("entry {}: {}", self.entry, self.error))
+    }
+
+    /// The replica's stop reason without the general advice. `None` if a different failure stopped the replica first.
+    fn problem_in(&self, stopped: &Stopped) -> Option<String> {
+        let Stopped::Failed(reason) = stopped else {
+            return None;
+        };
+        // `Stopped` carries only a string, so look for the exact error that was returned, whatever its wording.
+        let (context, _) = reason.split_once(&self.with_general_advice().to_string())?;
+        Some(format!("{context}{}", self.without_advice()))
+    }
+}
+
 /// The reason why a member has stopped, with repair instructions if a command needs a value that is lost.
 pub(crate) async fn last_words(stopped: Stopped, node: &Node) -> Stopped {
-    // The replica hands on only the text of a machine's error.
-    let lost_value = quorate_kv::Error::StorageFailed(Default::default()).to_string();
-    let Stopped::Failed(why) = &stopped else {
-        return stopped;
-    };
-    let Some((problem, _advice)) = why.rsplit_once("; ").filter(|_| why.contains(&lost_value)) else {
+    let failure = node.shared().storage_failure.get();
+    let Some(problem) = failure.and_then(|failure| failure.problem_in(&stopped)) else {
         return stopped;
     };
     if node.is_managed && node.raft().configuration.members().len() > 1 {
@@ -336,5 +364,21 @@ mod tests {
             text.contains("--endpoints URL,") && !text.contains("snapshot restore"),
             "nothing proves that there are no others: {text}"
         );
+    }
+
+    #[test]
+    fn advice_is_replaced_only_if_the_storage_failure_stopped_the_replica() {
+        let failure = StorageFailure {
+            entry: EntryId::ZERO,
+            error: quorate_kv::Error::StorageFailed("a; b".to_owned()),
+        };
+        let stopped = Stopped::Failed(format!("/data: {}", failure.with_general_advice()).into());
+        let expected = format!("/data: {}", failure.without_advice());
+        assert_eq!(failure.problem_in(&stopped), Some(expected));
+        assert_eq!(
+            failure.problem_in(&Stopped::Failed("disk full; free space".into())),
+            None
+        );
+        assert_eq!(failure.problem_in(&Stopped::Shutdown), None);
     }
 }

@@ -1,6 +1,6 @@
 //! One member of a cluster: its start, its stop and its addresses.
 
-mod health;
+pub(crate) mod health;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

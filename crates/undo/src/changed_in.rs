@@ -26,8 +26,10 @@ impl<S: Scan> ChangedIn<S> {
             )));
         }
         // This reports a future or compacted revision by its number.
-        Target::Revision(revision).resolve(store, selection).await?;
-        Target::Revision(revision - 1).resolve(store, selection).await?;
+        Target::Revision(revision).resolve(store, selection, None).await?;
+        Target::Revision(revision - 1)
+            .resolve(store, selection, None)
+            .await?;
         let keys_at = |revision| RangeRequest {
             revision,
             keys_only: true,

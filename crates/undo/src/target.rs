@@ -28,17 +28,23 @@ pub struct Revisions {
 }
 
 impl Target {
-    /// Finds the revisions.
+    /// Finds the revisions. Errors that recommend a backup name `backup_flag`, the caller's flag for reading one.
     ///
     /// # Errors
     /// If the history does not have the target.
-    pub async fn resolve(self, store: &impl Store, selection: &Selection) -> Result<Revisions, Status> {
+    pub async fn resolve(
+        self,
+        store: &impl Store,
+        selection: &Selection,
+        backup_flag: Option<&str>,
+    ) -> Result<Revisions, Status> {
+        let flag_hint = backup_flag.map(|flag| format!(" ({flag})")).unwrap_or_default();
         let key = selection.range().key;
         let current = selection.current_revision(store).await?;
         let target = match (self, selection) {
             (Target::Revision(target), _) => target,
             (Target::BeforeDeletion, Selection::Namespace(name)) => {
-                before_deletion(store, name, current).await?
+                before_deletion(store, name, current, &flag_hint).await?
             }
             (Target::BeforeDeletion, _) => {
                 return Err(Status::invalid_argument(
@@ -54,7 +60,7 @@ impl Target {
         match oldest(store, &key, target, current).await? {
             oldest if oldest == target => Ok(Revisions { target, current }),
             oldest => Err(Status::out_of_range(format!(
-                "revision {target} was compacted: the history begins at {oldest}; only a backup has older values{}",
+                "revision {target} was compacted: the history begins at {oldest}; only a backup{flag_hint} has older values{}",
                 note_on_kubernetes(selection)
             ))),
         }
@@ -94,7 +100,12 @@ fn note_on_kubernetes(selection: &Selection) -> String {
 ///
 /// A read cannot ask for a key's last version. So this looks back in steps of a twentieth of the distance, which finds
 /// every namespace that lived for as long, and then bisects.
-async fn before_deletion(store: &impl Store, name: &str, current: i64) -> Result<i64, Status> {
+async fn before_deletion(
+    store: &impl Store,
+    name: &str,
+    current: i64,
+    flag_hint: &str,
+) -> Result<i64, Status> {
     let key = Bytes::from(namespace_key(name));
     if is_alive(store, &key, current).await? {
         return Err(Status::failed_precondition(format!(
@@ -107,7 +118,7 @@ async fn before_deletion(store: &impl Store, name: &str, current: i64) -> Result
         if alive == oldest {
             return Err(Status::not_found(format!(
                 "no namespace {name} was found in the history, which begins at revision {oldest}: check the name, or \
-                 give a revision at which it existed. {KUBERNETES_COMPACTS} Only a backup has older objects"
+                 give a revision at which it existed. {KUBERNETES_COMPACTS} Only a backup{flag_hint} has older objects"
             )));
         }
         (gone, alive) = (alive, (alive - 1 - (current - alive) / 20).max(oldest));

@@ -44,7 +44,8 @@ impl Outcome {
 
 impl Undo {
     /// Writes the changes of a preview: first the ordinary keys, then the objects. `progress` gets the number of
-    /// written keys from time to time.
+    /// written keys from time to time. Errors that recommend a new preview name `target_flag`, the caller's flag for
+    /// the target revision.
     ///
     /// # Errors
     /// If a write fails. The message says how much was written before, and how to go on.
@@ -53,6 +54,7 @@ impl Undo {
         store: &impl Store,
         plan: Plan,
         conflicts: Conflicts,
+        target_flag: Option<&str>,
         progress: impl FnMut(usize),
     ) -> Result<Outcome, Status> {
         let (total, outcome) = (plan.counts.total(), Outcome::default());
@@ -60,6 +62,7 @@ impl Undo {
             undo: self,
             store,
             conflicts,
+            new_preview: self.new_preview(target_flag),
             progress,
             outcome,
         };
@@ -78,12 +81,24 @@ impl Undo {
             ),
         ))
     }
+
+    /// The phrase with which an error recommends another preview. It includes the target revision if the caller has a
+    /// flag for it, because the revision before a namespace's deletion is no longer found once the namespace is back.
+    #[must_use]
+    pub fn new_preview(&self, target_flag: Option<&str>) -> String {
+        match target_flag {
+            Some(flag) => format!("a new preview with {flag} {}", self.revisions.target),
+            None => "a new preview".to_owned(),
+        }
+    }
 }
 
 struct Writer<'a, S, P> {
     undo: &'a Undo,
     store: &'a S,
     conflicts: Conflicts,
+    /// See [`Undo::new_preview`].
+    new_preview: String,
     progress: P,
     outcome: Outcome,
 }
@@ -123,11 +138,12 @@ impl<S: Store, P: FnMut(usize)> Writer<'_, S, P> {
             return Ok(());
         }
         let response = self.store.txn(self.transaction(changes)).await;
-        let response = response.map_err(|status| with_advice(&status))?;
+        let response = response.map_err(|status| with_advice(&status, &self.new_preview))?;
         if !response.succeeded {
-            return Err(Status::aborted(
-                "keys have changed since the preview, so nothing was written in this transaction: look at a new preview",
-            ));
+            return Err(Status::aborted(format!(
+                "keys have changed since the preview, so nothing was written in this transaction: look at {}",
+                self.new_preview
+            )));
         }
         self.outcome.note(changes.len(), &response);
         (self.progress)(self.outcome.written);
@@ -155,7 +171,7 @@ impl<S: Store, P: FnMut(usize)> Writer<'_, S, P> {
             }
         }
         (self.progress)(self.outcome.written);
-        failure.map_or(Ok(()), |status| Err(with_advice(&status)))
+        failure.map_or(Ok(()), |status| Err(with_advice(&status, &self.new_preview)))
     }
 
     fn transaction(&self, changes: &[Change]) -> TxnRequest {
@@ -173,7 +189,7 @@ fn is_as_planned(change: &Change, response: &TxnResponse) -> bool {
     matches!(read, Some(Response::ResponseRange(range)) if is_same(range.kvs.first(), change.then.as_ref()))
 }
 
-fn with_advice(status: &Status) -> Status {
+fn with_advice(status: &Status, new_preview: &str) -> Status {
     let reason = status.message();
     let is = |error: EtcdError| reason == error.message();
     let advice = if is(EtcdError::TooManyOps) {
@@ -185,10 +201,21 @@ fn with_advice(status: &Status) -> Status {
     } else if is(EtcdError::PermissionDenied) {
         "an undo needs the right to write its keys"
     } else {
-        "the transaction may have been written; a new preview shows the changes that are left"
+        &format!("the transaction may have been written; {new_preview} shows the changes that are left")
     };
     reword(status, format!("{reason}: {advice}"))
 }
 
 /// The number of objects whose writes are under way together.
 const AT_ONCE: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_recommends_the_callers_preview() {
+        let status = with_advice(&Status::unavailable("reset"), "PREVIEW");
+        assert!(status.message().contains("PREVIEW"), "{status}");
+    }
+}

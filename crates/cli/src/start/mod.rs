@@ -121,7 +121,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     warn_of_unread_variables();
     let (members_file, further) = (options.cluster.members_file.clone(), options.start_options()?);
     let config = options.into_config()?;
-    let (name, data_dir) = (config.name.clone(), config.data_dir.clone());
+    let name = config.name.clone();
     let managed = members_file.map(|file| ManagedServer::new(config.clone(), further.clone(), file));
     let managed = managed.transpose()?;
     log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
@@ -136,7 +136,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 never = supervisor.keep_alive(|| managed.waiting()) => match never {},
             },
         };
-        let server = started.map_err(|error| with_flag(error, &data_dir))?;
+        let server = started.map_err(with_flag)?;
         let reason = tokio::select! {
             never = announce(&server, &name, &supervisor) => match never {},
             () = &mut stop => None,
@@ -203,12 +203,11 @@ async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier) -> 
 }
 
 /// The error of a start. If it is about the data directory as a whole, it names the flag.
-fn with_flag(error: StartError, data_dir: &Path) -> anyhow::Error {
-    let text = error.to_string();
-    let is_of_replica = matches!(error, StartError::Replica(_));
-    match is_of_replica && text.starts_with(&data_dir.display().to_string()) {
-        true => anyhow!("--data-dir {text}"),
-        false => error.into(),
+fn with_flag(error: StartError) -> anyhow::Error {
+    if matches!(&error, StartError::Replica(cause) if cause.names_directory()) {
+        anyhow!("--data-dir {error}")
+    } else {
+        error.into()
     }
 }
 

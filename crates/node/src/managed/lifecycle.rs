@@ -23,8 +23,8 @@ use quorate_raft::{Index, NodeId, Status, Target};
 use super::old_data::{Examination, OldData, superseded};
 use super::recovery::{RecoveryWatch, Stage};
 use super::{
-    Action, Answers, Assignment, Backup, Directory, JoinDecision, Joiner, PriorData, ProcessStatus,
-    Reconciler, Recovery, Wait, Wanted,
+    Action, Answers, Assignment, Backup, Directory, GiveUpReason, JoinDecision, Joiner, PriorData,
+    ProcessStatus, Reconciler, Recovery, Wait, Wanted,
 };
 use crate::codec::frame::ClusterId;
 use crate::health::Finding;
@@ -144,6 +144,21 @@ pub enum Stop {
     Failed,
 }
 
+/// The condition that keeps a member from starting its node.
+#[derive(Clone, Copy, Debug)]
+pub enum Blocker<'a> {
+    /// The disk is too full.
+    DiskSpace(&'a StorageError),
+    /// The survivor at this address has bootstrapped a new cluster to replace this one.
+    Recovered(ClusterId, &'a str),
+    /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
+    RecoveryLine(&'a Recovery),
+    /// A restore into the data directory has not finished.
+    Restore,
+    /// The member has no usable data, and cannot join or bootstrap a cluster yet.
+    Joining(PriorData, &'a Wait),
+}
+
 /// The result of a running member's round.
 #[derive(Debug, Default)]
 pub struct Actions {
@@ -151,6 +166,8 @@ pub struct Actions {
     pub change: Option<Target>,
     /// The reason to stop the node.
     pub stop: Option<&'static str>,
+    /// Set together with `stop` if the member gives up its member ID.
+    pub give_up: Option<GiveUpReason>,
     /// The advice for the log, if the cluster has lost its majority.
     pub halted: Option<String>,
     /// The findings for health.
@@ -341,40 +358,54 @@ impl Lifecycle {
         self.applying()?.wait.as_ref()
     }
 
+    /// The reason why no node starts.
+    #[must_use]
+    pub fn blocker<'a>(&'a self, wanted: &'a Wanted) -> Option<Blocker<'a>> {
+        if let State::AwaitingSpace { error, .. } = &self.state {
+            return Some(Blocker::DiskSpace(error));
+        }
+        if let State::Held(cluster) = self.state {
+            if let Some(address) = self.recovery.survivor_of(cluster) {
+                return Some(Blocker::Recovered(cluster, address));
+            }
+            if let Some(line) = wanted.recovery() {
+                return Some(Blocker::RecoveryLine(line));
+            }
+        }
+        if self.directory.is_being_restored() {
+            return Some(Blocker::Restore);
+        }
+        Some(Blocker::Joining(self.applying()?.found, self.wait()?))
+    }
+
     /// The sentence that says why no node starts, and what to do.
     #[must_use]
     pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
         let name = &self.name;
-        if let State::AwaitingSpace { error, .. } = &self.state {
-            return Some(format!("member {name:?} is waiting for disk space: {error}"));
-        }
-        if let State::Held(cluster) = self.state
-            && let Some(address) = self.recovery.survivor_of(cluster)
-        {
-            return Some(format!(
+        Some(match self.blocker(wanted)? {
+            Blocker::DiskSpace(error) => format!("member {name:?} is waiting for disk space: {error}"),
+            Blocker::Recovered(cluster, address) => format!(
                 "{name} waits, because the member at {address} was named as the survivor of the cluster {cluster}, and has \
                  begun a new one. Each cluster may have acknowledged writes that the other lacks, so delete no directory. To \
                  join the new one, stop {name}, move its directory away, and start it again. To go on with the old one, stop \
                  the new one, move its directories away, and restart {name}"
-            ));
-        }
-        if let (State::Held(_), Some(line)) = (&self.state, wanted.recovery()) {
-            return Some(format!(
+            ),
+            Blocker::RecoveryLine(line) => format!(
                 "{name} waits, because its list has the line `{line}`, and {0} may have begun a new cluster: start {0}. \
                  Only if {0} has not done so, or has lost its data, delete the line",
                 line.survivor
-            ));
-        }
-        if self.directory.is_being_restored() {
-            return Some(format!(
+            ),
+            Blocker::Restore => format!(
                 "{name} waits for the restore into its directory; if that was interrupted, repeat it, or delete the folder `unfinished-restore` and restart"
-            ));
-        }
-        let data = match self.applying()?.found {
-            PriorData::Nothing | PriorData::Declared => "no data",
-            PriorData::Unknown | PriorData::Cluster(_) => "damaged or outdated data",
-        };
-        Some(format!("{name} has {data}, and waits: {}", self.wait()?))
+            ),
+            Blocker::Joining(found, wait) => {
+                let data = match found {
+                    PriorData::Nothing | PriorData::Declared => "no data",
+                    PriorData::Unknown | PriorData::Cluster(_) => "damaged or outdated data",
+                };
+                format!("{name} has {data}, and waits: {wait}")
+            }
+        })
     }
 
     /// Ends a recovery or a restore, which can take minutes. If it `is_made`, and the answers of the
@@ -497,7 +528,10 @@ impl Lifecycle {
             None => {}
             Some(Action::Change(target)) => actions.change = Some(target),
             Some(Action::Halted) => actions.halted = Some(running.reconciler.advice(status, wanted, answers)),
-            Some(Action::GiveUp(reason)) => actions.stop = Some(self.stop(UnusableData::Outdated, reason)),
+            Some(Action::GiveUp(reason)) => {
+                actions.give_up = Some(reason);
+                actions.stop = Some(self.stop(UnusableData::Outdated, reason.message()));
+            }
             Some(Action::Abandon) => actions.stop = Some(self.abandon(status)),
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);

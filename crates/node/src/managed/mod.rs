@@ -36,11 +36,11 @@ use std::time::Duration;
 
 pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
-pub use lifecycle::{Actions, Inputs, Lifecycle, Next, Stop};
+pub use lifecycle::{Actions, Blocker, Inputs, Lifecycle, Next, Stop};
 pub use manual::ListConflict;
 pub use old_data::{Examination, is_whole};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};
-pub use reconciler::{Action, Reconciler};
+pub use reconciler::{Action, GiveUpReason, Reconciler};
 pub use wanted::{Recovery, Wanted, WantedError, WantedMember};
 
 /// The pause between two rounds of questions.

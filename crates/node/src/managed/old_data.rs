@@ -301,6 +301,8 @@ fn has_caught_up(status: &Status) -> bool {
         && status.configuration.is_voter(status.id)
 }
 
+/// The directory name `set-aside` in this text is part of the protocol and must not be reworded: dashboards, including
+/// released ones, use it to distinguish this finding from the other [`Cause::SpaceLow`] findings.
 const IN_THE_WAY: &str = "may have no room for a new copy beside its old data in `set-aside`, which it keeps because fewer than two \
                           other members have the data: give it more space, or move that folder to another disk";
 const HUNG: &str =
@@ -311,3 +313,13 @@ const QUIET_ROUNDS: u32 = 12;
 const HUNG_ROUNDS: u32 = 120;
 /// The bytes of records that are read in one round.
 const READ_BYTES: usize = 16 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_space_finding_names_the_directory_that_dashboards_look_for() {
+        assert!(IN_THE_WAY.contains(identity::SET_ASIDE));
+    }
+}

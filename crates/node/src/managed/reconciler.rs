@@ -40,13 +40,31 @@ pub struct Reconciler {
     joined_at: Index,
 }
 
+/// The reason why a member gives up its member ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GiveUpReason {
+    /// Peers report a membership that no longer includes this member.
+    Removed,
+    /// The survivor has bootstrapped a new cluster.
+    Recovered,
+}
+
+impl GiveUpReason {
+    pub(super) fn message(self) -> &'static str {
+        match self {
+            Self::Removed => "the cluster has replaced or removed it",
+            Self::Recovered => "the survivor has begun a new cluster",
+        }
+    }
+}
+
 /// What a member does after a round of questions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Change to these members, on the condition that the present ones are still those of the status.
     Change(Target),
-    /// Stop, and go on as a joiner that has old data. The text is the reason.
-    GiveUp(&'static str),
+    /// Stop, and go on as a joiner that has old data.
+    GiveUp(GiveUpReason),
     /// Stop, delete the directory, and go on as a joiner. The log is empty, and no leader will ever fill it.
     Abandon,
     /// Tell the operator that the members that answer can elect no leader, and how to name a survivor.
@@ -330,13 +348,13 @@ impl Reconciler {
         // A lagging peer has not heard of a new member yet, which does not mean that it was removed.
         let informed = peers.clone().filter(|peer| peer.commit_index >= self.joined_at);
         if is_left_out(status, informed) {
-            return Some(Action::GiveUp("the cluster has replaced or removed it"));
+            return Some(Action::GiveUp(GiveUpReason::Removed));
         }
         if peers.clone().any(|peer| peer.has_leader) {
             return None;
         }
         if has_survivor_begun(cluster, wanted, answers) {
-            return Some(Action::GiveUp("the survivor has begun a new cluster"));
+            return Some(Action::GiveUp(GiveUpReason::Recovered));
         }
         let is_there = |node| node == status.id || peers.clone().any(|peer| peer.node == node);
         if status.last.index == Index::ZERO {

@@ -74,7 +74,7 @@ impl StorageError {
             Self::Starts { directory, problem } => (directory, problem, "STARTS", STARTS_COST),
             _ => return None,
         };
-        (!is_newer(problem)).then(|| Damage {
+        Some(Damage {
             problem: format!("{directory}/{name} is not usable: {problem}"),
             remedy: Remedy::DeleteFile { name, cost },
         })
@@ -83,12 +83,12 @@ impl StorageError {
     /// Damage to anything else, as text.
     fn damaged(&self) -> Option<String> {
         match self {
-            Self::Identity { directory, problem } if !is_newer(problem) => {
+            Self::Identity { directory, problem } => {
                 Some(format!("{directory}/IDENTITY is not usable: {problem}"))
             }
             // Not a spare file: without it the node would count its starts anew, and its peers would take its
             // directory for an older copy.
-            Self::Progress { directory, problem } if !is_newer(problem) => {
+            Self::Progress { directory, problem } => {
                 Some(format!("{directory}/PROGRESS is not usable: {problem}"))
             }
             Self::Recovery { directory, source } => Some(format!("{directory}: {source}")),
@@ -125,10 +125,9 @@ impl StorageError {
             | Self::Overwritten
             | Self::EtcdData { .. }
             | Self::NotADirectory { .. }
-            | Self::Identity { .. }
+            | Self::NewerFormat { .. }
             | Self::Peers { .. }
             | Self::Starts { .. }
-            | Self::Progress { .. }
             | Self::TooManyPeers { .. }
             | Self::Open(_)
             | Self::Wal(_)
@@ -150,14 +149,6 @@ impl StorageError {
     }
 }
 
-/// The remedy for a file with this problem. Empty if the problem itself names the remedy.
-pub(super) fn advice(problem: &str, remedy: &str) -> String {
-    match is_newer(problem) {
-        true => String::new(),
-        false => format!("; {remedy}"),
-    }
-}
-
 /// The remedy for a damaged segment that no other member can send.
 pub(super) fn segment_advice(error: &quorate_segments::OpenError) -> &'static str {
     match matches!(error, quorate_segments::OpenError::Damaged { .. }) {
@@ -166,13 +157,6 @@ pub(super) fn segment_advice(error: &quorate_segments::OpenError) -> &'static st
     }
 }
 
-/// True if a newer program wrote the file.
-fn is_newer(problem: &str) -> bool {
-    problem.ends_with(NEWER)
-}
-
 const PEERS_COST: &str = "the member learns anew which directories its peers have";
 const STARTS_COST: &str =
     "the member learns anew how far its peers were, to notice older copies of their directories";
-/// The end of each problem that is caused by a file from a newer program.
-pub(super) const NEWER: &str = "use the version of the program that wrote it";

@@ -92,11 +92,7 @@ pub enum StorageError {
     },
     /// The file with the directory's identity cannot be used.
     #[error(
-        "{directory}/IDENTITY is not usable: {problem}{}",
-        damage::advice(
-            problem,
-            "restore it from a copy of this very directory, or replace the member by a new one"
-        )
+        "{directory}/IDENTITY is not usable: {problem}; restore it from a copy of this very directory, or replace the member by a new one"
     )]
     Identity {
         /// The directory.
@@ -106,8 +102,7 @@ pub enum StorageError {
     },
     /// The file with the peers' directories cannot be used.
     #[error(
-        "{directory}/PEERS is not usable: {problem}{}",
-        damage::advice(problem, "delete it: the node learns anew which directories its peers have")
+        "{directory}/PEERS is not usable: {problem}; delete it: the node learns anew which directories its peers have"
     )]
     Peers {
         /// The directory.
@@ -133,6 +128,16 @@ pub enum StorageError {
         /// The directory.
         directory: String,
         /// The problem.
+        problem: String,
+    },
+    /// A newer release wrote a metadata file in a format that this release cannot read. The file is not corrupt.
+    #[error("{directory}/{file} is not usable: {problem}")]
+    NewerFormat {
+        /// The data directory.
+        directory: String,
+        /// The file name.
+        file: &'static str,
+        /// The format versions and the remedy.
         problem: String,
     },
     /// The log lacks entries or a vote that the node is known to have had.
@@ -272,9 +277,22 @@ impl StorageError {
     /// Adds the data directory to an error that only names paths inside of it.
     #[must_use]
     pub fn within(self, directory: &str) -> Self {
+        if self.names_directory() || matches!(self, Self::Locked(_)) {
+            return self;
+        }
+        Self::In {
+            directory: directory.to_owned(),
+            advice: self.advice(),
+            source: Box::new(self),
+        }
+    }
+
+    /// True for the errors whose message starts with the path of the data directory.
+    #[must_use]
+    pub fn names_directory(&self) -> bool {
         match self {
-            Self::Locked(_)
-            | Self::Foreign { .. }
+            Self::Locked(error) => matches!(error, quorate_wal::LockError::Held { .. }),
+            Self::Foreign { .. }
             | Self::NotEmpty { .. }
             | Self::UnfinishedRestore { .. }
             | Self::NoSpaceToSetAside { .. }
@@ -289,7 +307,8 @@ impl StorageError {
             | Self::Outdated { .. }
             | Self::Recovery { .. }
             | Self::Directory { .. }
-            | Self::In { .. } => self,
+            | Self::NewerFormat { .. }
+            | Self::In { .. } => true,
             Self::Open(_)
             | Self::Wal(_)
             | Self::Read(_)
@@ -305,11 +324,7 @@ impl StorageError {
             | Self::Busy { .. }
             | Self::Overwritten
             | Self::Record { .. }
-            | Self::Io { .. } => Self::In {
-                directory: directory.to_owned(),
-                advice: self.advice(),
-                source: Box::new(self),
-            },
+            | Self::Io { .. } => false,
         }
     }
 

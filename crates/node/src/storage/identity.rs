@@ -20,6 +20,7 @@ use quorate_raft::NodeId;
 use quorate_wal::Disk;
 
 use super::watermark::Watermark;
+use super::whole_file::ParseError;
 use super::{StorageError, layout, refuse_data_store, whole_file};
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
@@ -48,10 +49,6 @@ pub(super) fn establish(
     directory: &str,
     expected: Identity,
 ) -> Result<Identity, StorageError> {
-    let damaged = |problem: String| StorageError::Identity {
-        directory: directory.to_owned(),
-        problem,
-    };
     let Some(text) = read(disk)? else {
         refuse_data_store(disk, directory)?;
         Watermark::remove(disk, |_| true)?;
@@ -59,7 +56,7 @@ pub(super) fn establish(
         write(disk, expected)?;
         return Ok(expected);
     };
-    let found = parse(&text).map_err(damaged)?;
+    let found = decode(&text).map_err(|error| unusable(error, directory))?;
     let mismatch = |what, expected: String, found: String| StorageError::Foreign {
         directory: directory.to_owned(),
         what,
@@ -132,11 +129,30 @@ fn format(identity: Identity) -> String {
 ///
 /// # Errors
 /// As [`parse`].
-pub fn parse_corrected(mut text: Vec<u8>) -> Result<Identity, String> {
+pub fn parse_corrected(text: Vec<u8>) -> Result<Identity, String> {
+    parse(&corrected(text))
+}
+
+/// As [`parse_corrected`], for the file in `directory`.
+///
+/// # Errors
+/// [`StorageError::Identity`] if the file is corrupt, or [`StorageError::NewerFormat`].
+pub fn parse_in(directory: &str, text: Vec<u8>) -> Result<Identity, StorageError> {
+    decode(&corrected(text)).map_err(|error| unusable(error, directory))
+}
+
+fn corrected(mut text: Vec<u8>) -> Vec<u8> {
     if let Some(bit) = whole_file::flipped_bit(&text) {
         bit.flip(&mut text);
     }
-    parse(&text)
+    text
+}
+
+fn unusable(error: ParseError, directory: &str) -> StorageError {
+    error.in_file(directory, FILE, |directory, problem| StorageError::Identity {
+        directory,
+        problem,
+    })
 }
 
 /// Reads the text of the file.
@@ -144,6 +160,10 @@ pub fn parse_corrected(mut text: Vec<u8>) -> Result<Identity, String> {
 /// # Errors
 /// If it is damaged, or of a newer version. The text says which of the two.
 pub fn parse(text: &[u8]) -> Result<Identity, String> {
+    decode(text).map_err(|error| error.to_string())
+}
+
+fn decode(text: &[u8]) -> Result<Identity, ParseError> {
     let mut lines = whole_file::unsealed(text, TITLE, FORMAT)?.into_iter();
     let identity = Identity {
         cluster: ClusterId(field(lines.next(), "cluster", |hex| {
@@ -156,7 +176,7 @@ pub fn parse(text: &[u8]) -> Result<Identity, String> {
     };
     // This compares every byte, the checksum included, and refuses anything behind it.
     if text != format(identity).as_bytes() {
-        return Err("its checksum does not match".to_owned());
+        return Err("its checksum does not match".into());
     }
     Ok(identity)
 }
@@ -178,3 +198,18 @@ pub const FILE: &str = "IDENTITY";
 pub const GUARD: &str = "GUARD";
 pub(crate) const TEMPORARY: &str = "IDENTITY.tmp";
 const MAX_BYTES: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_format_is_not_corruption() {
+        let newer = parse_in("data", format!("{TITLE}\nformat 99\n").into_bytes()).unwrap_err();
+        assert!(matches!(newer, StorageError::NewerFormat { file: FILE, .. }));
+        assert_eq!(newer.damage(), None);
+        assert!(newer.names_directory());
+        let corrupt = parse_in("data", b"garbage".to_vec()).unwrap_err();
+        assert!(corrupt.damage().is_some());
+    }
+}

@@ -41,9 +41,11 @@ impl KnownPeers {
     pub fn open(disk: Arc<dyn Disk>, directory: &str) -> Result<Self, StorageError> {
         let known = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
             None => BTreeMap::new(),
-            Some(text) => parse(&text).map_err(|problem| StorageError::Peers {
-                directory: directory.to_owned(),
-                problem,
+            Some(text) => parse(&text).map_err(|error| {
+                error.in_file(directory, FILE, |directory, problem| StorageError::Peers {
+                    directory,
+                    problem,
+                })
             })?,
         };
         let directory = directory.to_owned();
@@ -112,10 +114,10 @@ fn format(known: &BTreeMap<NodeId, Incarnation>) -> String {
     whole_file::sealed(lines)
 }
 
-fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Incarnation>, String> {
+fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Incarnation>, whole_file::ParseError> {
     let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
     let known: Option<_> = lines.into_iter().map(peer).collect();
-    known.ok_or_else(|| "a line of it is malformed".to_owned())
+    known.ok_or_else(|| "a line of it is malformed".into())
 }
 
 fn peer(line: &str) -> Option<(NodeId, Incarnation)> {

@@ -106,9 +106,11 @@ impl ProgressFile {
     ) -> Result<Self, StorageError> {
         let before = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
             None => Progress::default(),
-            Some(text) => parse(&text).map_err(|problem| StorageError::Progress {
-                directory: directory.to_owned(),
-                problem,
+            Some(text) => parse(&text).map_err(|error| {
+                error.in_file(directory, FILE, |directory, problem| StorageError::Progress {
+                    directory,
+                    problem,
+                })
             })?,
         };
         if let Some(reason) = before.outdated {
@@ -393,7 +395,7 @@ fn format(progress: &Progress) -> String {
     whole_file::sealed(lines)
 }
 
-fn parse(text: &[u8]) -> Result<Progress, String> {
+fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
     let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
     let numbers = |name: &'static str| -> Result<Vec<u64>, String> {
         let words = field(&lines, name).unwrap_or_default().split_whitespace();

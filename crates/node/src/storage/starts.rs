@@ -109,9 +109,11 @@ impl PeerStarts {
     pub fn open(disk: Arc<dyn Disk>, directory: &str) -> Result<Self, StorageError> {
         let known = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
             None => BTreeMap::new(),
-            Some(text) => parse(&text).map_err(|problem| StorageError::Starts {
-                directory: directory.to_owned(),
-                problem,
+            Some(text) => parse(&text).map_err(|error| {
+                error.in_file(directory, FILE, |directory, problem| StorageError::Starts {
+                    directory,
+                    problem,
+                })
             })?,
         };
         Ok(Self {
@@ -253,12 +255,12 @@ fn format(known: &BTreeMap<NodeId, Known>) -> String {
     whole_file::sealed(lines)
 }
 
-fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Known>, String> {
+fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Known>, whole_file::ParseError> {
     let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
     let peers = lines.iter().map(|line| peer(line));
     peers
         .collect::<Option<_>>()
-        .ok_or_else(|| "a line of it is malformed".to_owned())
+        .ok_or_else(|| "a line of it is malformed".into())
 }
 
 fn peer(line: &str) -> Option<(NodeId, Known)> {

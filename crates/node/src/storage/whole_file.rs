@@ -8,7 +8,6 @@ use quorate_wal::flipped::Bit;
 use quorate_wal::{Disk, OpenMode, is_unreadable};
 
 use super::StorageError;
-use super::damage::NEWER;
 
 /// Reads the first `most` bytes of a file. `None` if it does not exist. One that the disk cannot read is empty, and
 /// so counts as damaged.
@@ -69,16 +68,61 @@ pub(super) fn flipped_bit(text: &[u8]) -> Option<Bit> {
     in_last.map(|bit| bit.after(lines.len())).or_else(in_lines)
 }
 
+/// The reason why a file cannot be parsed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ParseError {
+    /// A newer release wrote the file. This is not corruption, so the file must not be deleted or set aside.
+    #[error(
+        "its format is {found}, this program's is {supported}; use the version of the program that wrote it"
+    )]
+    Newer { found: u32, supported: u32 },
+    #[error("{0}")]
+    Corrupt(String),
+}
+
+impl ParseError {
+    /// Converts to the error for `file` in `directory`. `corrupt` builds that file's corruption error from the directory
+    /// and the problem.
+    pub(super) fn in_file(
+        self,
+        directory: &str,
+        file: &'static str,
+        corrupt: fn(String, String) -> StorageError,
+    ) -> StorageError {
+        let directory = directory.to_owned();
+        match self {
+            Self::Newer { .. } => StorageError::NewerFormat {
+                directory,
+                file,
+                problem: self.to_string(),
+            },
+            Self::Corrupt(problem) => corrupt(directory, problem),
+        }
+    }
+}
+
+impl From<String> for ParseError {
+    fn from(problem: String) -> Self {
+        Self::Corrupt(problem)
+    }
+}
+
+impl From<&str> for ParseError {
+    fn from(problem: &str) -> Self {
+        Self::Corrupt(problem.to_owned())
+    }
+}
+
 /// Verifies a file, and returns the lines between the first two, which name its kind and format, and the checksum.
-pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<Vec<&'a str>, String> {
+pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<Vec<&'a str>, ParseError> {
     if text.is_empty() {
-        return Err("it is empty, or the disk cannot read it".to_owned());
+        return Err("it is empty, or the disk cannot read it".into());
     }
     let is_flipped = flipped_bit(text).is_some();
     let text = std::str::from_utf8(text).map_err(|_| "it is not text".to_owned())?;
     let mut lines: Vec<&str> = text.lines().collect();
     if lines.first() != Some(&title) {
-        return Err(format!("it does not begin with the line {title:?}"));
+        return Err(format!("it does not begin with the line {title:?}").into());
     }
     // The format comes before the checksum, because a newer version may have another checksum.
     let found = lines
@@ -87,15 +131,16 @@ pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<V
     match found {
         Some(found) if found == format || is_flipped => {}
         Some(found) if found > format => {
-            return Err(format!(
-                "its format is {found}, this program's is {format}; {NEWER}"
-            ));
+            return Err(ParseError::Newer {
+                found,
+                supported: format,
+            });
         }
-        Some(_) | None => return Err("its second line names no format".to_owned()),
+        Some(_) | None => return Err("its second line names no format".into()),
     }
     let body = text.rfind("crc32c ").map(|end| text[..end].to_owned());
     if body.map(sealed).as_deref() != Some(text) {
-        return Err("its checksum does not match".to_owned());
+        return Err("its checksum does not match".into());
     }
     lines.pop();
     Ok(lines.split_off(2))

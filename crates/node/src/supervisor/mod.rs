@@ -215,10 +215,10 @@ pub fn begin_checked_snapshot<M: Machine>(machine: &mut M) -> io::Result<M::Snap
     if let Some(supervisor) = machine.supervisor()
         && supervisor.take_read_back().is_some_and(|it| !it.passes())
     {
-        let troubles = supervisor.notices().troubles().join("; ");
-        return Err(io::Error::other(
-            troubles.replace(KEEPS_LOG, "the state in memory cannot be saved"),
-        ));
+        let troubles = supervisor
+            .notices()
+            .describe_troubles("the state in memory cannot be saved");
+        return Err(io::Error::other(troubles.join("; ")));
     }
     Ok(view)
 }
@@ -233,5 +233,4 @@ fn list(members: impl IntoIterator<Item = NodeId>) -> String {
 const QUICK_WORK: u64 = if cfg!(test) { 500 } else { 500_000 };
 /// The time for which the others wait for a member that hashes or encodes a large state.
 const LONGEST_PAUSE: Duration = Duration::from_secs(120);
-const KEEPS_LOG: &str = "keeps its whole log, because it can make no snapshot";
 const REPEAT_AFTER: Duration = Duration::from_millis(250);

@@ -173,12 +173,20 @@ impl Notices {
     /// member's name.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
+        self.describe_troubles("keeps its whole log, because it can make no snapshot")
+    }
+
+    /// As [`Self::troubles`]. `snapshot_consequence` introduces the cause of a failed snapshot.
+    pub(super) fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String> {
         let troubles = self.troubles.lock();
-        Vec::from_iter(
-            troubles
-                .range(..Trouble::NotCompared)
-                .map(|(_, text)| text.clone()),
-        )
+        let described = troubles.range(..Trouble::NotCompared).map(|(trouble, text)| {
+            if *trouble == Trouble::Snapshot {
+                format!("{snapshot_consequence}: {text}")
+            } else {
+                text.clone()
+            }
+        });
+        described.collect()
     }
 
     /// The part of the state that is not compared at present, in the same form.

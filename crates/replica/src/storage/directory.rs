@@ -35,9 +35,7 @@ pub fn owner(path: &Path) -> Result<Option<Identity>, StorageError> {
         false => Err(error),
     });
     match text {
-        Ok(text) => identity::parse_corrected(text)
-            .map(Some)
-            .map_err(|problem| StorageError::Identity { directory, problem }),
+        Ok(text) => identity::parse_in(&directory, text).map(Some),
         // A directory that this process may not read looks unused too, but may have an owner.
         Err(error) if !is_used(path) && error.kind() != io::ErrorKind::PermissionDenied => Ok(None),
         Err(error) => Err(failed(&directory, error)),

@@ -130,7 +130,10 @@ pub(crate) async fn source(node: &Node, alarm: &Alarm) -> Result<String, Status>
         (AlarmKind::NoSpace, Some(Resource::Disk)) => "its disk is almost full",
         (AlarmKind::NoSpace, None) => "it is short of space, or somebody raised the alarm by hand",
     };
-    Ok(format!("{}: {cause}", describe(node, alarm.member)))
+    Ok(format!(
+        "{}{CAUSE_SEPARATOR}{cause}",
+        describe(node, alarm.member)
+    ))
 }
 
 /// The name and id of the member that an alarm concerns. As in etcd, 0 stands for all members.
@@ -150,6 +153,9 @@ fn consequence(kind: AlarmKind) -> &'static str {
     }
 }
 
+/// Precedes the cause in an alarm's source. It is part of the protocol and must not be reworded: dashboards, including
+/// released ones, group alarms by the text after its last occurrence.
+const CAUSE_SEPARATOR: &str = ": ";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The time without contact after which the leader lifts a member's alarm.
 const GONE_AFTER: Duration = Duration::from_secs(10);

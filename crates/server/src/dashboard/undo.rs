@@ -25,7 +25,7 @@ impl Local {
             0 => Target::BeforeDeletion,
             revision => Target::Revision(revision),
         };
-        let revisions = target.resolve(&self, &selection).await?;
+        let revisions = target.resolve(&self, &selection, None).await?;
         let undo = self.undo(fields, selection, revisions)?;
         let (mut memory, mut changes) = (self.memory(), Vec::new());
         let plan = undo.preview(&self, |change| {
@@ -77,7 +77,7 @@ impl Local {
         }
         let writing = tokio::spawn(async move {
             let _until_written = memory;
-            undo.write(&self, plan, Conflicts::Keep, |_| {}).await
+            undo.write(&self, plan, Conflicts::Keep, None, |_| {}).await
         });
         let outcome = writing
             .await

@@ -5,8 +5,8 @@
 //!   serve clients, each behind a lock that is held for one call.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use crate::following::Following;
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
 pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, Query};
+use crate::remedy::StorageFailure;
 
 /// The state that the apply thread shares with the tasks that serve clients.
 pub(crate) struct Shared {
@@ -61,6 +62,8 @@ pub(crate) struct Shared {
     pub(crate) catch_ups: Arc<Notify>,
     /// Notified when compacted history must be removed.
     pub(crate) removals: Notify,
+    /// The storage failure that stopped the state machine, if any.
+    pub(crate) storage_failure: OnceLock<StorageFailure>,
     origin: Instant,
 }
 
@@ -89,6 +92,7 @@ impl Shared {
             following: Following::default(),
             catch_ups,
             removals: Notify::new(),
+            storage_failure: OnceLock::new(),
             origin: Instant::now(),
         }
     }
@@ -202,9 +206,11 @@ impl KvMachine {
         let heard = ReceivedAnnouncement::in_command(&proposal.command);
         let (applied, deferred) = apply(&mut self.keyspace, proposal);
         if let Err(error @ Error::StorageFailed(_)) = &applied.result {
-            return Err(ApplyError(format!(
-                "entry {id}: {error}; start this member again while the others run, or replace it"
-            )));
+            let failure = self.shared.storage_failure.get_or_init(|| StorageFailure {
+                entry: id,
+                error: error.clone(),
+            });
+            return Err(failure.with_general_advice());
         }
         self.applied = id;
         // After the command, because all members hash the state right behind it (ADR 0028).

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::NodeId;
 use quorate::health::{Cause, Effect, Finding};
-use quorate_kv::{Alarm, MemberId};
+use quorate_kv::{Alarm, AlarmKind, MemberId};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
@@ -80,6 +80,13 @@ fn of_alarm(alarm: &Alarm) -> Finding {
     Finding::new(member, Cause::Alarm, Effect::WritesStop, detail)
 }
 
+/// True if the finding reports a `NOSPACE` alarm. Alarm findings are always created locally, never received from peers.
+pub(crate) fn is_space_alarm(finding: &Finding) -> bool {
+    let member = MemberId(finding.member.map_or(0, |node| node.0));
+    let kind = AlarmKind::NoSpace;
+    *finding == of_alarm(&Alarm { member, kind })
+}
+
 /// The warning that the keys are close to a limit. A disk that other files fill has its own finding, because deleting
 /// keys and history would not help there.
 fn low_space(node: &Node) -> Option<Finding> {
@@ -98,3 +105,17 @@ fn low_space(node: &Node) -> Option<Finding> {
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const ALMOST_FULL_PERCENT: u128 = 80;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_alarms_are_distinguished_from_corruption_alarms() {
+        for member in [MemberId(0), MemberId(7)] {
+            let finding = |kind| of_alarm(&Alarm { member, kind });
+            assert!(is_space_alarm(&finding(AlarmKind::NoSpace)));
+            assert!(!is_space_alarm(&finding(AlarmKind::Corrupt)));
+        }
+    }
+}

@@ -89,20 +89,20 @@ impl Observer {
         let member = |id| (id, (node.name_of(id), configuration.is_voter(id)));
         let members: BTreeMap<_, _> = configuration.members().into_iter().map(member).collect();
         let before = self.members.take().unwrap_or_else(|| members.clone());
-        let mut note = |id: &NodeId, name, what| {
-            events.push(Event::new("member", *id, what, &format!("{name} {what}")));
+        let mut note = |id: &NodeId, name, detail, what| {
+            events.push(Event::new("member", *id, detail, &format!("{name} {what}")));
         };
         for (id, (name, votes)) in &members {
             match (before.get(id).map(|(_, voted)| *voted), votes) {
-                (None, true) => note(id, name, "was added"),
-                (None, false) => note(id, name, "was added as a learner"),
-                (Some(false), true) => note(id, name, "became a voter"),
-                (Some(true), false) => note(id, name, "became a learner"),
+                (None, true) => note(id, name, detail::ADDED, "was added"),
+                (None, false) => note(id, name, detail::ADDED_AS_LEARNER, "was added as a learner"),
+                (Some(false), true) => note(id, name, detail::PROMOTED, "became a voter"),
+                (Some(true), false) => note(id, name, detail::DEMOTED, "became a learner"),
                 (Some(_), _) => {}
             }
         }
         let removed = before.iter().filter(|(id, _)| !members.contains_key(id));
-        removed.for_each(|(id, (name, _))| note(id, name, "was removed"));
+        removed.for_each(|(id, (name, _))| note(id, name, detail::REMOVED, "was removed"));
         self.members = Some(members);
     }
 
@@ -143,12 +143,23 @@ impl Observer {
                     "recovery"
                 }
                 .to_owned(),
-                detail: format!("{} ended", event.detail),
+                detail: format!("{}{}", event.detail, detail::ENDED_SUFFIX),
                 text: format!("No longer reported: {}", event.text),
                 ..event
             });
         }
     }
+}
+
+/// Values of [`Event::detail`]. They are part of the protocol and must not be reworded: they are stored, and dashboards
+/// compare them between members that may run different releases.
+mod detail {
+    pub(super) const ADDED: &str = "was added";
+    pub(super) const ADDED_AS_LEARNER: &str = "was added as a learner";
+    pub(super) const PROMOTED: &str = "became a voter";
+    pub(super) const DEMOTED: &str = "became a learner";
+    pub(super) const REMOVED: &str = "was removed";
+    pub(super) const ENDED_SUFFIX: &str = " ended";
 }
 
 /// The time after a start in which members that have not been heard yet are no event.

@@ -212,7 +212,7 @@ impl History {
             .rfind(is_own)
             .filter(|event| event.kind == "start")?;
         let last_signs = self.events.back().map(|event| event.time);
-        let name = start.text.rsplit_once(" started").map_or("", |(name, _)| name);
+        let name = start.text.rsplit_once(STARTED).map_or("", |(name, _)| name);
         Some(Event {
             time: last_signs.max(self.minutes.back().map(|sample| sample.time))?,
             kind: "crash".to_owned(),
@@ -263,6 +263,9 @@ fn line(line: &Line) -> String {
 
 /// The detail of a member's event about its own start.
 pub(super) const OWN_START: &str = "own";
+/// Follows the member name in the text of that event. It is part of the file format and must not be reworded: after a
+/// crash, this release and earlier ones read the name back from the text before it.
+pub(super) const STARTED: &str = " started";
 const VERSION: u32 = 1;
 const DAY: u64 = 86_400;
 const MAX_EVENTS: usize = 1000;

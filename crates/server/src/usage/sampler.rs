@@ -7,19 +7,20 @@ use quorate::health::{Cause, Verdict};
 use tokio::time::MissedTickBehavior;
 
 use super::events::Observer;
-use super::history::{Event, OWN_START, Sample};
+use super::history::{Event, OWN_START, STARTED, Sample};
 use super::text::{shown, span};
 use super::{Latencies, notices, sizes, unix_time};
 use crate::background::beat::next_beat;
 use crate::bool_channel::raised;
 use crate::metrics::resident_bytes;
 use crate::node::Node;
+use crate::server::health::is_space_alarm;
 
 /// Takes samples and notes events until the server stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let (usage, id, mut stop) = (&node.usage, node.replica().node(), node.stop());
     let text = format!(
-        "{} started, with version {}",
+        "{}{STARTED}, with version {}",
         node.config().name,
         env!("CARGO_PKG_VERSION")
     );
@@ -180,7 +181,7 @@ fn would_fewer_keys_help(verdict: &Verdict) -> bool {
         is_full && disk.is_some_and(|disk| disk.is_data_negligible())
     };
     verdict.findings.iter().any(|finding| {
-        let is_alarm = finding.cause == Cause::Alarm && finding.detail.ends_with("NOSPACE");
+        let is_alarm = is_space_alarm(finding);
         finding.cause == Cause::SpaceLow || (is_alarm && !finding.member.is_some_and(is_filled_by_others))
     })
 }

@@ -92,7 +92,8 @@ impl fmt::Display for ServiceRule {
     }
 }
 
-/// In the order of the declaration.
+/// In the order of the declaration. The names are identifiers, not prose: JSON output reports them as `invariant`, and
+/// the public `Failure`, which cannot gain a field, carries its rule as a prefix of `detail`.
 const NAMES: [(ServiceRule, &str); 30] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),

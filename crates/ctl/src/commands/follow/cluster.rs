@@ -206,7 +206,7 @@ impl Cluster {
         if failure::is_unavailable(status) && !connection.is_broken.replace(true) {
             self.logins[connection.login].leave(status);
         }
-        transient!("{self}: {}", failure::text(status))
+        transient!("{self}: {}", failure::text(status)).caused_by(status.clone())
     }
 
     /// The connection in use, or a new one.
@@ -218,14 +218,12 @@ impl Cluster {
         let mut refusals = Vec::new();
         for login in 0..self.logins.len() {
             match Box::pin(self.connect(login)).await {
-                Err(problem) if problem.is_of_login() => refusals.push(problem.text),
+                Err(problem) if problem.is_of_login() => refusals.push(problem),
                 outcome => return Ok(Rc::clone(current.insert(Rc::new(outcome?)))),
             }
         }
-        Err(transient!(
-            "{}; give --user or --cert of a user with the role root",
-            refusals[0]
-        ))
+        let first = refusals.swap_remove(0);
+        Err(transient!("{first}; give --user or --cert of a user with the role root").caused_by(first.status))
     }
 
     async fn connect(&self, login: usize) -> Result<Connection> {
@@ -239,7 +237,8 @@ impl Cluster {
             ));
         };
         let mut connection = Connection {
-            service: service.map_err(|failure| transient!("{self}: {failure}"))?,
+            service: service
+                .map_err(|failure| transient!("{self}: {failure}").caused_by(failure.status().cloned()))?,
             id: 0,
             is_etcd: false,
             login,
@@ -248,7 +247,7 @@ impl Cluster {
         match self.send(&connection, READ, Vec::new()).await {
             Ok(_) => {}
             // Earlier releases of Quorate say "unknown method".
-            Err(problem) if problem.text.contains("unknown service") && self.side == Side::Old => {
+            Err(problem) if problem.is_unknown_service() && self.side == Side::Old => {
                 connection.is_etcd = true;
                 self.send(&connection, "Auth/RoleList", Vec::new()).await?;
             }

@@ -68,7 +68,8 @@ impl<'a> Events<'a> {
                 } else {
                     &message.cancel_reason
                 };
-                return Err(transient!("{cluster} does not send revision {next}: {reason}"));
+                let problem = transient!("{cluster} does not send revision {next}: {reason}");
+                return Err(problem.caused_by(Status::cancelled(message.cancel_reason)));
             }
             self.is_fragment = message.fragment;
             self.received

@@ -230,7 +230,7 @@ impl<'a> Follower<'a> {
         let revision = timeout(LAG_TIMEOUT, source.revision())
             .await
             .map_err(|_| transient!("the lag is unknown: {source} did not answer within {LAG_TIMEOUT:?}"))?
-            .map_err(|problem| transient!("the lag is unknown: {problem}"))?;
+            .map_err(|problem| transient!("the lag is unknown: {problem}").caused_by(problem.status))?;
         self.pairing.borrow_mut().source_revision = revision;
         Ok(())
     }
@@ -300,7 +300,7 @@ impl<'a> Follower<'a> {
 
 pub(super) fn is_stale(problem: &Problem) -> bool {
     problem
-        .text
+        .server_message()
         .ends_with(&quorate_kv::Error::StaleFollower.to_string())
 }
 

@@ -1,9 +1,10 @@
 //! The errors of following, and its log.
 
-use crate::failure::Failure;
+use crate::failure::{Failure, is_of_connection};
 use chrono::DateTime;
 use quorate_etcd_api::EtcdError;
 use std::time::UNIX_EPOCH;
+use tonic::{Code, Status};
 
 pub(super) type Result<T, E = Problem> = std::result::Result<T, E>;
 
@@ -14,17 +15,37 @@ pub(super) struct Problem {
     pub(super) text: String,
     /// True if trying again cannot help, so the follower ends.
     pub(super) is_fatal: bool,
+    /// The gRPC status that caused the problem, if any. Decisions use this, never `text`.
+    pub(super) status: Option<Status>,
 }
 
 impl Problem {
+    /// Attaches the gRPC status that caused the problem.
+    pub(super) fn caused_by(mut self, status: impl Into<Option<Status>>) -> Self {
+        self.status = status.into();
+        self
+    }
+
+    /// The message of the status, or an empty string if there is no status.
+    pub(super) fn server_message(&self) -> &str {
+        self.status.as_ref().map_or("", Status::message)
+    }
+
+    /// True if the server does not have the gRPC service. Only etcd responds with this text from grpc-go.
+    pub(super) fn is_unknown_service(&self) -> bool {
+        self.server_message().contains("unknown service")
+    }
+
     /// True if a server has answered with this error.
     pub(super) fn is(&self, error: EtcdError) -> bool {
-        self.text.contains(error.message())
+        self.server_message().contains(error.message())
     }
 
     /// True if the server does not have the method.
     pub(super) fn is_unimplemented(&self) -> bool {
-        self.text.contains("code = Unimplemented")
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.code() == Code::Unimplemented && !is_of_connection(status))
     }
 
     /// True if the login is wrong, has expired, or lacks the role root.
@@ -39,7 +60,9 @@ impl Problem {
             UserNotFound,
         ];
         // In a call for alarms, etcd 3.4 begins these errors with `auth:` instead of `etcdserver:`.
-        errors.into_iter().any(|error| self.is(error)) || self.text.contains("desc = auth: ")
+        let message = self.server_message();
+        let has_auth_prefix = message.starts_with("auth: ") || message.contains("desc = auth: ");
+        has_auth_prefix || errors.into_iter().any(|error| self.is(error))
     }
 }
 
@@ -51,12 +74,12 @@ impl From<Problem> for Failure {
 
 /// A problem after which the follower tries again.
 macro_rules! transient {
-    ($($text:tt)*) => { super::problem::Problem { text: format!($($text)*), is_fatal: false } };
+    ($($text:tt)*) => { super::problem::Problem { text: format!($($text)*), is_fatal: false, status: None } };
 }
 
 /// A problem that ends the follower.
 macro_rules! fatal {
-    ($($text:tt)*) => { super::problem::Problem { text: format!($($text)*), is_fatal: true } };
+    ($($text:tt)*) => { super::problem::Problem { text: format!($($text)*), is_fatal: true, status: None } };
 }
 
 pub(super) use {fatal, transient};
@@ -77,3 +100,34 @@ pub(super) fn date(unix_time: i64) -> String {
 /// The advice for a copy that cannot go on.
 pub(super) const RESTORE: &str =
     "restore the copy from a new backup (docs/3-run/migration.md#troubleshooting-a-live-migration)";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn problem(text: &str) -> Problem {
+        Problem {
+            text: text.to_owned(),
+            is_fatal: false,
+            status: None,
+        }
+    }
+
+    #[test]
+    fn problems_are_classified_by_their_status() {
+        let denied = EtcdError::PermissionDenied.message();
+        let of = |status: Status| problem("").caused_by(status);
+        assert!(!problem(denied).is_of_login());
+        assert!(of(Status::permission_denied(denied)).is_of_login());
+        assert!(of(Status::unknown("auth: invalid auth token")).is_of_login());
+        assert!(of(Status::unimplemented("unknown service x")).is_unknown_service());
+        assert!(of(Status::unimplemented("")).is_unimplemented());
+        assert!(!of(Status::unavailable("")).is_unimplemented());
+    }
+
+    #[test]
+    fn the_stale_error_of_released_servers_is_recognized() {
+        let status = Status::failed_precondition("quorate: the follower's request is out of date");
+        assert!(super::super::follower::is_stale(&problem("").caused_by(status)));
+    }
+}

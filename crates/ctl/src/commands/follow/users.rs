@@ -228,8 +228,11 @@ impl Cluster {
                 .await?;
             let hashes = timeout(SNAPSHOT_TIMEOUT, read_hashes(stream.into_inner())).await;
             let hashes = hashes.unwrap_or_else(|elapsed| Err(elapsed.into()));
-            let hashes =
-                hashes.map_err(|error| transient!("cannot read the passwords of {self}: {error:#}"))?;
+            let hashes = hashes.map_err(|error| {
+                // The reader quotes etcd's error if the server rejects the credentials in the stream.
+                let status = tonic::Status::unknown(format!("{error:#}"));
+                transient!("cannot read the passwords of {self}: {error:#}").caused_by(status)
+            })?;
             let mut hashes = BTreeMap::from_iter(hashes);
             read.hashes = names
                 .map(|name| hashes.remove_entry(&name).unwrap_or((name, String::new())))

@@ -134,13 +134,11 @@ impl Undo {
                 let _ = say(&format!("Wrote {written} of {total} changes."));
             }
         };
-        let outcome = undo.write(&Remote(client), plan, conflicts, progress).await;
-        // Once a namespace is back, the revision before its deletion is no longer found.
-        let target = undo.revisions.target;
-        let with_target =
-            |text: &str| text.replace("a new preview", &format!("a new preview with --to {target}"));
-        let reported = outcome.map_err(failure).and_then(|outcome| report(&outcome));
-        reported.map_err(|failure| failure.within(with_target))
+        let target_flag = Some("--to");
+        let outcome = undo
+            .write(&Remote(client), plan, conflicts, target_flag, progress)
+            .await;
+        report(&outcome.map_err(failure)?, &undo.new_preview(target_flag))
     }
 
     async fn resolve<P: Program>(&self, client: &Client) -> Result<quorate_undo::Undo, Failure> {
@@ -181,12 +179,8 @@ impl Undo {
                         ));
                     }
                 };
-                let with_flag = |text: &str| text.replace("nly a backup has", "nly a backup (--from) has");
-                let revisions = target.resolve(&store, &selection).await;
-                (
-                    revisions.map_err(|status| failure(status).within(with_flag))?,
-                    None,
-                )
+                let revisions = target.resolve(&store, &selection, Some("--from")).await;
+                (revisions.map_err(failure)?, None)
             }
         };
         let mut except = Exceptions::default();
@@ -271,7 +265,7 @@ impl Undo {
     }
 }
 
-fn report(outcome: &Outcome) -> Result<(), Failure> {
+fn report(outcome: &Outcome, new_preview: &str) -> Result<(), Failure> {
     if let Some((before, revision)) = outcome.revisions {
         say(&format!(
             "Undone at revision {revision}. To take it back, undo with --to {before}."
@@ -284,7 +278,7 @@ fn report(outcome: &Outcome) -> Result<(), Failure> {
         0 => Ok(()),
         left => Err(Failure::error(format!(
             "of the objects, {left} had changed since the preview and were left as they are, and {} were written: \
-             look at a new preview",
+             look at {new_preview}",
             outcome.written
         ))),
     }

@@ -91,6 +91,7 @@ pub(super) fn status(failure: Failure) -> Status {
         Failure::Said {
             code: code::BAD_CONNECTION,
             message,
+            ..
         } => Status::unauthenticated(message),
         Failure::Said { .. } | Failure::Silent(_) | Failure::StdoutClosed => {
             Status::unknown(failure.message())

@@ -18,7 +18,7 @@ use crate::supervisor::comparison::Comparison;
 use crate::supervisor::notices::Trouble;
 use crate::supervisor::record::{EncodedState, Record, Timer};
 use crate::supervisor::timers::Timers;
-use crate::supervisor::{KEEPS_LOG, QUICK_WORK, ReadBack};
+use crate::supervisor::{QUICK_WORK, ReadBack};
 
 impl<A: Application> Supervisor<A> {
     pub(crate) fn begin_snapshot(&mut self) -> EncodedState {
@@ -48,7 +48,7 @@ impl<A: Application> Supervisor<A> {
             Err(SnapshotError(why)) => {
                 self.effects
                     .notices
-                    .set_trouble(Trouble::Snapshot, Some(no_snapshot(why)));
+                    .set_trouble(Trouble::Snapshot, Some(why.clone()));
                 None
             }
         };
@@ -67,10 +67,7 @@ impl<A: Application> Supervisor<A> {
             let outcome = catch_unwind(AssertUnwindSafe(|| read_back(&bytes, &summary)));
             let outcome =
                 outcome.unwrap_or_else(|_| Err("the state's `Deserialize` has panicked".to_owned()));
-            notices.set_trouble(
-                Trouble::Snapshot,
-                outcome.as_ref().err().map(|why| no_snapshot(why)),
-            );
+            notices.set_trouble(Trouble::Snapshot, outcome.as_ref().err().cloned());
             outcome.is_ok()
         })))
     }
@@ -168,8 +165,4 @@ impl<A: Application> Supervisor<A> {
         (self.comparison, self.effects.outputs) = (Comparison::new(record.comparison), None);
         Ok(())
     }
-}
-
-fn no_snapshot(why: &str) -> String {
-    format!("{KEEPS_LOG}: {why}")
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_node::codec::MemberContext;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Backup, Next, Recovery};
+use quorate_node::managed::{Backup, Blocker, Next, Recovery, Wait};
 use quorate_node::storage::KnownPeers;
 use quorate_raft::{EntryId, Index, MemberKind, RoleKind, Stage, Status};
 use quorate_wal::Folder;
@@ -253,7 +253,7 @@ impl World {
 
     /// Deletes a line whose survivor has lost its data, and for which the others wait. True if there was one.
     fn take_back_line(&mut self, subject: Option<ClusterId>) -> bool {
-        let is_held = |host: usize| self.is_told(host, "delete the line");
+        let is_held = |host: usize| matches!(self.blocker(host), Some(Blocker::RecoveryLine(_)));
         let named = self.managed.person.recovery.as_ref();
         let line = named.filter(|line| Some(line.cluster) == subject);
         let is_survivor = |host: usize, line: &Recovery| {
@@ -298,7 +298,9 @@ impl World {
     /// Gives up the unlisted remains of a lost cluster, if their calls keep the listed ones waiting. True if they do.
     fn stop_callers(&mut self) -> bool {
         let listed = Vec::from_iter(self.listed_hosts());
-        let is_expected = listed.iter().any(|host| self.is_told(*host, "or stop them"));
+        let is_expected = listed
+            .iter()
+            .any(|host| matches!(self.blocker(*host), Some(Blocker::Joining(_, Wait::Expected(_)))));
         let callers = self
             .hosts()
             .filter(|host| is_expected && !listed.contains(host) && self.node(*host).is_some());
@@ -312,11 +314,10 @@ impl World {
         !callers.is_empty()
     }
 
-    /// True if a process waits, and gives this advice in its log and as the reason why it is not ready.
-    fn is_told(&self, host: usize, advice: &str) -> bool {
+    /// The reason for waiting that a process reports in its log and its readiness status.
+    fn blocker(&self, host: usize) -> Option<Blocker<'_>> {
         let own = self.host(host);
-        let reason = own.lifecycle.as_ref().and_then(|it| it.waiting(&own.list));
-        reason.is_some_and(|it| it.contains(advice))
+        own.lifecycle.as_ref()?.blocker(&own.list)
     }
 
     fn empty(&mut self, host: usize) {
@@ -334,7 +335,8 @@ impl World {
         let recovered = self.managed.person.list().recovery().map(|line| line.cluster);
         let reports = |host: usize| {
             let peers = self.peers(host);
-            peers.is_some_and(|it| it.reports_other_cluster) || self.is_told(host, "To join the new one")
+            peers.is_some_and(|it| it.reports_other_cluster)
+                || matches!(self.blocker(host), Some(Blocker::Recovered(..)))
         };
         let is_other = |host: &usize| {
             let newest = self.host(*host).volume.all().next_back();

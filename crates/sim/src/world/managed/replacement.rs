@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_node::codec::Frame;
-use quorate_node::managed::{Actions, Assignment, State, Wanted};
+use quorate_node::managed::{Actions, Assignment, GiveUpReason, State, Wanted};
 use quorate_node::transfer::{Received, Stream};
 use quorate_raft::{
     Envelope, Index, MemberKind, Message, NodeId, RoleKind, Status, Target, Term, Transferee,
@@ -168,10 +168,7 @@ impl World {
 
     /// G13: a member does not take itself for removed on the word of peers that have not seen it join.
     pub(super) fn judge_giving_up(&self, host: usize, status: &Status, actions: &Actions) -> Checked {
-        if !actions
-            .stop
-            .is_some_and(|reason| reason.contains("replaced or removed"))
-        {
+        if actions.give_up != Some(GiveUpReason::Removed) {
             return Ok(());
         }
         let cluster = self.servers[&machine(host)].owner.0;

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::health::{Cause, Finding, Verdict};
+use quorate_node::health::{Cause, Verdict};
 use quorate_raft::{Index, NodeId, RoleKind, Status, Term};
 
 use super::super::{Checked, HealingMark, World, machine};
+use super::problems::Problems;
 use super::restores::Restored;
 use super::store::{Change, log_number};
 use crate::clock::FIRST_DAY;
@@ -65,6 +66,8 @@ pub(in crate::world::managed) struct Claims {
     led: Option<(Term, Time)>,
     /// The index that is called safe, and the findings about the backup.
     said: (Index, String),
+    /// The meaning of those findings.
+    problems: Problems,
 }
 
 impl Claims {
@@ -192,6 +195,7 @@ impl World {
         host: usize,
         status: &Status,
         verdict: &Verdict,
+        problems: Problems,
         time: Option<Duration>,
     ) -> Checked {
         let (now, cluster) = (self.now(), self.servers[&machine(host)].owner.0);
@@ -238,7 +242,7 @@ impl World {
             .map(|(it, _)| *it)
             .filter(|it| ledger.writes.contains_key(it));
         let led = claims.led.map(|(_, since)| since);
-        let has_finding = verdict.findings.iter().any(warns);
+        claims.problems = problems;
         if std::mem::replace(&mut claims.said, said.clone()) != said {
             self.tell(host, || format!("reports {said:?}, with a lag of {lag:?}"));
         }
@@ -246,7 +250,7 @@ impl World {
             return Ok(());
         }
         for claimed in by_index.into_iter().chain(by_lag) {
-            let is_true = self.can_restore(claimed)? || self.excuses_claim(state, led, has_finding);
+            let is_true = self.can_restore(claimed)? || self.excuses_claim(state, led, problems.warns);
             ServiceRule::SafeMeansRestorable.require(is_true, || {
                 let write = self.managed.bucket.ledger.writes[&claimed];
                 format!(
@@ -327,11 +331,12 @@ impl World {
         let cluster = self.servers[&machine(leader)].owner.0;
         let since = since.max(ledger.helped.unwrap_or_default());
         let (safe, findings) = self.host(leader).part.claims.said.clone();
+        let problems = self.host(leader).part.claims.problems;
         let mut due = ledger
             .writes
             .values()
             .filter(|it| it.cluster == cluster && it.applied + 5 * PRECISION < now);
-        let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !findings.contains("cannot");
+        let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !problems.is_failing;
         if !self.managed.bucket.exists() || is_whole && self.scenario != Scenario::Backup {
             return Ok(true);
         } else if now < since + CAUGHT_UP_WITHIN {
@@ -349,13 +354,13 @@ impl World {
             || ledger.has_copy
             || ledger.heirs.len() > 1
             || place.owners.values().any(is_rival);
-        let asks = ADVICE.iter().any(|advice| findings.contains(advice));
+        let asks = problems.needs_operator;
         if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster) {
             // The remains of another cluster still run, and were the first at the new folder too.
             return self.judge_bucket().map(|()| true);
         }
-        let needs_help = asks && has_reason
-            || findings.contains("If-None-Match") && self.managed.bucket.store.lock().overwrites;
+        let needs_help =
+            asks && has_reason || problems.bucket_overwrites && self.managed.bucket.store.lock().overwrites;
         ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
             format!("calls only {safe} safe, and reports: {findings}")
         })?;
@@ -384,19 +389,6 @@ impl World {
     }
 }
 
-/// True if it says that writes are not safe. A gap may be an hour old, and a follower's look tells nothing of them.
-fn warns(finding: &Finding) -> bool {
-    finding.cause == Cause::BackupBehind && !finding.detail.contains("cannot see")
-}
-
-/// The words of the findings that only a person can end.
-const ADVICE: [&str; 5] = [
-    "a folder of its own",
-    "mount it",
-    "another folder",
-    "key file",
-    "backup verify",
-];
 /// The time by which a date or a lag may be wrong.
 pub(super) const PRECISION: Duration = Duration::from_millis(1_500);
 /// The time for which a writer may be silent, with the retention of a run.

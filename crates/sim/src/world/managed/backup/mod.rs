@@ -14,17 +14,19 @@
 
 mod faults;
 mod judge;
+mod problems;
 mod relocation;
 mod restores;
 mod store;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_archive::{Archive, Archiver, BaseLoop, Keys, Policy, SaveLoop, Setup, ShipLoop};
+use quorate_archive::{Archive, Archiver, BackupProblem, BaseLoop, Keys, Policy, SaveLoop, Setup, ShipLoop};
 use quorate_node::clock::ClockReading;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::health::{Monitor, Sample, TICK};
@@ -35,6 +37,7 @@ use quorate_raft::{EntryId, NodeId, Status};
 use quorate_wal::locks::Mutex;
 
 use self::judge::{Claims, Ledger};
+use self::problems::Problems;
 use self::store::{Client, MEANWHILE, Store};
 use super::{Checked, HealingMark, Local, World, has_records, host_of, machine};
 use crate::rng::{Chance, Rng, Stream};
@@ -75,8 +78,10 @@ struct Running {
     saving: SaveLoop,
     monitor: Monitor,
     clock: ClusterClock,
-    /// Its last report of health, and the time of that.
-    report: (Bytes, Duration),
+    /// Its last health report, the time of that report, and the backup problem that it describes.
+    report: (Bytes, Duration, Option<BackupProblem>),
+    /// The backup problem in the last report from each member. An encoded report has only the problem's text.
+    problems: BTreeMap<NodeId, Option<BackupProblem>>,
 }
 
 /// What the steps of a node share. They may run within a call of another step.
@@ -209,6 +214,7 @@ impl World {
             monitor: Monitor::new(timeout, now.since(Time::START)),
             clock: ClusterClock::default(),
             report: Default::default(),
+            problems: BTreeMap::new(),
         });
         self.after(Duration::ZERO, host, Local::Archive);
         Some(hold)
@@ -310,20 +316,24 @@ impl World {
         for node in status.configuration.members() {
             let peer = self.route(machine(host), node).map(host_of);
             let peer = peer.filter(|peer| !self.network.is_cut(machine(*peer), machine(host)));
-            if let Some((report, at)) =
+            if let Some((report, at, problem)) =
                 peer.and_then(|it| Some(self.host(it).part.running.as_ref()?.report.clone()))
             {
                 self.part(host).monitor.receive(node, &report, at);
+                self.part(host).problems.insert(node, problem);
             }
         }
         let (own, findings) = (self.part(host), loops.archiver.findings());
         let mut sample = Sample::new(status, clocks.real);
         ((sample.archived_index, sample.backup), sample.findings) = (loops.archiver.report(), &findings);
         let mut verdict = own.monitor.tick(clocks.monotonic, &sample);
-        own.report = (own.monitor.report().encode(), clocks.monotonic);
+        let problem = loops.archiver.problem();
+        own.problems.insert(status.id, problem.clone());
+        own.report = (own.monitor.report().encode(), clocks.monotonic, problem);
+        let problems = Problems::of(&verdict.findings, &own.problems);
         let time = own.clock.follow(&verdict, status, clocks);
         loops.archiver.tick(&mut verdict, status, time);
-        self.judge_verdict(host, status, &verdict, time)
+        self.judge_verdict(host, status, &verdict, problems, time)
     }
 }
 
