@@ -13,6 +13,35 @@ const STALE = "if the code has changed, build the module again: cargo run -p xta
 const chaos = (seed) => `#seed=${seed}&nodes=${3 + (seed % 3)}&do=0:load+8,0:chaos+on&t=20000`;
 const native = Array.from({ length: 100 }, (_, seed) => nativeHash(chaos(seed)));
 
+/** What each level's text claims after each hint but the last. The arguments are the state and its nodes. */
+const CLAIMS = {
+  "small-quorum": [(state) => isAcknowledgedOn(state, "1,2")],
+  "any-log": [(state) => isAcknowledgedOn(state, "1,3")],
+  "hasty-follower": [(state) => isAcknowledgedOn(state, "1")],
+  "hasty-leader": [(state) => isAcknowledgedOn(state, "2")],
+  "longest-log": [
+    (state, n1, n2) => state.leader === 2 && n2.log.length < n1.log.length,
+    (state, n1, _n2, n3) => state.acknowledged === 1 && n3.log.length < n1.log.length,
+  ],
+  "old-term": [
+    (state, _n1, n2, n3) => state.leader === 3 && n2.log.length === 1 && n3.log.length === 2,
+    (state, _n1, n2, n3) => state.acknowledged === 1 && n2.log.at(-1)[1] === 1 && n3.log.at(-1)[1] === 2,
+  ],
+  "forgotten-vote": [
+    (_state, _n1, n2, n3) => n2.vote === 1 && n3.role === "candidate",
+    (_state, n1, _n2, n3) => [n1, n3].every(({ role, term }) => role === "leader" && term === 1),
+    (state, _n1, _n2, n3) => isAcknowledgedOn(state, "1,2") && n3.role === "leader",
+  ],
+  "stale-read": [
+    (state, n1) => state.leader !== 1 && n1.role === "leader",
+    (state) => isAcknowledgedOn(state, "2,3"),
+  ],
+};
+
+/** True if one write was acknowledged, and exactly these nodes have synced entry 2. */
+const isAcknowledgedOn = ({ acknowledged, nodes }, ids) =>
+  acknowledged === 1 && `${nodes.filter(({ durable }) => durable >= 2).map(({ id }) => id)}` === ids;
+
 /** Runs in the page, and leaves functions for the checks there. */
 async function prepare() {
   const [{ compile }, { Timeline }] = await Promise.all([import("./engine.js"), import("./timeline.js")]);
@@ -29,6 +58,7 @@ async function prepare() {
   };
   window.solve = ({ name, bug, steps }) => {
     const timeline = openRun(`#lesson=${name}${bug ? `&off=${bug}` : ""}`);
+    const states = [];
     for (let step = -1; step !== outcome(timeline).done && steps[outcome(timeline).done];) {
       step = outcome(timeline).done;
       for (const line of steps[step].commands) {
@@ -36,12 +66,13 @@ async function prepare() {
           timeline.command(line);
         } catch (error) {
           // A lesson also starts nodes that only a reader's own moves would have stopped.
-          if (!error.message.includes("running already")) throw error;
+          if (!error.message.includes("already running")) throw error;
         }
       }
       while (outcome(timeline).done === step && timeline.advance(timeline.now + 6000, "step"));
+      states.push(timeline.engine.call("state"));
     }
-    return outcome(timeline);
+    return { ...outcome(timeline), states };
   };
   return openRun("").engine.call("catalog").lessons;
 }
@@ -60,9 +91,12 @@ async function checkModule(page, module) {
     await check(
       `${module}: ${lesson.name} ${lesson.bug ? "is won, but not with its rule" : "reaches its goal"}`,
       async () => {
-        const { url, done, broken } = await page.evaluate((lesson) => solve(lesson), lesson);
+        const { url, done, broken, states } = await page.evaluate((lesson) => solve(lesson), lesson);
         assert.equal(done, lesson.steps.length, url);
         if (lesson.bug) assert.ok(broken.includes(lesson.breaks), url);
+        for (const [number, state] of (lesson.bug ? states.slice(0, -1) : []).entries()) {
+          assert.ok(CLAIMS[lesson.name][number](state, ...state.nodes), `the text after hint ${number + 1} is false`);
+        }
         const waited = await replay(url.replace(/&do=[^&]*/, ""));
         assert.deepEqual(waited.broken, [], "it is won without a move");
         const withRule = url.replace(/&off=\w+/, "").replace(/\d+$/, (time) => Number(time) + 5000);
@@ -86,9 +120,9 @@ async function checkModule(page, module) {
       });
     });
     for (const answers of cases) {
-      assert.equal(answers.filter((answer) => /I would vote|My log is newer/.test(answer)).length, 4, `${answers}`);
+      assert.equal(answers.filter((answer) => /vote granted|log is behind/.test(answer)).length, 4, `${answers}`);
     }
-    const yeses = cases.map((answers) => answers.filter((answer) => answer.startsWith("I would")).length);
+    const yeses = cases.map((answers) => answers.filter((answer) => answer.startsWith("Pre-vote granted")).length);
     assert.ok(new Set(yeses).size >= 4, `${yeses}`);
   });
 
@@ -129,7 +163,7 @@ async function checkModule(page, module) {
       }
     });
     assert.ok(crashed.url.endsWith(`&t=${crashed.now}`), crashed.url);
-    assert.match(crashed.message, /an assertion stopped a node/);
+    assert.match(crashed.message, /an assertion failed/);
     assert.equal((await replay(crashed.url)).hash, crashed.hash);
   });
 }

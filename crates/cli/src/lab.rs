@@ -21,10 +21,10 @@ use tokio::net::TcpListener;
 #[derive(Args)]
 #[command(after_help = "Examples:\n  quorate lab\n  quorate lab --export site/lab")]
 pub(crate) struct Options {
-    /// Address to serve the page on; port 0 takes a free one
+    /// Address to serve the page on; port 0 selects a free port
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:2378")]
     listen: SocketAddr,
-    /// Write the page into this folder, for any web server, and exit
+    /// Export the laboratory to this directory as a static website, then exit
     #[arg(long, value_name = "DIR", conflicts_with = "listen")]
     export: Option<PathBuf>,
 }
@@ -47,17 +47,17 @@ fn export(folder: &Path) -> anyhow::Result<()> {
     for file in page::FILES {
         ensure!(
             is_earlier_export || !folder.join(file.name).exists(),
-            "{shown} has a file {} that is not the laboratory's; choose an empty or a new folder",
+            "exporting to {shown} would overwrite the unrelated file {}; choose an empty or new directory",
             file.name
         );
     }
-    fs::create_dir_all(folder).with_context(|| format!("cannot create the folder {shown}"))?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create directory {shown}"))?;
     for file in page::FILES {
         let path = folder.join(file.name);
         fs::write(&path, file.bytes).with_context(|| format!("cannot write {}", path.display()))?;
     }
     output::print(&format!(
-        "The laboratory is in {shown}. Any web server can host that folder.\n"
+        "Exported the laboratory to {shown}. Serve this directory with any static web server.\n"
     ))
 }
 
@@ -66,7 +66,7 @@ async fn serve(address: SocketAddr) -> anyhow::Result<()> {
         anyhow::anyhow!("cannot listen on {address}: {error}; choose another address with --listen")
     })?;
     output::print(&format!(
-        "The laboratory is at http://{}/\nCtrl-C stops serving it.\n",
+        "Serving the laboratory at http://{}/\nPress Ctrl-C to stop.\n",
         listener.local_addr()?
     ))?;
     loop {
@@ -95,7 +95,7 @@ fn respond(method: &Method, path: &str) -> hyper::http::Result<Response<Full<&'s
         (_, None) => (
             StatusCode::NOT_FOUND,
             "text/plain",
-            &b"There is no such file. The page is at /.\n"[..],
+            &b"File not found. The laboratory is at /.\n"[..],
         ),
     };
     Response::builder()

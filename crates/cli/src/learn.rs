@@ -9,12 +9,12 @@ use std::io;
 /// The arguments of `quorate learn`.
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  quorate learn\n  quorate learn election\n  quorate learn figure-8 --play"
+    after_help = "Examples:\n  quorate learn\n  quorate learn state-machine\n  quorate learn figure-8 --play"
 )]
 pub(crate) struct Options {
-    /// Name or number of the lesson [default: list them]
+    /// Lesson name or number; omit it to list the lessons
     lesson: Option<String>,
-    /// Play all steps without asking
+    /// Run all steps automatically, without prompting
     #[arg(long, requires = "lesson")]
     play: bool,
 }
@@ -29,13 +29,14 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         for (number, lesson) in lessons() {
             output::print(&format!("{number:>2}  {:<16} {}\n", lesson.name, lesson.title))?;
         }
-        return say("Begin with `quorate learn 1`. `quorate lab` has the same lessons with pictures.");
+        say("Start with `quorate learn 0`, or run `quorate lab` to take the lessons in a browser.")?;
+        return output::print(MANUAL);
     };
     let numbered = lessons().find(|(number, _)| name.parse() == Ok(*number));
     let lesson = numbered.map_or_else(|| Lesson::named(name), |(_, lesson)| Ok(lesson))?;
     ensure!(
         lesson.bug.is_none(),
-        "{name} needs a deliberate bug, and this program has none: play it in `quorate lab`"
+        "level {name:?} requires an injected bug that is available only in the browser; run `quorate lab`"
     );
     say(&lesson.title.to_uppercase())?;
     say(&format!("Goal: {}", lesson.goal))?;
@@ -50,8 +51,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     further_reading(lesson)
 }
 
+/// Lesson numbers are command-line arguments, so they must stay stable. The introduction is lesson 0.
 fn lessons() -> impl Iterator<Item = (usize, &'static Lesson)> {
-    (1..).zip(Lesson::all().iter().filter(|lesson| lesson.bug.is_none()))
+    (0..).zip(Lesson::all().iter().filter(|lesson| lesson.bug.is_none()))
 }
 
 struct Player {
@@ -123,7 +125,7 @@ impl Player {
                 self.endings.push(ending.title);
             }
             say(&format!(
-                "ENDING {} OF {count}: {}",
+                "OUTCOME {} OF {count}: {}",
                 self.endings.len(),
                 ending.title
             ))?;
@@ -131,7 +133,7 @@ impl Player {
             if self.endings.len() == count {
                 return Ok(true);
             }
-            say("Time goes back, so that you can find the other ending.")?;
+            say("Rewinding the simulation so that you can find the other outcome.")?;
             self.go_to(&fork)?;
         }
     }
@@ -148,18 +150,16 @@ impl Player {
             introduce(step, guidance)?;
         }
         let prompt = match step.kind {
-            StepKind::Challenge => {
-                "Type a move; Enter lets time run; or `hint`, `why`, `back`, `help`, `quit`"
-            }
-            _ if self.has_moved() => "Type a move; Enter lets time run; `retry` returns to the question",
-            StepKind::Scene | StepKind::Task => "Type a number; or `back`, `help`, `quit`",
+            StepKind::Challenge => "Type a command, `hint`, `why`, `back`, `help` or `quit`; Enter resumes",
+            _ if self.has_moved() => "Type a command, or `retry` to return to the question; Enter resumes",
+            StepKind::Scene | StepKind::Task => "Type an answer number, `back`, `help` or `quit`",
         };
         if self.is_automatic {
             let is_done = match self.must_wait(guidance) {
                 true => self.wait()?,
                 false => self.solve()?,
             };
-            ensure!(is_done, "the step \"{}\" does not succeed", step.task);
+            ensure!(is_done, "failed to complete the step \"{}\"", step.task);
             return judge(&guidance.choices, None).map(|()| true);
         }
         match ask(prompt)?.filter(|line| line != "quit") {
@@ -190,7 +190,7 @@ impl Player {
             ("help", _) => help()?,
             ("url", _) => say(&before.to_string())?,
             ("why", _) => self.explain()?,
-            ("messages", _) => list("In flight:", &self.run.messages())?,
+            ("messages", _) => list("Messages in flight:", &self.run.messages())?,
             ("hint", _) => self.hint(step, guidance)?,
             ("retry", _) => {
                 self.go_to(&self.beginning.clone())?;
@@ -199,7 +199,7 @@ impl Player {
             ("back", _) => {
                 return match self.history.pop() {
                     Some(script) => self.go_to(&script),
-                    None => say("This is the beginning."),
+                    None => say("There is nothing to undo."),
                 };
             }
             (_, Some(guess)) => {
@@ -211,7 +211,7 @@ impl Player {
                 }
             }
             _ if step.kind == StepKind::Task && is_early && !self.has_moved() => say(&format!(
-                "That happens as soon as you have predicted: type a number from 1 to {}.",
+                "Make a prediction first: type a number from 1 to {}.",
                 guidance.choices.len()
             ))?,
             ("" | "wait", _) => _ = self.wait()?,
@@ -238,7 +238,7 @@ impl Player {
         if self.run.hash() != before {
             self.show()?;
         }
-        outcome.or_else(|error| say(&format!("Not done: {error}")))
+        outcome.or_else(|error| say(&format!("Command failed: {error}")))
     }
 
     fn hint(&mut self, step: &Step, guidance: &Guidance) -> anyhow::Result<()> {
@@ -248,8 +248,8 @@ impl Player {
                 "Hint: {} Type `hint` again for a solution.",
                 guidance.hint
             )),
-            _ if self.must_wait(guidance) => say("One way: press Enter, and let time run."),
-            (StepKind::Challenge, _) => say(&format!("One way: `{}`", step.commands.join("; "))),
+            _ if self.must_wait(guidance) => say("Solution: press Enter to resume the simulation."),
+            (StepKind::Challenge, _) => say(&format!("Solution: `{}`", step.commands.join("; "))),
             _ => self.explain(),
         }
     }
@@ -272,7 +272,9 @@ impl Player {
         self.show()?;
         if !is_done {
             self.explain()?;
-            say("The step is not done. `back` undoes a move, and `retry` all moves of this step.")?;
+            say(
+                "The step is not complete. Type `back` to undo the last action, or `retry` to restart the step.",
+            )?;
         }
         Ok(is_done)
     }
@@ -307,7 +309,7 @@ fn introduce(step: &Step, guidance: &Guidance) -> anyhow::Result<()> {
     say(&format!("Your turn: {}", step.task))?;
     let offered = MOVES.iter().filter(|(name, _)| guidance.moves.contains(name));
     let examples: Vec<String> = offered.map(|(_, examples)| (*examples).to_owned()).collect();
-    list("Moves, here with n2 and n3 for any node:", &examples)
+    list("Example commands (you can use any node):", &examples)
 }
 
 fn pose(question: &str, choices: &[Choice]) -> anyhow::Result<()> {
@@ -332,33 +334,26 @@ fn same_words(one: &str, other: &str) -> bool {
 /// Compares a prediction with what the cluster has done.
 fn judge(choices: &[Choice], guess: Option<&Choice>) -> anyhow::Result<()> {
     if let Some(guess) = guess {
-        let verdict = if guess.is_right {
-            "As you predicted"
-        } else {
-            "You predicted"
-        };
+        let verdict = if guess.is_right { "Correct" } else { "Incorrect" };
         say(&format!("{verdict}: \"{}\" {}", guess.text, guess.reason))?;
     }
     match choices
         .iter()
         .find(|choice| choice.is_right && guess != Some(choice))
     {
-        Some(answer) => say(&format!(
-            "The cluster's answer: \"{}\" {}",
-            answer.text, answer.reason
-        )),
+        Some(answer) => say(&format!("Correct answer: \"{}\" {}", answer.text, answer.reason)),
         None => Ok(()),
     }
 }
 
 fn quiz(lesson: &Lesson) -> anyhow::Result<()> {
     pose(lesson.question, &lesson.choices)?;
-    while let Some(line) =
-        ask("Type a number; Enter skips")?.filter(|line| !line.is_empty() && line != "quit")
+    while let Some(line) = ask("Type an answer number, or press Enter to skip")?
+        .filter(|line| !line.is_empty() && line != "quit")
     {
         match chosen(&line, &lesson.choices) {
-            Some(choice) if choice.is_right => return say(&format!("Right. {}", choice.reason)),
-            Some(choice) => say(&format!("No. {}", choice.reason))?,
+            Some(choice) if choice.is_right => return say(&format!("Correct. {}", choice.reason)),
+            Some(choice) => say(&format!("Incorrect. {}", choice.reason))?,
             None => {}
         }
     }
@@ -369,7 +364,7 @@ fn help() -> anyhow::Result<()> {
     for (form, effect) in OWN_HELP.iter().chain(HELP) {
         output::print(&format!("  {form:<27} {effect}\n"))?;
     }
-    say("Plain words work too, such as `stop the leader` or `cut n3 off and write x`.")
+    say("Simple English phrases also work, such as `stop the leader` or `isolate n3 and write x`.")
 }
 
 fn list(heading: &str, lines: &[String]) -> anyhow::Result<()> {
@@ -384,19 +379,23 @@ fn say_all(paragraphs: &[String]) -> anyhow::Result<()> {
 }
 
 fn further_reading(lesson: &Lesson) -> anyhow::Result<()> {
-    let file = page::file("sources.json").context("the page has no sources.json")?;
+    let file = page::file("sources.json").context("sources.json is missing from the embedded laboratory")?;
     let sources: serde_json::Value = serde_json::from_slice(file.bytes)?;
     output::print("\n")?;
     for kind in ["thesis", "code", "scenario"] {
         let label = sources[lesson.name][kind]["label"].as_str().unwrap_or_default();
         output::print(&format!("  {kind:<9} {label}\n"))?;
     }
+    output::print(MANUAL)?;
     match lessons()
         .skip_while(|(_, other)| other.name != lesson.name)
         .nth(1)
     {
-        Some((_, next)) => say(&format!("Go on with `quorate learn {}`.", next.name)),
-        None => say("That was the last lesson. In `quorate lab` you can break Raft yourself."),
+        Some((_, next)) => say(&format!("Continue with `quorate learn {}`.", next.name)),
+        None => say(
+            "That was the last lesson. To see what happens without Raft's safety rules, run `quorate lab` \
+             and select Break Raft.",
+        ),
     }
 }
 
@@ -407,7 +406,7 @@ fn ask(prompt: &str) -> anyhow::Result<Option<String>> {
         .lines()
         .next()
         .transpose()
-        .context("cannot read the input")?;
+        .context("cannot read standard input")?;
     Ok(line.map(|line| line.trim().to_owned()))
 }
 
@@ -424,30 +423,36 @@ fn say(paragraph: &str) -> anyhow::Result<()> {
 }
 
 const WIDTH: usize = 80;
+const MANUAL: &str = "\nFor an overview of the algorithm, run `quorate docs how-raft-works`.\n";
 /// Examples of each kind of move that a lesson offers.
 const MOVES: &[(&str, &str)] = &[
+    ("apply", "`n2 apply increment`, `n2 apply double`"),
+    (
+        "propose",
+        "`propose increment`, `propose double`, `propose random`",
+    ),
     ("stop", "`stop n2`, `start n2`"),
     (
         "isolate",
-        "`cut n2 off`, `reconnect n2`, `cut n2 n3`, `connect n2 n3`",
+        "`isolate n2`, `cut n2 n3`, `connect n2 n3`, `restore all links`",
     ),
-    ("put", "`write x at n2`"),
-    ("get", "`read x at n2`"),
-    ("local", "`read x locally at n2`"),
+    ("put", "`write x on n2`"),
+    ("get", "`read x on n2`"),
+    ("local", "`read x locally on n2`"),
     ("snapshot", "`snapshot n2`"),
     ("replace", "`replace n3`"),
     ("remove", "`remove n3`, `add a member`"),
 ];
 const OWN_HELP: &[(&str, &str)] = &[
-    ("wait", "Let time run until the step is done."),
-    ("back", "Undo the last move."),
-    ("retry", "Undo all moves of this step."),
-    ("hint", "Get a hint, and then a solution."),
-    ("why", "Explain who leads, who could, and what waits."),
+    ("wait", "Run the simulation until the step is complete."),
+    ("back", "Undo the last action."),
+    ("retry", "Restart the current step."),
+    ("hint", "Show a hint. Repeat to show a solution."),
+    ("why", "Explain the current state of the cluster."),
     ("messages", "List the messages in flight."),
     (
         "url",
-        "Print this moment, to be appended to the address of `quorate lab`.",
+        "Print a URL fragment that opens the current state in `quorate lab`.",
     ),
 ];
 

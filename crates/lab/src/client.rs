@@ -42,8 +42,11 @@ impl Reply {
         match self {
             Self::Written { text, .. } | Self::Read { text, .. } => ("ok", text.clone()),
             Self::Done => ("ok", "OK".to_owned()),
-            Self::Refused(reason) => ("refused", format!("refused: {reason}")),
-            Self::Unknown => ("unknown", "no answer: it may or may not take effect".to_owned()),
+            Self::Refused(reason) => ("refused", format!("rejected: {reason}")),
+            Self::Unknown => (
+                "unknown",
+                "no response; the request may or may not take effect".to_owned(),
+            ),
         }
     }
 }

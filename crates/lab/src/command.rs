@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use quorate_raft::NodeId;
 
+use crate::counter::Update;
 use crate::request::Request;
 use crate::{Error, Millis, refuse};
 
@@ -11,59 +12,86 @@ use crate::{Error, Millis, refuse};
 pub const HELP: &[(&str, &str)] = &[
     (
         "put KEY VALUE",
-        "Write a key at the leader. `n2 put x 1` asks n2.",
+        "Write a key on the leader. `n2 put x 1` sends the request to n2.",
     ),
     (
         "get KEY [--prefix] [--rev=N] [--consistency=s]",
-        "Read. With `s` the node asks nobody.",
+        "Read a key. `--consistency=s` requests a local (serializable) read, which may be stale.",
     ),
-    ("del KEY [--prefix]", "Delete."),
+    ("del KEY [--prefix]", "Delete a key, or all keys with a prefix."),
     (
         "watch KEY [--prefix] [--rev=N]",
-        "Show each change that the node applies.",
+        "Print each change to the key when the node applies it.",
     ),
     (
         "txn value(KEY) = V then put KEY W else get KEY",
-        "Compare value, version, create or mod. `and` joins.",
+        "Run a transaction that compares value, version, create or mod. Join clauses with `and`.",
     ),
-    (
-        "compact REVISION",
-        "Forget the history of keys before a revision.",
-    ),
+    ("compact REVISION", "Discard the key history before a revision."),
     (
         "stop NODE",
-        "Switch the machine off. It falls silent, and loses what it has not synced.",
+        "Cut the node's power. Data that has not been synced to disk is lost.",
     ),
     (
         "kill NODE",
-        "End only the process. The machine closes its connections, so the peers notice at once.",
+        "Kill the node's process. Its connections close, so peers detect the failure immediately.",
     ),
     (
         "unplug NODE [torn]",
-        "The same as `stop`. With `torn`, only random sectors of the unsynced data are lost.",
+        "Same as `stop`. With `torn`, only random sectors of the unsynced data are lost.",
     ),
-    ("wipe NODE", "Stop the node and give it an empty disk."),
-    ("start NODE", "Start the node from its disk."),
-    ("timeout NODE", "Let its election timer run out now."),
-    ("disk NODE MILLISECONDS", "Set the time of a sync. 40 is normal."),
-    ("clock NODE PERCENT", "Set the speed of its clock. 100 is normal."),
-    ("snapshot NODE", "Save a snapshot and delete the log before it."),
-    ("cut NODE NODE", "Cut a link. Messages on it are lost."),
-    ("link NODE NODE", "Repair a link."),
-    ("isolate NODE...", "Cut these nodes off from all others."),
-    ("heal [NODE]", "Repair all links, or those of a node."),
-    ("drop MESSAGE", "Lose the message with this number."),
-    ("delay MESSAGE MILLISECONDS", "Let it arrive later."),
-    ("duplicate MESSAGE", "Let it arrive twice."),
+    ("wipe NODE", "Stop the node and erase its disk."),
+    ("start NODE", "Start the node with the data on its disk."),
+    ("timeout NODE", "Expire the node's election timer immediately."),
+    (
+        "disk NODE MILLISECONDS",
+        "Set the node's disk sync latency (default: 40).",
+    ),
+    ("clock NODE PERCENT", "Set the node's clock speed (default: 100)."),
+    ("snapshot NODE", "Take a snapshot and compact the node's log."),
+    (
+        "cut NODE NODE",
+        "Cut the link between two nodes and drop its messages in flight.",
+    ),
+    ("link NODE NODE", "Restore the link between two nodes."),
+    (
+        "isolate NODE...",
+        "Partition these nodes from the rest of the cluster.",
+    ),
+    (
+        "heal [NODE]",
+        "Restore all links, or the links between one node and every other node.",
+    ),
+    ("drop MESSAGE", "Drop the message with this number."),
+    (
+        "delay MESSAGE MILLISECONDS",
+        "Delay the message with this number.",
+    ),
+    ("duplicate MESSAGE", "Deliver the message with this number twice."),
     ("add", "Add a member."),
     ("remove NODE", "Remove a member."),
-    ("replace NODE", "Exchange a member for a new one."),
-    ("transfer NODE", "Hand the leadership to this node."),
+    ("replace NODE", "Replace a member with a new node."),
+    ("transfer NODE", "Transfer leadership to this node."),
     (
         "load REQUESTS",
-        "Send so many requests a second. 0 ends the load.",
+        "Generate this many client requests per second. 0 stops the load.",
     ),
-    ("chaos on|off", "Let the seed choose faults and repairs."),
+    (
+        "chaos on|off",
+        "Inject and repair random faults, determined by the seed.",
+    ),
+    (
+        "NODE apply increment|double",
+        "Lesson 0 only: apply a command on one replica, bypassing the log.",
+    ),
+    (
+        "propose increment|double|random|set N",
+        "Lesson 0 only: submit a command through the replicated log.",
+    ),
+    (
+        "roll",
+        "Lesson 0 only: generate a random number N on the client and propose `set N`.",
+    ),
 ];
 
 pub(crate) enum Command {
@@ -86,6 +114,18 @@ pub(crate) enum Command {
     Transfer(NodeId),
     Load(u64),
     Chaos(bool),
+    Counter(Delivery),
+}
+
+/// How a command reaches the replicas in the lesson on state machine replication.
+#[derive(Clone, Copy)]
+pub(crate) enum Delivery {
+    /// One replica applies the command without the log.
+    Direct(NodeId, Update),
+    /// The command is proposed on a node, by default the leader.
+    Log(Option<NodeId>, Update),
+    /// The client generates a random value and proposes to set it.
+    Roll,
 }
 
 /// The ways in which a process ends.
@@ -117,7 +157,7 @@ impl Command {
             ["disk", id, time] => Self::Disk(node(id)?, number(time, 1..=60_000)?),
             ["clock", id, speed] => Self::Clock(node(id)?, number(speed, 10..=400)?),
             ["snapshot", id] => Self::Snapshot(node(id)?),
-            ["cut" | "link", a, b] if node(a)? == node(b)? => refuse!("a link joins two different nodes"),
+            ["cut" | "link", a, b] if node(a)? == node(b)? => refuse!("a link requires two different nodes"),
             ["cut", a, b] => Self::Cut(node(a)?, node(b)?),
             ["link", a, b] => Self::Link(node(a)?, node(b)?),
             ["isolate", ids @ ..] if !ids.is_empty() => {
@@ -134,6 +174,14 @@ impl Command {
             ["transfer", id] => Self::Transfer(node(id)?),
             ["load", rate] => Self::Load(number(rate, 0..=20)?),
             ["chaos", switch @ ("on" | "off")] => Self::Chaos(*switch == "on"),
+            [id, "apply", update @ ("increment" | "double")] if node(id).is_ok() => {
+                Self::Counter(Delivery::Direct(node(id)?, Update::parse(&[update])?))
+            }
+            [id, "propose", update @ ..] if node(id).is_ok() => {
+                Self::Counter(Delivery::Log(Some(node(id)?), Update::parse(update)?))
+            }
+            ["propose", update @ ..] => Self::Counter(Delivery::Log(None, Update::parse(update)?)),
+            ["roll"] => Self::Counter(Delivery::Roll),
             [id, request @ ..] if node(id).is_ok() => Self::Call(Some(node(id)?), Request::parse(request)?),
             request => Self::Call(None, Request::parse(request)?),
         })
@@ -142,9 +190,14 @@ impl Command {
 
 /// The error for a command that begins with `verb` and has no valid form.
 pub(crate) fn usage(verb: &str) -> Error {
-    match HELP.iter().find(|(form, _)| form.split(' ').next() == Some(verb)) {
-        Some((form, _)) => Error::new(format!("write it as: {form}")),
-        None => Error::new(format!("there is no command \"{verb}\": `help` lists all")),
+    match HELP
+        .iter()
+        .find(|(form, _)| form.split(' ').find(|word| *word != "NODE") == Some(verb))
+    {
+        Some((form, _)) => Error::new(format!("invalid arguments; usage: {form}")),
+        None => Error::new(format!(
+            "unknown command \"{verb}\"; type `help` for a list of commands"
+        )),
     }
 }
 
@@ -162,20 +215,20 @@ pub(crate) fn number(word: &str, range: RangeInclusive<u64>) -> Result<u64, Erro
 fn node(word: &str) -> Result<NodeId, Error> {
     match word.strip_prefix('n').map(str::parse) {
         Some(Ok(id)) => Ok(NodeId(id)),
-        _ => refuse!("\"{word}\" is not a node: they are named like n1"),
+        _ => refuse!("invalid node name \"{word}\"; use a name such as n1"),
     }
 }
 
 /// Splits a line at spaces. A word in double quotes may contain spaces.
 fn words(line: &str) -> Result<Vec<&str>, Error> {
     if line.len() > MAX_LINE || line.contains(char::is_control) {
-        refuse!("a command is one line of at most {MAX_LINE} bytes, without control characters");
+        refuse!("a command must be one line of at most {MAX_LINE} bytes, without control characters");
     }
     let (mut words, mut rest) = (Vec::new(), line.trim());
     while !rest.is_empty() {
         let (word, after) = match rest.strip_prefix('"').map(|quoted| quoted.split_once('"')) {
             Some(Some(parts)) => parts,
-            Some(None) => refuse!("a closing quote is missing"),
+            Some(None) => refuse!("the command is missing a closing quote"),
             None => rest.split_once(' ').unwrap_or((rest, "")),
         };
         words.push(word);

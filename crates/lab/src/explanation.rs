@@ -2,6 +2,7 @@
 
 use quorate_raft::{Node, NodeId, RoleKind, Status};
 
+use crate::Millis;
 use crate::cluster::Cluster;
 use crate::narration::{self, names};
 use crate::server::{SYNC_TIME, Server};
@@ -10,7 +11,10 @@ use crate::tally::{self, share};
 /// The sentences about this moment. There is at least one.
 pub(crate) fn of(cluster: &Cluster) -> Vec<String> {
     if cluster.is_without_raft {
-        return vec!["Raft is off. Each node keeps its own keys, and tells the others nothing.".to_owned()];
+        return vec!["Raft is disabled. Each node stores its own keys without replication.".to_owned()];
+    }
+    if let Some(comparison) = cluster.compare_replicas() {
+        return vec![comparison.description().to_owned()];
     }
     let scene = Scene {
         cluster,
@@ -25,9 +29,21 @@ pub(crate) fn of(cluster: &Cluster) -> Vec<String> {
     lines.extend(scene.elections());
     lines.extend(cluster.servers.iter().flat_map(slowness));
     if lines.is_empty() {
-        lines.push("No node is a voter of a cluster that it knows, so none can be elected.".to_owned());
+        lines.push("No running node is a voter, so no leader can be elected.".to_owned());
     }
     lines
+}
+
+/// Explains the reader's latest request if it has failed since `since`. The cause may no longer be visible.
+pub(crate) fn failed_request(cluster: &Cluster, since: Millis) -> Option<String> {
+    let line = cluster.clients.console.back()?;
+    let has_failed = matches!(line.state, "refused" | "unknown");
+    (has_failed && line.time >= since).then(|| {
+        format!(
+            "The last request, \"{}\" on {}, failed ({}). It is not retried automatically.",
+            line.request, line.node, line.answer
+        )
+    })
 }
 
 struct Scene<'a> {
@@ -65,7 +81,7 @@ impl Scene<'_> {
             stopped.partition(|server| matches!(server.at_rest.role, "refused" | "empty disk"));
         let lost = |server: &&Server| {
             format!(
-                "{} has lost its disk. The others will not take it back: it must be replaced.",
+                "{} has lost its disk. It cannot rejoin the cluster and must be replaced.",
                 server.id
             )
         };
@@ -76,7 +92,7 @@ impl Scene<'_> {
                 if off.len() == 1 { "is" } else { "are" },
             );
             lines.push(format!(
-                "{} {verb} off. A stopped voter still counts in the total, but gives no vote and no copy.",
+                "{} {verb} down. A stopped voter still counts toward the quorum size, but cannot vote or store entries.",
                 names(ids)
             ));
         }
@@ -93,22 +109,22 @@ impl Scene<'_> {
             .filter(|newest| *newest > term)
         {
             Some(newest) => format!(
-                "{id} still believes that it leads term {term}, because it has not heard of term {newest}. No \
-                 majority will follow it."
+                "{id} is a stale leader from term {term}: it has not received a message from term {newest}. It cannot \
+                 commit new entries."
             ),
             None if self.reaches_majority(leader) => format!(
-                "{id} leads term {term} and reaches {reach}, itself included. That is enough to commit, and \
-                 nodes that get its heartbeats elect nobody else."
+                "{id} is the leader in term {term} and can reach {reach}, including itself. That is a quorum, so it \
+                 can commit entries. Nodes that receive its heartbeats do not start an election."
             ),
             None => format!(
-                "{id} leads term {term}, but reaches only {reach}, itself included. It can commit nothing new, and \
-                 steps down after an election timeout."
+                "{id} is the leader in term {term}, but can reach only {reach}, including itself. It cannot commit \
+                 new entries, and will step down after an election timeout."
             ),
         }];
         lines.extend(self.open_entry(leader));
         if leader.load.pending_reads > 0 {
             lines.push(format!(
-                "A read waits at {id} until a majority confirms that {id} still leads."
+                "A read on {id} is waiting for a quorum to confirm that {id} is still the leader."
             ));
         }
         lines
@@ -123,12 +139,12 @@ impl Scene<'_> {
         let copies = share(&leader.configuration, has);
         Some(match leader.configuration.has_quorum(has) {
             true if entry.id.term < leader.term => format!(
-                "Entry {index} ({content}) is on the disks of {copies}, but it is of the old term {}. {id} commits \
-                 it only together with an entry of term {}.",
+                "Entry {index} ({content}) is stored on {copies}, but is from the earlier term {}. {id} can commit \
+                 it only by committing an entry from term {}.",
                 entry.id.term, leader.term
             ),
             _ => {
-                format!("Entry {index} ({content}) is not committed: {id} knows it on the disks of {copies}.")
+                format!("Entry {index} ({content}) is not committed: {id} has acknowledgments from {copies}.")
             }
         })
     }
@@ -145,12 +161,12 @@ impl Scene<'_> {
         match hopeless.as_slice() {
             [] => {}
             [node] => lines.push(format!(
-                "{} hears no leader, and cannot be elected: it reaches only {}, itself included.",
+                "{} has no leader and cannot be elected: it can reach only {}, including itself.",
                 node.id,
                 share(&node.configuration, |id| self.reaches(node.id, id))
             )),
             nodes => lines.push(format!(
-                "{} hear no leader, and cannot be elected: none of them reaches a majority.",
+                "{} have no leader and cannot be elected: none of them can reach a quorum.",
                 names(nodes.iter().map(|node| node.id))
             )),
         }
@@ -174,7 +190,7 @@ impl Scene<'_> {
         if node.configuration.has_quorum(|voter| willing.contains(&voter)) {
             let voters = names(willing);
             return format!(
-                "{id} can be elected if its timer runs out first: {voters} would accept its log."
+                "{id} can be elected if its election timer expires first: {voters} would vote for it."
             );
         }
         let reason = |ids: Vec<NodeId>, one, several| {
@@ -183,11 +199,11 @@ impl Scene<'_> {
         };
         let reasons = [
             reason(loyal, "still has a leader", "still have a leader"),
-            reason(newer, "has a newer log", "have newer logs"),
+            reason(newer, "has a more up-to-date log", "have more up-to-date logs"),
         ];
         let reasons: Vec<String> = reasons.into_iter().flatten().collect();
         format!(
-            "{id} hears no leader, but gets no majority: {}.",
+            "{id} has no leader, but cannot win an election: {}.",
             reasons.join(", and ")
         )
     }
@@ -197,12 +213,12 @@ fn slowness(server: &Server) -> Vec<String> {
     let (id, mut lines) = (server.id, Vec::new());
     if server.sync_ends().is_some() && server.sync_time > SYNC_TIME {
         lines.push(format!(
-            "{id} waits for its slow disk, and confirms nothing before the sync ends."
+            "{id} has a slow disk, and cannot acknowledge new entries until its sync completes."
         ));
     }
     if server.process.is_some() && server.clock_percent < 100 {
         lines.push(format!(
-            "The clock of {id} is slow, so its heartbeats and timeouts come late."
+            "{id} has a slow clock, so its heartbeats and timeouts are delayed."
         ));
     }
     lines

@@ -79,11 +79,11 @@ impl Guidance {
             ".show" if value.split(' ').all(|name| PANELS.contains(&name)) => {
                 self.panels.extend(value.split(' '));
             }
-            ".show" => refuse!("the panels are {}", PANELS.join(", ")),
+            ".show" => refuse!("unknown panel; valid panels are {}", PANELS.join(", ")),
             ".when" => self.add_outcome(value, Effect::Remark)?,
             ".unless" => self.add_outcome(value, Effect::Detour)?,
             ".fork" => self.add_outcome(value, Effect::Fork)?,
-            _ => refuse!("the key is unknown"),
+            _ => refuse!("unknown directive"),
         }
         Ok(())
     }
@@ -110,7 +110,9 @@ pub(crate) fn choice(key: &str, value: &'static str) -> Result<Choice, Error> {
 fn halves(value: &'static str) -> Result<(&'static str, &'static str), Error> {
     value
         .split_once(" | ")
-        .ok_or_else(|| Error::new("write two parts, with \" | \" between them"))
+        .ok_or_else(|| Error::new("expected two parts separated by \" | \""))
 }
 
-const PANELS: [&str; 7] = ["votes", "copies", "logs", "next", "time", "events", "console"];
+const PANELS: [&str; 8] = [
+    "machines", "votes", "copies", "logs", "next", "time", "events", "console",
+];

@@ -88,6 +88,13 @@ impl Lesson {
         place.map_or(&[], |place| &LIBRARY.1[place])
     }
 
+    /// True if the lesson uses the state machine in `counter` instead of the key-value commands.
+    pub(crate) fn has_counter(&self) -> bool {
+        self.guidance()
+            .iter()
+            .any(|step| step.panels.contains(&"machines"))
+    }
+
     /// Finds a lesson or a level.
     ///
     /// # Errors
@@ -100,7 +107,7 @@ impl Lesson {
                 let lessons = Self::all().iter().filter(|lesson| lesson.bug.is_none());
                 let names: Vec<&str> = lessons.map(|lesson| lesson.name).collect();
                 Error::new(format!(
-                    "there is no lesson {name:?}; there are {}",
+                    "unknown lesson {name:?}; available lessons: {}",
                     names.join(", ")
                 ))
             })
@@ -177,7 +184,7 @@ impl Draft {
                 guidance.ending = Some(Ending { title: value, text });
             }
             (_, Some((_, guidance))) => guidance.set(key, value)?,
-            (_, None) => refuse!("the key is unknown, or comes before the first step"),
+            (_, None) => refuse!("the directive is unknown, or is not allowed before the first step"),
         }
         Ok(())
     }
@@ -208,8 +215,8 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files! {
-    "lessons": "election" "write" "unsynced" "split-vote" "repair" "figure-8" "pre-vote" "read-index" "snapshot"
-        "joint-consensus" "lost-disk" "bridge";
+    "lessons": "state-machine" "election" "write" "unsynced" "split-vote" "repair" "figure-8" "pre-vote"
+        "read-index" "snapshot" "joint-consensus" "lost-disk" "bridge";
     "levels": "small-quorum" "any-log" "hasty-follower" "hasty-leader" "longest-log" "old-term" "forgotten-vote"
         "stale-read";
 };

@@ -21,6 +21,7 @@ pub mod page;
 mod client;
 mod cluster;
 mod command;
+mod counter;
 mod explanation;
 mod guidance;
 mod journal;

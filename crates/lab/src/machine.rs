@@ -13,21 +13,25 @@ use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError
 use quorate_raft::EntryId;
 
 use crate::client::Reply;
+use crate::counter::{Counter, Update};
+use crate::rng::Rng;
 
 pub(crate) struct Store {
     pub(crate) keyspace: Keyspace,
+    pub(crate) counter: Counter,
     hub: WatchHub,
     stream: StreamId,
 }
 
 impl Store {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(rng: Rng) -> Self {
         let keyspace = Keyspace::new();
         // Nothing sleeps here: the node polls after each input.
         let mut hub = WatchHub::new(WatchConfig::default(), keyspace.revision(), Arc::new(|| {}));
         let stream = hub.open_stream(Arc::new(|| {}));
         Self {
             keyspace,
+            counter: Counter::new(rng),
             hub,
             stream,
         }
@@ -54,7 +58,9 @@ impl Store {
             match output {
                 WatchOutput::Events { events, .. } => lines.extend(events.iter().map(|event| change(event))),
                 WatchOutput::Refused { reason, .. } => lines.push(reason.to_string()),
-                WatchOutput::Canceled { .. } => lines.push("canceled: its history was compacted".to_owned()),
+                WatchOutput::Canceled { .. } => {
+                    lines.push("canceled: the revision has been compacted".to_owned())
+                }
                 WatchOutput::Created { .. } | WatchOutput::Progress { .. } => {}
             }
         }
@@ -78,6 +84,14 @@ impl Machine for Store {
     }
 
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Reply, ApplyError> {
+        if let Some(update) = Update::decode(&command) {
+            let result = self.counter.apply(&mut self.keyspace, update);
+            return Ok(Reply::Written {
+                id,
+                revision: self.keyspace.revision(),
+                text: format!("x={result}"),
+            });
+        }
         let proposal = Proposal::decode(command).map_err(|error| ApplyError(error.to_string()))?;
         let applied = self.keyspace.apply(proposal);
         if !applied.changes.is_empty() {

@@ -7,6 +7,7 @@ use quorate_raft::message::AppendEntriesResponse;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Message, NodeId, Payload, RoleKind, StepDown};
 
 use crate::command::Stop;
+use crate::counter::Update;
 use crate::machine::pair;
 use crate::network::{Content, Packet};
 use crate::server::Server;
@@ -25,48 +26,56 @@ pub(crate) fn event(server: &Server, event: &Event) -> Option<(&'static str, Str
     let log = |text| Some(("log", text));
     match event {
         Event::BecamePreCandidate { term } => election(format!(
-            "{id} has no leader, and asks if it could win term {} (pre-vote).",
+            "{id} has no leader and requests pre-votes for term {}.",
             term.next()
         )),
         Event::BecameCandidate { term } => election(format!(
-            "{id} begins term {term}: it votes for itself and asks for votes."
+            "{id} becomes a candidate in term {term}, votes for itself and sends RequestVote."
         )),
         Event::BecameLeader { term } => election(format!(
-            "{id} has the votes of {}, and leads term {term}.",
+            "{id} becomes leader in term {term} with votes from {}.",
             share(&status.configuration, voted)
         )),
         Event::LeaderGone { leader } => election(format!(
-            "{id} sees its connection to {leader} close. It knows that its leader is gone, and does not wait for its timer."
+            "{id} detects that the connection to leader {leader} has closed, and skips the election timeout."
         )),
         Event::LogFetched { from, last } => log(format!(
-            "{id} cannot win with its own log, so it fetches the newer log of {from}, up to entry {}.",
+            "{id} cannot win with its own log, so it fetches {from}'s more up-to-date log through index {}.",
             last.index
         )),
         Event::SteppedDown { reason, .. } => election(format!(
-            "{id} stops leading: {}.",
+            "{id} steps down: {}.",
             match reason {
                 StepDown::HigherTerm => "it has seen a higher term",
-                StepDown::LostQuorum => "no majority answers it",
+                StepDown::LostQuorum => "it cannot reach a quorum",
                 StepDown::Removed => "it is no longer a member",
-                StepDown::StalledDisk => "its disk does not answer",
+                StepDown::StalledDisk => "its disk has stalled",
             }
         )),
         Event::Committed { index } if leads => log(format!(
-            "{id} commits the log up to entry {index}, which is on the disks of {}.",
+            "{id} advances its commit index to {index}. That entry is stored on {}.",
             share(&status.configuration, |node| has_copy(&status, node, *index))
         )),
         Event::ConfigurationChanged { .. } if leads => log(format!(
-            "{id} uses new members. {}.",
+            "{id} switches to a new configuration. {}.",
             members(&status.configuration)
         )),
         Event::LogTruncated { from } => log(format!(
-            "{id} deletes its entries from {from} on: they conflict with a newer log."
+            "{id} deletes its conflicting log entries, starting at index {from}."
         )),
         Event::SnapshotInstalled { id: last } => log(format!(
             "{id} installs a snapshot of entries 1 to {}.",
             last.index
         )),
-        Event::CaughtUp { .. } | Event::SnapshotNeeded { .. } => log(format!("{id} {event}.")),
+        Event::CaughtUp { node } => log(format!("{node} has caught up with {id}'s log.")),
+        Event::SnapshotNeeded { by } => log(format!(
+            "{by} needs a snapshot, because {id} has compacted its log."
+        )),
+        Event::TransferStarted { to } => election(format!("{id} starts a leadership transfer to {to}.")),
+        Event::TransferAborted { to } => election(format!("{id} aborts the leadership transfer to {to}.")),
+        Event::SecondLeader { term, other } => {
+            election(format!("{id} detects a second leader in term {term}: {other}."))
+        }
         Event::BecameFollower { leader: None, .. }
         | Event::Committed { .. }
         | Event::ConfigurationChanged { .. } => None,
@@ -76,28 +85,28 @@ pub(crate) fn event(server: &Server, event: &Event) -> Option<(&'static str, Str
 
 pub(crate) fn stop(id: NodeId, how: Stop, lost: &[EntryId]) -> String {
     let loss = match lost {
-        [] => "No entry is lost by that.".to_owned(),
-        [only] => format!("Entry {} was not synced and is gone from its log.", only.index),
+        [] => "No log entries are lost.".to_owned(),
+        [only] => format!("Entry {} was not synced and is lost.", only.index),
         [first, .., last] => format!(
-            "Entries {} to {} were not synced and are gone from its log.",
+            "Entries {} to {} were not synced and are lost.",
             first.index, last.index
         ),
     };
     match how {
         Stop::Kill => {
             format!(
-                "The process of {id} ends; its machine keeps what it wrote, and closes its connections. {loss}"
+                "{id}'s process is killed. The operating system keeps its written data and closes its connections. {loss}"
             )
         }
-        Stop::Unplug | Stop::Tear => format!("{id} is off, and nobody is told. {loss}"),
-        Stop::Wipe => format!("{id} loses its disk, with its log, its term and its vote."),
+        Stop::Unplug | Stop::Tear => format!("{id} loses power without closing its connections. {loss}"),
+        Stop::Wipe => format!("{id} loses its disk, including its log, term and vote."),
     }
 }
 
-/// The kind of a packet for the picture, and its meaning in the sender's words.
+/// The kind of a packet for the picture, and a description.
 pub(crate) fn packet(packet: &Packet) -> (&'static str, String) {
     if let Some(reason) = &packet.reason {
-        return ("no", format!("No. {reason}"));
+        return ("no", format!("Rejected. {reason}"));
     }
     let envelope = match &packet.content {
         Content::Message(envelope) => envelope,
@@ -105,42 +114,60 @@ pub(crate) fn packet(packet: &Packet) -> (&'static str, String) {
         Content::Closed => {
             return (
                 "closed",
-                "The operating system closes the connection: the process has ended.".to_owned(),
+                "Connection closed: the sender's process has exited.".to_owned(),
             );
         }
     };
     let (kind, text) = match &envelope.message {
-        Message::RequestPreVote(_) => ("prevote", "Would you vote for me?"),
-        Message::PreVoteResponse(_) => ("yes", "I would vote for you."),
-        Message::RequestVote(_) => return ("vote", format!("Vote for me in term {}.", envelope.term)),
-        Message::VoteResponse(_) => ("yes", "You have my vote."),
+        Message::RequestPreVote(_) => (
+            "prevote",
+            "Pre-vote request: checks whether the sender could be elected.",
+        ),
+        Message::PreVoteResponse(_) => ("yes", "Pre-vote granted."),
+        Message::RequestVote(_) => return ("vote", format!("RequestVote for term {}.", envelope.term)),
+        Message::VoteResponse(_) => ("yes", "Vote granted."),
         Message::AppendEntries(append) => {
             let (EntryId { index, term }, last) = (append.slice.prev(), append.slice.last().index);
             return match append.slice.is_empty() {
-                true => ("other", format!("Do you have entry {index} of term {term}?")),
+                true => (
+                    "other",
+                    format!("Empty AppendEntries: checks for entry {index} from term {term}."),
+                ),
                 false => (
                     "append",
-                    format!("If you have entry {index} of term {term}, store what follows, up to {last}."),
+                    format!("AppendEntries up to index {last}, following entry {index} from term {term}."),
                 ),
             };
         }
         Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {
-            return ("yes", format!("My disk has your log up to entry {match_index}."));
+            return (
+                "yes",
+                format!("AppendEntries accepted up to index {match_index}."),
+            );
         }
         Message::AppendEntriesResponse(AppendEntriesResponse::Rejected { .. }) | Message::StaleTerm => {
-            ("no", "No.")
+            ("no", "Rejected.")
         }
-        Message::Commit(index) => return ("beat", format!("The log is committed up to entry {index}.")),
-        Message::Heartbeat(_) => ("beat", "I still lead."),
-        Message::HeartbeatResponse(_) => ("echo", "I still follow you."),
-        Message::InstallSnapshot(_) => ("snapshot", "Replace your keys and your log by this snapshot."),
-        Message::TimeoutNow => ("other", "Take over: begin an election now."),
-        Message::FetchLog(_) => ("other", "Send me the entries that I need to be elected."),
-        Message::LogSuffix(_) => ("other", "This is the end of my log."),
-        Message::Forward(_) | Message::Reconfigure(_) => ("other", "A client gave me this request for you."),
-        Message::ReadIndex(_) => ("other", "Up to which entry must I apply before I answer a read?"),
+        Message::Commit(index) => return ("beat", format!("The leader's commit index is {index}.")),
+        Message::Heartbeat(_) => ("beat", "Heartbeat from the leader."),
+        Message::HeartbeatResponse(_) => ("echo", "Heartbeat response."),
+        Message::InstallSnapshot(_) => (
+            "snapshot",
+            "InstallSnapshot: replaces the follower's state and log.",
+        ),
+        Message::TimeoutNow => (
+            "other",
+            "TimeoutNow: starts an election for a leadership transfer.",
+        ),
+        Message::FetchLog(_) => (
+            "other",
+            "Request for log entries that the sender needs to be elected.",
+        ),
+        Message::LogSuffix(_) => ("other", "Log entries requested by a pre-candidate."),
+        Message::Forward(_) | Message::Reconfigure(_) => ("other", "Client request forwarded to the leader."),
+        Message::ReadIndex(_) => ("other", "ReadIndex request for a linearizable read."),
         Message::ForwardResponse(_) | Message::ReconfigureResponse(_) | Message::ReadIndexResponse(_) => {
-            ("other", "This is my answer about your client's request.")
+            ("other", "Response to a forwarded client request.")
         }
     };
     (kind, text.to_owned())
@@ -162,7 +189,10 @@ pub(crate) fn entry(entry: &Entry) -> String {
             Ok(Command::DeleteRange(_)) => "del",
             Ok(Command::Txn(_)) => "txn",
             Ok(Command::Compact { .. }) => "compact",
-            Ok(_) | Err(_) => "command",
+            Ok(_) | Err(_) => match Update::decode(bytes) {
+                Some(update) => return update.label(),
+                None => "command",
+            },
         },
     }
     .to_owned()
@@ -181,12 +211,12 @@ pub(crate) fn members(members: &Configuration) -> String {
     let names = |ids: &BTreeSet<NodeId>| ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ");
     let voters = names(members.voters());
     if members.is_unknown() {
-        "It knows no members yet".to_owned()
+        "No configuration received yet".to_owned()
     } else if members.is_joint() {
         format!("Old voters: {}; new voters: {voters}", names(members.outgoing()))
     } else if members.learners().is_empty() {
         format!("Voters: {voters}")
     } else {
-        format!("Voters: {voters}; learning: {}", names(members.learners()))
+        format!("Voters: {voters}; learners: {}", names(members.learners()))
     }
 }

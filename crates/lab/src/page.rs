@@ -28,7 +28,7 @@ pub static FILES: &[File] = files! {
     "text/css; charset=utf-8": "page.css" "narrow.css" "picture.css" "teaching.css";
     "text/javascript; charset=utf-8": "main.js" "dom.js" "engine.js" "timeline.js" "player.js" "ring.js" "logs.js"
         "inspector.js" "guide.js" "console.js" "controls.js" "offline.js" "geometry.js" "callouts.js"
-        "tallies.js" "step.js" "tour.js" "practice.js";
+        "tallies.js" "step.js" "tour.js" "practice.js" "machines.js";
     "image/svg+xml": "icon.svg";
     "application/json": "sources.json";
     "application/gzip": "lab.wasm.gz";

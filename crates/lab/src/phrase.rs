@@ -48,7 +48,7 @@ fn request(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (node, verb, key, value) = match words.as_slice() {
         [verb, key, value] => ("", verb, key, value),
-        [verb, key, value, "at", node] | [node, verb, key, value] => (*node, verb, key, value),
+        [verb, key, value, "at" | "on", node] | [node, verb, key, value] => (*node, verb, key, value),
         _ => return None,
     };
     let is_write = ["write", "put", "set"].contains(&verb.to_lowercase().as_str());
@@ -129,7 +129,7 @@ impl Clause {
             (form, _) => form,
         };
         if names.is_empty() && form.contains(['#', '*']) {
-            refuse!("name a node, as in: {}", form.replace(['#', '*'], "n1"));
+            refuse!("specify a node, for example: {}", form.replace(['#', '*'], "n1"));
         }
         // Each write gets a value of its own, so that a reader can tell them apart.
         let form = form.replace('%', &(cluster.clients.console.len() + 1).to_string());
@@ -164,6 +164,7 @@ const MOVES: &[(&str, &str)] = &[
     ("bring back", "return"),
     ("cut off", "isolate *"),
     ("isolate", "isolate *"),
+    ("partition", "isolate *"),
     ("disconnect", "cut *"),
     ("cut", "cut *"),
     ("cut link", "cut *"),
@@ -176,6 +177,8 @@ const MOVES: &[(&str, &str)] = &[
     ("repair link", "link *"),
     ("repair links", "link *"),
     ("repair network", "link *"),
+    ("restore link", "link *"),
+    ("restore links", "link *"),
     ("time out", "timeout #"),
     ("timeout", "timeout #"),
     ("run timer out", "timeout #"),
@@ -201,6 +204,11 @@ const MOVES: &[(&str, &str)] = &[
     ("replace", "replace #"),
     ("remove", "remove #"),
     ("add member", "add"),
+    ("write x on", "# put x %"),
+    ("read x on", "# get x"),
+    ("read x locally on", "# get x --consistency=s"),
+    ("apply increment on", "# apply increment"),
+    ("apply double on", "# apply double"),
 ];
 
 const FILLERS: &[&str] = &[

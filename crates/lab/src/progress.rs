@@ -117,5 +117,5 @@ impl Progress {
     }
 }
 
-const OWN_EXPERIMENT: &str = "This is now an experiment of your own, and the lesson's question no longer fits it. \
-                              Go on for as long as you like.";
+const OWN_EXPERIMENT: &str = "Your action changed the scenario, so the question no longer applies. You can keep \
+                              experimenting, or retry the step.";

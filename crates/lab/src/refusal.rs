@@ -10,9 +10,9 @@ use crate::Millis;
 pub(crate) struct Refusal {
     pub(crate) time: Millis,
     pub(crate) to: NodeId,
-    /// The thing that is refused, as in "n2 refuses the entries of n1".
+    /// The thing that is refused, as in "n2 rejects AppendEntries from n1".
     pub(crate) what: &'static str,
-    /// The reason in the sender's words. A colon parts the rule from the facts.
+    /// The reason, as a sentence. A colon parts the rule from the facts.
     pub(crate) reason: String,
 }
 
@@ -24,26 +24,26 @@ impl Refusal {
         envelope: &Envelope,
         theirs: impl Fn() -> EntryId,
     ) -> Option<Self> {
-        let passed = || format!("Your term is over: I am in term {}.", envelope.term);
+        let passed = || format!("Stale term: the current term is {}.", envelope.term);
         let (what, reason) = if let Message::PreVoteResponse(answer) = &envelope.message {
             let reason = match answer.verdict {
                 PreVerdict::Granted => return None,
                 PreVerdict::HasLeader => has_leader(sender),
                 PreVerdict::MoreUpToDate(mine) => newer_log(mine, theirs()),
-                PreVerdict::TermPassed => format!("You are late: I am in term {} already.", envelope.term),
+                PreVerdict::TermPassed => passed(),
             };
-            ("the pre-vote of", reason)
+            ("a pre-vote request", reason)
         } else if envelope.message == Message::VoteResponse(Verdict::Denied) {
             (
-                "to vote for",
+                "RequestVote",
                 denied_vote(sender, envelope.to, theirs()).unwrap_or_else(passed),
             )
         } else if let Message::AppendEntriesResponse(AppendEntriesResponse::Rejected { prev, .. }) =
             &envelope.message
         {
-            ("the entries of", mismatch(sender, *prev))
+            ("AppendEntries", mismatch(sender, *prev))
         } else if envelope.message == Message::StaleTerm {
-            ("to follow", passed())
+            ("a request", passed())
         } else {
             return None;
         };
@@ -59,10 +59,8 @@ impl Refusal {
 fn denied_vote(voter: &Node, candidate: NodeId, theirs: EntryId) -> Option<String> {
     let (view, status) = (voter.view(), voter.status());
     match view.vote.filter(|chosen| *chosen != candidate) {
-        Some(chosen) if chosen == view.id => {
-            Some(format!("One vote in term {}: I voted for myself.", view.term))
-        }
-        Some(chosen) => Some(format!("One vote in term {}: I voted for {chosen}.", view.term)),
+        Some(chosen) if chosen == view.id => Some(format!("Already voted for itself in term {}.", view.term)),
+        Some(chosen) => Some(format!("Already voted for {chosen} in term {}.", view.term)),
         None if status.last > theirs => Some(newer_log(status.last, theirs)),
         None => status.leader.map(|_| has_leader(voter)),
     }
@@ -70,34 +68,34 @@ fn denied_vote(voter: &Node, candidate: NodeId, theirs: EntryId) -> Option<Strin
 
 fn has_leader(voter: &Node) -> String {
     match voter.status().leader {
-        Some(leader) if leader == voter.view().id => "There is a leader: I lead.".to_owned(),
-        Some(leader) => format!("I have a leader: I heard {leader} just now."),
-        None => "I have a leader: I heard it just now.".to_owned(),
+        Some(leader) if leader == voter.view().id => format!("{leader} is still the leader."),
+        Some(leader) => format!("Leader {leader} is still active."),
+        None => "The leader is still active.".to_owned(),
     }
 }
 
 fn newer_log(mine: EntryId, theirs: EntryId) -> String {
     if mine.term > theirs.term {
         format!(
-            "My log is newer: it ends in term {}, yours in {}.",
-            mine.term, theirs.term
+            "Candidate's log is behind: last term {} < {}.",
+            theirs.term, mine.term
         )
     } else if mine > theirs {
         format!(
-            "My log is newer: same last term, but {} entries to your {}.",
-            mine.index, theirs.index
+            "Candidate's log is behind: same last term, last index {} < {}.",
+            theirs.index, mine.index
         )
     } else {
-        "My log is newer: yours was behind when you asked.".to_owned()
+        "Candidate's log was behind when it sent the request.".to_owned()
     }
 }
 
 fn mismatch(follower: &Node, prev: EntryId) -> String {
     let EntryId { index, term } = prev;
     match follower.term_at(index) {
-        Some(mine) => format!("Our logs differ: my entry {index} is of term {mine}, not {term}."),
+        Some(mine) => format!("Log mismatch: entry {index} has term {mine}, not {term}."),
         None => format!(
-            "I lack entry {index}: my log ends at {}.",
+            "Entry {index} is missing: the log ends at index {}.",
             follower.status().last.index
         ),
     }

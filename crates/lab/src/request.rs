@@ -64,7 +64,7 @@ fn op(words: &[&str]) -> Result<Op, Error> {
             prev_kv: false,
         }),
         [verb, ..] => return Err(usage(verb)),
-        [] => refuse!("a request is missing, such as: put x 1"),
+        [] => refuse!("expected a request, such as `put x 1`"),
     })
 }
 
@@ -118,14 +118,14 @@ fn compare(words: &[&str]) -> Result<Compare, Error> {
             "!=" => Relation::NotEqual,
             "<" => Relation::Less,
             ">" => Relation::Greater,
-            _ => refuse!("\"{relation}\" is none of =, !=, < and >"),
+            _ => refuse!("invalid comparison operator \"{relation}\"; use =, !=, < or >"),
         },
         operand: match field {
             "value" => Operand::Value(bytes(operand)),
             "version" => Operand::Version(integer(operand)?),
             "create" => Operand::Create(Revision(integer(operand)?)),
             "mod" => Operand::Mod(Revision(integer(operand)?)),
-            _ => refuse!("\"{field}\" is none of value, version, create and mod"),
+            _ => refuse!("invalid comparison target \"{field}\"; use value, version, create or mod"),
         },
     })
 }

@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 
 use crate::client::Origin;
 use crate::cluster::Cluster;
+use crate::command::Command;
 use crate::progress::Progress;
 use crate::script::RAFT;
 use crate::{
@@ -47,8 +48,8 @@ impl Run {
             && bug != RAFT
         {
             refuse!(
-                "this run needs the deliberate bug {bug}, and this program has none; open the URL in `quorate lab`, \
-                 or run in the sources of Quorate: cargo run -p xtask -- lab replay URL"
+                "this run requires the injected bug {bug}, which is not included in this binary; open the URL in \
+                 `quorate lab`, or run `cargo run -p xtask -- lab replay URL` in a Quorate source checkout"
             );
         }
         let mut run = Self {
@@ -75,7 +76,7 @@ impl Run {
         for (time, line) in script.commands.iter().filter(|(time, _)| Some(*time) <= end) {
             run.advance(*time);
             if let Err(error) = run.command(line) {
-                refused.push(Error::new(format!("`{line}` at {time} ms is left out: {error}")));
+                refused.push(Error::new(format!("skipped `{line}` at {time} ms: {error}")));
             }
         }
         match end {
@@ -90,6 +91,13 @@ impl Run {
     /// # Errors
     /// If it is malformed or does not fit the moment. Nothing has changed then.
     pub fn command(&mut self, line: &str) -> Result<(), Error> {
+        let is_for_counter = matches!(Command::parse(line)?, Command::Counter(_));
+        if is_for_counter && !self.cluster.has_counter {
+            refuse!("this command is available only in the lesson \"state-machine\"");
+        }
+        if !is_for_counter && self.cluster.has_counter {
+            refuse!("this lesson supports only the commands `apply`, `propose` and `roll`");
+        }
         self.cluster.command(line, Origin::Person)?;
         self.script.commands.push((self.now(), line.to_owned()));
         self.progress.on_command(line);
@@ -199,7 +207,13 @@ impl Run {
     /// Sentences that say why the cluster is as it is: who leads, who could be elected, and what waits.
     #[must_use]
     pub fn explanation(&self) -> Vec<String> {
-        explanation::of(&self.cluster)
+        let step = self.progress.present();
+        let has_acted = self.script.commands.len() > step.commands;
+        let failure = explanation::failed_request(&self.cluster, step.time).filter(|_| has_acted);
+        failure
+            .into_iter()
+            .chain(explanation::of(&self.cluster))
+            .collect()
     }
 
     /// The number of steps that are done, those of the scene included.

@@ -95,7 +95,7 @@ impl Safety {
             self.report(
                 journal,
                 Invariant::ElectionSafety,
-                format!("{other} and {id} both won term {term}."),
+                format!("{other} and {id} were both elected in term {term}."),
             );
         }
         self.elections.push((journal.now, term, id));
@@ -107,7 +107,7 @@ impl Safety {
             |entry: &&Committed| entry.by_term < term && node.term_at(entry.id.index) != Some(entry.id.term);
         let missing: Vec<Index> = in_log.filter(lacks).map(|entry| entry.id.index).collect();
         for index in missing {
-            let detail = format!("{id} leads term {term} without the committed entry {index}.");
+            let detail = format!("{id} was elected in term {term} without committed entry {index}.");
             self.report(journal, Invariant::LeaderCompleteness, detail);
             self.lost(journal, index, &format!("the new leader {id} does not have it"));
         }
@@ -133,14 +133,14 @@ impl Safety {
         };
         if (first.id, first.digest) != (id, digest) {
             let detail = format!(
-                "{node} applies an entry {} that differs from the one applied before.",
+                "{node} applied a different entry at index {} than was previously applied there.",
                 id.index
             );
             self.report(journal, Invariant::StateMachineSafety, detail);
             self.lost(
                 journal,
                 id.index,
-                &format!("{node} has committed another entry in its place"),
+                &format!("{node} committed a different entry at its index"),
             );
         }
         false
@@ -155,7 +155,7 @@ impl Safety {
             self.lost(
                 journal,
                 id.index,
-                "other nodes have committed another entry in its place",
+                "other nodes committed a different entry at its index",
             );
         }
     }
@@ -165,7 +165,7 @@ impl Safety {
         self.revision = self.revision.max(Some(revision));
         if revision < floor {
             let detail = format!(
-                "{node} answers a read from revision {revision}, after a client saw revision {floor}."
+                "{node} served a read at revision {revision} after a client had seen revision {floor}."
             );
             self.report(journal, Invariant::Linearizability, detail);
         }
@@ -181,7 +181,7 @@ impl Safety {
 
     fn lost(&mut self, journal: &mut Journal, index: Index, reason: &str) {
         if let Some(request) = self.at(index).and_then(|entry| entry.acknowledged.as_ref()) {
-            let detail = format!("A write is lost: \"{request}\" was answered with OK, and {reason}.");
+            let detail = format!("The acknowledged write \"{request}\" was lost: {reason}.");
             self.report(journal, Invariant::Durability, detail);
         }
     }
@@ -189,7 +189,10 @@ impl Safety {
     fn report(&mut self, journal: &mut Journal, invariant: Invariant, detail: String) {
         if !self.is_off && self.violations.iter().all(|known| known.invariant != invariant) {
             journal.trace(format_args!("violation of {}", invariant.name()));
-            journal.note("violation", format!("{} is broken. {detail}", invariant.name()));
+            journal.note(
+                "violation",
+                format!("{} was violated. {detail}", invariant.name()),
+            );
             self.violations.push(Violation { invariant, detail });
         }
     }

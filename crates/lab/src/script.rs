@@ -44,15 +44,15 @@ impl Script {
         match name {
             "lesson" => {}
             "seed" => self.seed = number(value, 0..=u64::MAX)?,
-            "nodes" if self.lesson.is_some() => refuse!("a lesson has its own number of nodes"),
+            "nodes" if self.lesson.is_some() => refuse!("the number of nodes cannot be changed in a lesson"),
             "nodes" => self.nodes = number(value, 1..=5)?,
             "t" => self.time = Some(number(value, 0..=MAX_TIME)?),
             "off" if value == RAFT || Lesson::all().iter().any(|level| level.bug == Some(value)) => {
                 self.bug = Some(value.into())
             }
-            "off" => refuse!("no level has the bug {value:?}"),
+            "off" => refuse!("no level uses the injected bug {value:?}"),
             "do" => value.split(',').try_for_each(|item| self.push(item))?,
-            _ => refuse!("it is none of lesson, seed, nodes, off, do and t"),
+            _ => refuse!("expected lesson, seed, nodes, off, do or t"),
         }
         Ok(())
     }
@@ -63,7 +63,7 @@ impl Script {
         let item = item.replace('+', " ");
         let item = percent_decode_str(&item).decode_utf8_lossy();
         let Some((time, line)) = item.split_once(':') else {
-            refuse!("command {place} is not written as TIME:COMMAND");
+            refuse!("command {place} must have the form TIME:COMMAND");
         };
         let earliest = self.commands.last().map_or(0, |(time, _)| *time);
         let time = number(time, earliest..=MAX_TIME).map_err(in_place)?;
@@ -85,7 +85,7 @@ impl FromStr for Script {
         for part in parts() {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             if let Err(error) = script.set(name, value) {
-                refuse!("{name:?} in the URL: {error}");
+                refuse!("invalid parameter {name:?} in the URL: {error}");
             }
         }
         Ok(script)

@@ -41,6 +41,7 @@ pub(crate) struct Server {
     pub(crate) retires: Option<Millis>,
     disk: MemDisk,
     first_members: Configuration,
+    seed: u64,
     rng: Rng,
 }
 
@@ -91,6 +92,7 @@ impl Server {
             retires: None,
             disk: MemDisk::new(),
             first_members,
+            seed,
             rng: Rng::new(seed, id.0),
         }
     }
@@ -110,7 +112,8 @@ impl Server {
         };
         let settings = Settings::new(self.id.to_string(), core);
         let (snapshot, disk) = (opened.stored.snapshot.id, Arc::new(self.disk.clone()) as _);
-        let member = Member::start(&disk, (storage, opened), Store::new(), settings)?;
+        let store = Store::new(Rng::new(self.seed, !self.id.0));
+        let member = Member::start(&disk, (storage, opened), store, settings)?;
         self.process = Some(Box::new(Process {
             driver: Driver::new(member.node, Queues::default()),
             applier: member.applier,
@@ -144,7 +147,7 @@ impl Server {
         }
         let before = std::mem::take(&mut self.log);
         // This stays if recovery refuses the disk.
-        self.at_rest.role = "damaged";
+        self.at_rest.role = "corrupt";
         // On a copy, because recovery repairs and syncs what it finds.
         let (_, opened) = self.open(self.disk.fork())?;
         let stored = opened.stored;

@@ -101,7 +101,7 @@ fn votes(server: &Server, status: &Status) -> Option<Tally> {
     let (id, term) = (status.id, ballot.term);
     let (kind, title) = match status.role {
         RoleKind::Follower => return None,
-        RoleKind::PreCandidate => ("pre-votes", format!("Would vote for {id}")),
+        RoleKind::PreCandidate => ("pre-votes", format!("Pre-votes for {id}")),
         RoleKind::Candidate | RoleKind::Leader => ("votes", format!("Votes for {id} in term {term}")),
     };
     let is_decided = status.role == RoleKind::Leader;
@@ -112,7 +112,7 @@ fn votes(server: &Server, status: &Status) -> Option<Tally> {
         title,
         groups: groups(&status.configuration, |id| ballot.answers.get(&id).copied()),
         is_decided,
-        result: if is_decided { "elected" } else { "no majority" },
+        result: if is_decided { "elected" } else { "no quorum" },
     })
 }
 
@@ -129,8 +129,8 @@ fn copies(status: &Status, entry: &Entry) -> Tally {
         is_decided,
         result: match (is_decided, status.configuration.has_quorum(has)) {
             (true, _) => "committed",
-            (false, true) if term < status.term => "a majority, but of an old term: not committed",
-            (false, _) if status.configuration.is_joint() => "not committed: it needs both majorities",
+            (false, true) if term < status.term => "not committed: from an earlier term",
+            (false, _) if status.configuration.is_joint() => "not committed: requires both majorities",
             (false, _) => "not committed",
         },
     }

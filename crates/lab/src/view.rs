@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::network::{Content, Packet};
 use crate::server::{Server, Summary};
 use crate::tally::{self, Tally};
-use crate::{Millis, Run, machine, narration};
+use crate::{Millis, Run, counter, machine, narration};
 
 impl Summary {
     fn of(server: &Server) -> Self {
@@ -75,6 +75,7 @@ pub(crate) fn state(run: &Run) -> Value {
         "strayed": run.progress.has_strayed,
         "calls": list(&cluster.clients.latest, |line| json!([line.node.0, line.request, line.state, line.answer, line.time])),
         "tallies": list(cluster.servers.iter().flat_map(tally::of), |tally| count(&tally)),
+        "machines": machines(run),
         "why": run.explanation(),
         "remaining": run.remaining_commands(),
     })
@@ -82,6 +83,19 @@ pub(crate) fn state(run: &Run) -> Value {
 
 pub(crate) fn list<T>(items: impl IntoIterator<Item = T>, show: impl FnMut(T) -> Value) -> Value {
     Value::Array(items.into_iter().map(show).collect())
+}
+
+fn machines(run: &Run) -> Option<Value> {
+    let comparison = run.cluster.compare_replicas()?;
+    Some(json!({
+        "comparison": comparison.name(),
+        "description": comparison.description(),
+        "replicas": list(run.cluster.replicas(), |(id, store)| json!({
+            "id": id.0,
+            "value": counter::value(&store.keyspace),
+            "history": store.counter.recent(),
+        })),
+    }))
 }
 
 fn node(server: &Server) -> Value {
@@ -182,6 +196,10 @@ impl Run {
     /// The votes that candidates count and the copies that leaders count, a line each.
     #[must_use]
     pub fn tallies(&self) -> Vec<String> {
+        if self.cluster.has_counter {
+            // Votes and quorums are introduced in later lessons.
+            return Vec::new();
+        }
         let tallies = self.cluster.servers.iter().flat_map(tally::of);
         tallies.map(|tally| tally.to_string()).collect()
     }
@@ -205,6 +223,18 @@ impl Run {
 /// The nodes with their logs, and the links that are cut.
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(comparison) = self.cluster.compare_replicas() {
+            for (id, store) in self.cluster.replicas() {
+                let value = counter::value(&store.keyspace);
+                let line = format!("  {id} x={value:<4} {}", store.counter.recent().join(", "));
+                writeln!(f, "{}", line.trim_end())?;
+            }
+            writeln!(f, "  {}", comparison.description())?;
+            if self.guidance().is_some_and(|step| !step.panels.contains(&"logs")) {
+                return Ok(());
+            }
+            writeln!(f)?;
+        }
         for server in &self.cluster.servers {
             let summary = Summary::of(server);
             let Summary { role, term, base, .. } = summary;
@@ -234,7 +264,7 @@ impl fmt::Display for Run {
             .map(|(a, b)| format!("{a}-{b}"))
             .collect();
         if !cuts.is_empty() {
-            writeln!(f, "  cut: {}", cuts.join(" "))?;
+            writeln!(f, "  cut links: {}", cuts.join(" "))?;
         }
         writeln!(f, "  entries are index@term: [committed] (on disk) ~not synced~")
     }

@@ -53,7 +53,7 @@ function batch(calls) {
 
 function describe([node, request, stage, answer]) {
   const asked = request.replace(/^put (\S+) /, "write $1=").replace(/^get (\S+).*/, "read $1");
-  const outcome = { waiting: "…", refused: "refused", unknown: "no answer" }[stage] ?? answer.replace(/ \(.*\)$/, "");
+  const outcome = { waiting: "…", refused: "rejected", unknown: "no reply" }[stage] ?? answer.replace(/ \(.*\)$/, "");
   const shown = shorten(outcome, 10);
   return [`n${node} ${shorten(asked, LINE_LENGTH - 5 - shown.length)}: `, svg("tspan", { class: stage }, shown)];
 }
@@ -63,7 +63,7 @@ const cardHeight = (lines) => 12 + lines * LINE_HEIGHT;
 
 function refusal({ id, refusal: [, to, reason] }) {
   const lines = reason.match(new RegExp(`\\S.{0,${LINE_LENGTH - 1}}(?=\\s|$)`, "g"));
-  return card("refusal", WIDTH - CARD_WIDTH - 2, `n${id} says no to n${to}`, lines);
+  return card("refusal", WIDTH - CARD_WIDTH - 2, `n${id} rejects n${to}`, lines);
 }
 
 function card(kind, x, heading, lines) {

@@ -4,12 +4,12 @@ import { $, button, h, prose, redraw, remembered, seconds, set, setText, showDia
 
 const KEYS = [
   ["Space", "Play or pause."],
-  ["← →", "Go to the previous or the next event; with Shift, by a second."],
+  ["← →", "Go to the previous or next event. Hold Shift to move by one second."],
   ["1 to 9", "Select a node."],
-  ["Tab, Enter", "Reach links and, while paused, messages."],
-  ["/", "Go to the console."],
-  ["G", "Go to the guide."],
-  ["Escape", "Deselect, or leave the console."],
+  ["Tab, Enter", "Select a link, or a message while the simulation is paused."],
+  ["/", "Focus the console."],
+  ["G", "Focus the lesson text."],
+  ["Escape", "Clear the selection, or leave the console."],
 ];
 let elections = [];
 
@@ -22,7 +22,7 @@ export function setUpControls(player) {
   $("speed").onchange = () => (player.speed = Number($("speed").value));
   $("speed").onchange();
   $("open-lessons").onclick = () => showMenu(player, "Lessons", ({ bug }) => !bug);
-  $("open-levels").onclick = () => showMenu(player, "Break Raft yourself", ({ bug }) => bug);
+  $("open-levels").onclick = () => showMenu(player, "Break Raft", ({ bug }) => bug);
   $("open-help").onclick = () => showHelp(player);
   $("open-share").onclick = () => showShare(player);
   document.addEventListener("keydown", (event) => onKey(player, event));
@@ -97,10 +97,18 @@ function onKey(player, event) {
 function showMenu(player, heading, belongs) {
   const item = ({ name, title, goal, rule }) => {
     const done = remembered(`done:${name}`) && h("span", { class: "good" }, " ✓ done");
-    const about = h("small", {}, rule ? `Switch off: ${rule}` : goal);
+    const about = h("small", {}, rule ? `Rule to disable: ${rule}` : goal);
     return h("li", {}, h("a", { href: `#lesson=${name}` }, h("strong", {}, title), done, about));
   };
-  showDialog(heading, h("ol", { class: "menu" }, player.catalog.lessons.filter(belongs).map(item)));
+  const lessons = player.catalog.lessons.filter(belongs);
+  showDialog(heading, h("ol", { class: "menu", start: lessons[0].bug ? 1 : 0 }, lessons.map(item)), manualLink());
+}
+
+/** The header has the same link, but not on a phone. */
+function manualLink() {
+  const link = h("a", { href: $("manual").href, target: "_blank", rel: "noreferrer" }, "How Raft works");
+  const offline = prose(" in the manual, or run `quorate docs how-raft-works`.");
+  return h("p", {}, "For an overview of the algorithm, read ", link, offline);
 }
 
 export function showHelp(player) {
@@ -112,10 +120,11 @@ export function showHelp(player) {
     );
   showDialog(
     "Help",
-    h("h3", {}, "Keys"),
+    manualLink(),
+    h("h3", {}, "Keyboard shortcuts"),
     table(KEYS),
-    h("h3", {}, "Commands of the console"),
-    h("p", {}, "Plain words work too, such as “stop the leader” or “cut n3 off”."),
+    h("h3", {}, "Console commands"),
+    h("p", {}, "Simple English phrases also work, such as “stop the leader” or “restore all links”."),
     table(player.catalog.help),
   );
 }
@@ -125,12 +134,12 @@ function showShare(player) {
   const url = new URL(player.url, location.href).href;
   const program = /&off=M/.test(url) ? "cargo run -p xtask -- lab replay" : "quorate sim replay";
   showDialog(
-    "This moment",
-    h("p", {}, "The link holds the seed and all your moves."),
+    "Share this run",
+    h("p", {}, "This link contains the seed and all your actions up to the current time."),
     copyable("Link", url),
-    h("p", {}, "This command repeats the run without a browser."),
+    h("p", {}, "This command replays the run without a browser."),
     copyable("Replay command", `${program} '${url}'`),
-    h("p", {}, "It ends with the same hash of the trace: ", h("code", { id: "hash" }, player.motion.hash)),
+    h("p", {}, "The replay prints the same trace hash: ", h("code", { id: "hash" }, player.motion.hash)),
   );
 }
 

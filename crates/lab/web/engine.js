@@ -35,7 +35,7 @@ export class Engine {
       this.#exports.lab_call();
     } catch (trap) {
       this.#hasCrashed = true;
-      throw new Crash(`The run cannot go on: an assertion stopped a node. ${this.#text() || trap}`);
+      throw new Crash(`The simulation stopped because an assertion failed. ${this.#text() || trap}`);
     }
     const answer = JSON.parse(this.#text());
     if (answer?.error) throw new Error(answer.error);

@@ -39,7 +39,7 @@ const outside = (label, href) => link(label, href, { target: "_blank", rel: "nor
 const switchButton = (player, name, label) =>
   button(label, () => player.switchShown(name), { "aria-pressed": player[name] });
 const violations = ({ state }) =>
-  state.violations.map(([name, detail]) => h("p", { class: "broken" }, h("strong", {}, `${name} is broken. `), detail));
+  state.violations.map(([name, detail]) => h("p", { class: "broken" }, h("strong", {}, `${name} was violated. `), detail));
 
 function ofLesson(player) {
   const { lesson, catalog, stepNumber } = player;
@@ -51,7 +51,7 @@ function ofLesson(player) {
     h(
       "p",
       { class: "kicker" },
-      `${lesson.bug ? "Level" : "Lesson"} ${series.indexOf(lesson) + 1} of ${series.length}`,
+      lesson.bug ? `Level ${series.indexOf(lesson) + 1} of ${series.length}` : `Lesson ${series.indexOf(lesson)}`,
       counter,
     ),
     h("h2", {}, lesson.title),
@@ -85,11 +85,11 @@ function conclusion(player) {
   const tell = (other, label) => [h("h3", {}, `${label}: ${other.title}`), paragraphs(other.text)];
   return [
     lookBack(player),
-    tell(ending, `Ending ${found.length} of ${endings.length}`),
+    tell(ending, `Outcome ${found.length} of ${endings.length}`),
     found.length < endings.length
-      ? button("Go back, and find the other ending", () => player.undo(fork), { class: "primary lead" })
+      ? button("Go back and find the other outcome", () => player.undo(fork), { class: "primary lead" })
       : [
-          found.filter((other) => other !== ending).map((other) => tell(other, "The other ending")),
+          found.filter((other) => other !== ending).map((other) => tell(other, "The other outcome")),
           h("h3", {}, "The rule"),
           summary(),
         ],
@@ -112,21 +112,21 @@ function level(player) {
   const rule = h(
     "div",
     { class: isOn ? "rule" : "rule off" },
-    h("p", {}, h("strong", {}, isOn ? "Rule on: " : "Rule off: "), lesson.rule),
-    button(isOn ? "Switch it off" : "Switch it on", toggle, { class: isOn ? "primary" : "" }),
+    h("p", {}, h("strong", {}, isOn ? "Rule enabled: " : "Rule disabled: "), lesson.rule),
+    button(isOn ? "Disable the rule" : "Enable the rule", toggle, { class: isOn ? "primary" : "" }),
   );
   if (state.violations.some(([name]) => name === lesson.breaks)) {
-    const compare = "Switch the rule on to replay the same moves with it.";
-    const reason = [h("h3", {}, "The reason for the rule"), paragraphs([...lesson.conclusion, compare])];
+    const compare = "Enable the rule to replay the same actions without the bug.";
+    const reason = [h("h3", {}, "Why the rule is needed"), paragraphs([...lesson.conclusion, compare])];
     return [h("h3", {}, "You broke Raft"), violations(player), reason, rule, finish(player)];
   }
   const advice = isOn
-    ? "With the rule, no failure of networks, clocks or power gets you there."
-    : "The nodes now run with this one bug. Cut links, cut power and write keys until it does harm. Pause to time your moves.";
+    ? "While the rule is enabled, no network, clock or power failure can cause this violation."
+    : "The nodes now ignore this rule. Cut links, stop nodes and send requests to cause a safety violation. Pause the simulation to time your actions.";
   return [
     rule,
     violations(player),
-    player.isGuided ? step(player) : [h("p", {}, advice), button("Give me hints", hints), explanation()],
+    player.isGuided ? step(player) : [h("p", {}, advice), button("Show hints", hints), explanation()],
   ];
 }
 
@@ -135,7 +135,7 @@ function quiz({ question, choices }) {
   const choice = ([text, isRight, reason]) =>
     button(text, ({ target }) => {
       target.className = verdict.className = isRight ? "good" : "bad";
-      verdict.textContent = `${isRight ? "Right." : "No."} ${reason}`;
+      verdict.textContent = `${isRight ? "Correct." : "Incorrect."} ${reason}`;
       verdict.scrollIntoView({ block: "nearest" });
     });
   return h("div", { class: "quiz" }, h("h3", {}, question), choices.map(choice), verdict);
@@ -144,7 +144,7 @@ function quiz({ question, choices }) {
 function finish({ lesson, catalog }) {
   remembered(`done:${lesson.name}`, "yes");
   const next = catalog.lessons[catalog.lessons.indexOf(lesson) + 1];
-  const after = lesson.bug ? ["the sandbox", "#seed=1"] : ["cases to predict", "#practice=1"];
+  const after = lesson.bug ? ["the sandbox", "#seed=1"] : ["practice exercises", "#practice=1"];
   const [label, href] = next && !next.bug === !lesson.bug ? [next.title, `#lesson=${next.name}`] : after;
   return link(`Goal reached. Next: ${label}`, href, { class: "button primary", id: "finished" });
 }
@@ -154,7 +154,7 @@ function sources({ lesson, sources }) {
   const show = (event) => {
     event.preventDefault();
     const line = (text) => h("span", { class: text.trim().startsWith("//") ? "good" : "" }, `${text}\n`);
-    showDialog("The code that runs here", h("pre", {}, code.text.split("\n").map(line)), outside(code.label, code.url));
+    showDialog("Source code", h("pre", {}, code.text.split("\n").map(line)), outside(code.label, code.url));
   };
   return h(
     "ul",
@@ -179,7 +179,7 @@ function ofSandbox(player) {
     "select",
     {},
     option("", "none"),
-    option("raft", "All of Raft: each node keeps its keys alone."),
+    option("raft", "All of Raft: nodes store keys without replication."),
     levels.map(({ bug, rule }) => option(bug, rule)),
   );
   [nodes.value, off.value] = [script.nodes, script.bug ?? ""];
@@ -187,13 +187,13 @@ function ofSandbox(player) {
     event.preventDefault();
     location.hash = `seed=${seed.value}&nodes=${nodes.value}${off.value && `&off=${off.value}`}`;
   };
-  const fields = Object.entries({ Seed: seed, Nodes: nodes, "Rule off": off });
+  const fields = Object.entries({ Seed: seed, Nodes: nodes, "Disabled rule": off });
   return [
     h("h2", {}, "Sandbox"),
     violations(player),
     paragraphs([
       "These nodes run Quorate's production code. Only their network, disks and clocks are simulated.",
-      "**Select a node, a link or a message** and do your worst. **Drag the time bar** to go back; a move in the past begins another future.",
+      "**Select a node, a link or a message** to inject a fault. **Drag the timeline** to rewind. An action at an earlier time discards all later events.",
     ]),
     h(
       "form",
@@ -201,7 +201,7 @@ function ofSandbox(player) {
       fields.map((field) => h("label", {}, field)),
       h("button", {}, "New cluster"),
     ),
-    h("p", {}, "New to Raft? ", link("Begin with the first lesson.", "#lesson=election")),
+    h("p", {}, "New to Raft? ", link("Start with the first lesson.", "#lesson=state-machine")),
     explanation(),
   ];
 }

@@ -1,6 +1,7 @@
 // The selected node, link or message: its facts, and a button for each command that applies to it.
 
 import { $, button, h, redraw, set } from "./dom.js";
+import { machineCommands } from "./machines.js";
 
 // Facts change often. The buttons are apart from them, so that no click is lost.
 const [heading, facts, actions] = [h("h2", {}), h("div", { class: "facts" }), h("div", { class: "actions" })];
@@ -10,7 +11,8 @@ let unfolded;
 export function drawInspector(player) {
   if (!heading.isConnected) $("inspector").append(heading, actions, facts);
   const selected = ofNode(player) ?? ofLink(player) ?? ofPacket(player);
-  const { title, lines, commands } = selected ?? ofCluster(player);
+  const { title, lines, commands: usual } = selected ?? ofCluster(player);
+  const commands = player.state.machines ? machineCommands(player.selection.node ?? 1) : usual;
   const isFolded = player.isFocused && player.selection.node && unfolded !== player.selection && player.step;
   const offered = commands.filter((command) => command && (!isFolded || player.step.moves.includes(command[2])));
   const unfold = () => {
@@ -45,37 +47,42 @@ function ofCluster(player) {
   const { state } = player;
   return {
     title: "Cluster",
-    lines: ["Select a node, a link or a message to act on it.", `Writes answered with OK: ${state.acknowledged}`],
+    lines: ["Select a node, a link or a message to act on it.", `Acknowledged writes: ${state.acknowledged}`],
     commands: [
       ["Write x", `put x ${nextValue(player)}`],
       ["Read x", "get x"],
       ["Add a member", "add"],
       state.load ? ["Stop load", "load 0"] : ["Start load", "load 5"],
       state.chaos ? ["Stop chaos", "chaos off"] : ["Start chaos", "chaos on"],
-      ["Repair all links", "heal"],
+      ["Restore all links", "heal"],
     ],
   };
 }
+
+/** Lessons match on commands that name the lower ID first. */
+const linkCommand = (a, b) => `link n${Math.min(a, b)} n${Math.max(a, b)}`;
 
 function ofNode(player) {
   const { state, selection } = player;
   const node = state.nodes.find(({ id }) => id === selection.node);
   if (!node) return null;
   const name = `n${node.id}`;
-  const cuts = state.cuts.filter((cut) => cut.includes(node.id)).length;
+  const cuts = state.cuts.filter((cut) => cut.includes(node.id));
+  const unreachable = cuts.map((cut) => cut.find((id) => id !== node.id)).sort((a, b) => a - b);
   const follows = node.up && node.role !== "leader";
   return {
     title: `Node ${name}`,
     lines: [
-      `On disk up to entry ${node.durable}, committed up to ${node.commit}`,
-      node.matches.length > 0 && `Confirmed: ${node.matches.map(([id, index]) => `n${id} up to ${index}`).join(", ")}`,
+      `Last synced index: ${node.durable}, commit index: ${node.commit}`,
+      node.matches.length > 0 && `Match index: ${node.matches.map(([id, index]) => `n${id}=${index}`).join(", ")}`,
       node.up && `Keys: ${node.keys}`,
       node.members,
     ],
     commands: [
       node.up ? ["Stop", `stop ${name}`, "stop"] : ["Start", `start ${name}`, "stop"],
-      cuts < state.nodes.length - 1 && ["Cut off", `isolate ${name}`, "isolate"],
-      cuts > 0 && ["Reconnect", `heal ${name}`, "isolate"],
+      cuts.length < state.nodes.length - 1 && ["Isolate", `isolate ${name}`, "isolate"],
+      ...unreachable.map((id) => [`Connect to n${id}`, linkCommand(node.id, id), "isolate"]),
+      cuts.length > 1 && ["Connect to all nodes", `heal ${name}`, "isolate"],
       node.up && ["Write x", `${name} put x ${nextValue(player)}`, "put"],
       node.up && ["Read x", `${name} get x`, "get"],
       node.up && ["Read x locally", `${name} get x --consistency=s`, "local"],
@@ -101,8 +108,8 @@ function ofLink({ state, selection: { link } }) {
   const isCut = state.cuts.some((cut) => `${cut}` === `${link}`);
   return {
     title: `Link ${ends}`,
-    lines: [isCut ? "It is cut, and loses all messages." : "It carries messages both ways."],
-    commands: [isCut ? ["Repair", `link ${ends}`] : ["Cut", `cut ${ends}`]],
+    lines: [isCut ? "This link is cut and drops all messages." : "This link delivers messages in both directions."],
+    commands: [isCut ? ["Restore", `link ${ends}`] : ["Cut", `cut ${ends}`]],
   };
 }
 
@@ -111,7 +118,7 @@ function ofPacket({ motion, selection }) {
   if (!packet) return null;
   return {
     title: `Message ${packet.id}, n${packet.from} to n${packet.to}`,
-    lines: [`“${packet.meaning}”`, packet.text],
+    lines: [packet.meaning, packet.text],
     commands: [
       ["Drop", `drop ${packet.id}`],
       ["Delay", `delay ${packet.id} 500`],

@@ -2,8 +2,8 @@
 
 import { $, h, reconcile, redraw, set, termClass } from "./dom.js";
 
-const COLUMN_WIDTH = 52;
-const WORDS = { unsynced: "not synced", stored: "on disk, not known here as committed", committed: "committed" };
+const COLUMN_WIDTH = 48;
+const WORDS = { unsynced: "not synced", stored: "on disk, above this node's commit index", committed: "committed" };
 let columns = 8;
 
 export function setUpLogs(player) {
@@ -53,7 +53,7 @@ function drawCell(cell, node, index, first) {
   }
   const [, term, content] = entry;
   const stage = index > node.durable ? "unsynced" : index > node.commit ? "stored" : "committed";
-  const title = `Entry ${index} of term ${term}, ${content}: ${WORDS[stage]}`;
+  const title = `Entry ${index} from term ${term}, ${content}: ${WORDS[stage]}`;
   set(cell, { class: `entry ${stage} ${termClass(term)}`, title, "aria-label": title });
   redraw(cell, entry, () => [h("b", {}, content), h("small", {}, `term ${term}`)]);
 }
@@ -62,7 +62,7 @@ function drawCell(cell, node, index, first) {
 function drawMark(cell, leader, node, index) {
   const [, match, next, refused] = leader?.matches.find(([id]) => id === node.id) ?? [];
   const wasRefused = refused?.includes(index) && match < lastIndex(leader);
-  set(cell, { "data-mark": index === next ? "▲ next" : wasRefused ? "← refused" : "" });
+  set(cell, { "data-mark": index === next ? "▲ next" : wasRefused ? "← rejected" : "" });
 }
 
 function placeholder(node, index, first) {

@@ -8,13 +8,24 @@ import { compile } from "./engine.js";
 import { drawGuide } from "./guide.js";
 import { drawInspector } from "./inspector.js";
 import { drawLogs, setUpLogs } from "./logs.js";
+import { drawMachines } from "./machines.js";
 import { Player } from "./player.js";
 import { openPractice } from "./practice.js";
 import { drawMotion, drawRing, drawVerdict, setUpRing } from "./ring.js";
 import { drawTallies } from "./tallies.js";
 import { openTour } from "./tour.js";
 
-const SLOW_PARTS = [drawLayout, drawRing, drawVerdict, drawTallies, drawLogs, drawInspector, drawStory, drawConsole];
+const SLOW_PARTS = [
+  drawLayout,
+  drawRing,
+  drawVerdict,
+  drawTallies,
+  drawMachines,
+  drawLogs,
+  drawInspector,
+  drawStory,
+  drawConsole,
+];
 let drawn = [];
 
 function draw(player) {
@@ -39,7 +50,7 @@ function openAddress(player) {
     showDialog(
       "This link cannot be opened",
       h("p", {}, `${error.message}.`),
-      h("p", {}, "Check that it was copied whole:"),
+      h("p", {}, "Check that the complete link was copied:"),
       h("pre", {}, link),
     );
   }
@@ -47,7 +58,7 @@ function openAddress(player) {
 
 async function load(name) {
   const response = await fetch(name);
-  if (!response.ok) throw new Error(`the server answers ${response.status} for ${name}`);
+  if (!response.ok) throw new Error(`the server returned HTTP ${response.status} for ${name}`);
   return response;
 }
 
@@ -68,8 +79,8 @@ try {
   openAddress(player);
   addEventListener("hashchange", () => openAddress(player));
   performance.mark("ready");
-  keepOffline().catch((error) => console.info("A reload will need the server.", error));
+  keepOffline().catch((error) => console.info("Offline caching is unavailable.", error));
 } catch (error) {
   $("guide").textContent =
-    `The laboratory cannot start: ${error.message}. It needs all its files and a current browser.`;
+    `The laboratory cannot start: ${error.message}. Check that all its files are served and that your browser is up to date.`;
 }

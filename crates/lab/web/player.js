@@ -92,9 +92,10 @@ export class Player {
 
   /** The names of the panels to show. */
   get panels() {
-    if (!this.isFocused) return new Set(this.program?.panels ?? ALL_PANELS);
+    const all = this.state.machines ? [...ALL_PANELS, "machines"] : ALL_PANELS;
+    if (!this.isFocused) return new Set(this.program?.panels ?? all);
     const { panels, scene } = this.step ?? this.lesson.steps[this.state.places.at(-2)];
-    return new Set(scene ? ALL_PANELS : panels);
+    return new Set(scene ? all : panels);
   }
 
   /** Carries out a move of the reader: a command, or plain words. Returns false if it is refused. */
@@ -110,7 +111,7 @@ export class Player {
       this.play();
       this.refresh();
     } else if (!this.playing && !this.isFocused && !this.program) {
-      toast("Done. Time is paused: make another move, or press Play.");
+      toast("The simulation is paused. Take another action, or press Play.");
     }
     return true;
   }
@@ -131,7 +132,7 @@ export class Player {
     const { now, end } = this.timeline;
     const isOpen = this.step?.question && this.guesses[this.stepNumber] === undefined && !this.state.strayed;
     if (!isOpen || now < end) return false;
-    toast("Choose your prediction first. Then the cluster answers.");
+    toast("Choose your prediction first. The simulation then shows the result.");
     return true;
   }
 
@@ -244,7 +245,7 @@ export class Player {
     const hasStopped = this.timeline.advance(Math.min(time, end), this.isGuided ? "step" : "violation");
     const getsStuck = this.isGuided && !wasStuck && this.timeline.engine.call("motion").stuck;
     if (hasStopped || getsStuck || time >= end) this.playing = false;
-    if (time >= maxTime) throw new Error(`A run ends after ${maxTime / 60000} minutes. Go back, or begin another.`);
+    if (time >= maxTime) throw new Error(`A run is limited to ${maxTime / 60000} minutes. Rewind or start over.`);
   }
 
   #change(act) {

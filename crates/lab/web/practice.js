@@ -87,15 +87,15 @@ function guide(player, trial) {
   const voter = (id) =>
     button(`n${id}`, toggle(id), { "aria-pressed": ticked.has(id), ...(isAsked && { disabled: "" }) });
   return [
-    h("p", { class: "kicker" }, `Practice · case ${number}`),
-    h("h2", {}, "Who gets the votes?"),
-    h("p", {}, "Leaders came and went, and left these logs. All nodes have just restarted, and all links work."),
+    h("p", { class: "kicker" }, `Practice · exercise ${number}`),
+    h("h2", {}, "Which nodes grant their vote?"),
+    h("p", {}, "Several leader failures produced these logs. All nodes have just restarted, and all links work."),
     h(
       "div",
       { class: "task" },
-      h("p", {}, h("strong", {}, "Predict: "), `n${asker} asks first. Mark each node that would vote for it.`),
+      h("p", {}, h("strong", {}, "Predict: "), `n${asker} times out first. Select each node that would vote for it.`),
       h("div", { class: "actions" }, voters.map(voter)),
-      !isAsked && button("Let the nodes answer", ask, { class: "primary" }),
+      !isAsked && button("Check my prediction", ask, { class: "primary" }),
     ),
     answers && verdict(player, trial),
   ];
@@ -108,24 +108,25 @@ function verdict(player, { number, asker, ticked, answers }) {
     h(
       "li",
       {},
-      h("span", { class: isRight(answer) ? "good" : "bad" }, isRight(answer) ? "As you said. " : "Not as you said. "),
-      `n${answer.from}: “${answer.meaning}”`,
+      h("span", { class: isRight(answer) ? "good" : "bad" }, isRight(answer) ? "Correct. " : "Incorrect. "),
+      `n${answer.from}: ${answer.meaning}`,
     );
-  const rule = "A node votes for a log **at least as new** as its own: the last term decides, and then the length.";
+  const rule =
+    "A node votes only for a candidate whose log is **at least as up-to-date** as its own. It compares the last terms first, and then the lengths.";
   return [
-    h("h3", { role: "status" }, answers.every(isRight) ? "All four predicted." : "Compare the last entries again."),
+    h("h3", { role: "status" }, answers.every(isRight) ? "All four are correct." : "Compare the last entries again."),
     h("ul", { class: "why" }, answers.toSorted((a, b) => a.from - b.from).map(line)),
     h(
       "p",
       {},
-      `With its own vote n${asker} has ${votes} of 5, so it ${votes >= 3 ? "can" : "cannot"} win. `,
+      `Including its own vote, n${asker} has ${votes} of 5 votes, so it ${votes >= 3 ? "can" : "cannot"} win. `,
       prose(rule),
     ),
     h(
       "div",
       { class: "actions" },
-      h("a", { href: `#practice=${number + 1}`, class: "button primary lead" }, "Next case"),
-      h("a", { href: player.url, class: "button" }, "Go on in the sandbox"),
+      h("a", { href: `#practice=${number + 1}`, class: "button primary lead" }, "Next exercise"),
+      h("a", { href: player.url, class: "button" }, "Continue in the sandbox"),
     ),
   ];
 }

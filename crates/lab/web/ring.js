@@ -7,12 +7,12 @@ import { along, arrange, places, RADIUS, TIMER_RADIUS, translate, WIDTH } from "
 /** The name and the sign of each kind of message. */
 const KINDS = {
   beat: ["heartbeat"],
-  append: ["entry", "2"],
+  append: ["AppendEntries", "2"],
   prevote: ["pre-vote", "?"],
-  vote: ["vote", "V"],
-  yes: ["yes", "✓"],
-  no: ["no", "✕"],
-  snapshot: ["snapshot", "S"],
+  vote: ["RequestVote", "V"],
+  yes: ["accepted", "✓"],
+  no: ["rejected", "✕"],
+  snapshot: ["InstallSnapshot", "S"],
 };
 const [links, packets, nodes] = [svg("g", {}), svg("g", {}), svg("g", {})];
 /** The height at which the picture has the shape of its place on the screen. */
@@ -25,16 +25,16 @@ export function setUpRing(player) {
     fittingHeight = Math.round(Math.min(440, (WIDTH * box.height) / box.width));
     for (const part of [drawRing, drawMotion, drawCallouts]) part(player);
   }).observe($("picture"));
-  const item = (name, ...shape) =>
+  const item = (name, shape, kind) =>
     h(
       "li",
-      /entry|snapshot/.test(name) ? { "data-panel": "logs" } : {},
+      ["append", "snapshot"].includes(kind) ? { "data-panel": "logs" } : {},
       svg("svg", { viewBox: "-11 -11 22 22", "aria-hidden": true }, shape),
       name,
     );
   $("message-legend").append(
     item("election timer", svg("circle", { class: "timer", r: 8, "stroke-dasharray": "36 99" })),
-    ...Object.entries(KINDS).map(([kind, [name]]) => item(name, glyph({ kind }))),
+    ...Object.entries(KINDS).map(([kind, [name]]) => item(name, glyph({ kind }), kind)),
   );
 }
 
@@ -45,6 +45,7 @@ export function drawRing(player) {
   const height = Math.max(fittingHeight, ids.length > 3 ? 345 : 290);
   set($("ring"), { viewBox: `0 0 ${WIDTH} ${height}` });
   arrange(ids, height);
+  $("stage").classList.toggle("without-log", isBeforeLog(player));
   const pairs = isAlone(player) ? [] : ids.flatMap((a) => ids.filter((b) => a < b).map((b) => [a, b]));
   reconcile(
     links,
@@ -95,7 +96,11 @@ export function drawMotion(player) {
 }
 
 /** True if each node keeps its keys by itself, so that roles and terms mean nothing. */
-const isAlone = ({ timeline, program }) => timeline.script.bug === "raft" || program?.hasRoles === false;
+const isAlone = (player) =>
+  player.timeline.script.bug === "raft" || player.program?.hasRoles === false || isBeforeLog(player);
+
+/** True until the lesson on state machine replication introduces the log. */
+const isBeforeLog = ({ panels }) => panels.has("machines") && !panels.has("logs");
 
 function selectable(player, selection) {
   return {
@@ -140,9 +145,11 @@ function createNode(player, { id }) {
 
 function updateNode(element, node, player) {
   const place = places.get(node.id);
-  const showsValue = player.program?.mode === "tour" || isAlone(player);
-  const role = isAlone(player) && node.up ? "server" : node.role;
-  const value = node.keys?.match(/\bx=(\w{1,4})\b/)?.[1];
+  const replica = player.state.machines?.replicas.find(({ id }) => id === node.id);
+  const showsValue = replica || player.program?.mode === "tour" || isAlone(player);
+  const plainRole = replica ? "replica" : "server";
+  const role = isAlone(player) && node.up ? plainRole : node.role;
+  const value = replica ? String(replica.value) : node.keys?.match(/\bx=(\w{1,4})\b/)?.[1];
   // Without Raft the color tells the values apart.
   const color = termClass(isAlone(player) ? Number(value) || 1 : node.term);
   set(element, {
@@ -201,9 +208,9 @@ function glyph({ kind, entry }) {
 export function drawVerdict({ state }) {
   const leader = state.nodes.find(({ id }) => id === state.leader);
   const broken = state.violations.map(([name]) => name).join(", ");
-  const text = leader ? `n${leader.id} leads term ${leader.term}` : "No leader";
+  const text = leader ? `n${leader.id} is leader in term ${leader.term}` : "No leader";
   redraw($("verdict"), [text, broken], () => [
     h("strong", {}, text),
-    h("span", { class: broken ? "bad" : "good" }, broken ? `Broken: ${broken}` : "No promise broken"),
+    h("span", { class: broken ? "bad" : "good" }, broken ? `Violated: ${broken}` : "No safety violations"),
   ]);
 }

@@ -17,7 +17,8 @@ export function drawTallies({ state, panels }) {
 const optional = (text) => h("span", { class: "optional" }, text);
 
 function row({ kind, term, title, groups, decided, result }) {
-  const isPlain = ["not committed", "no majority"].includes(result);
+  // The result adds nothing if a single count is visibly short of its quorum.
+  const isPlain = groups.length === 1 && groups[0].seats.filter(([, answer]) => answer).length < groups[0].needed;
   return h(
     "li",
     { class: `tally ${kind} ${termClass(term)}` },
@@ -37,7 +38,7 @@ function group({ name, needed, seats }) {
   const count = seats.filter(([, answer]) => answer).length;
   const seat = ([id, answer], place) => [
     h("i", { class: ["yes", "silent", "no"][order(answer)] }, `n${id}${["✓", "", "✕"][order(answer)]}`),
-    place + 1 === needed && h("b", { title: "A majority ends here" }),
+    place + 1 === needed && h("b", { title: "Quorum threshold" }),
   ];
   return h(
     "span",

@@ -18,12 +18,12 @@ const ACTS = [
       [4500, "stop n1"],
     ],
     captions: [
-      [3000, "A client keeps its data on **one server**."],
-      [4500, "The server fails, and **everything stops**."],
+      [3000, "A client stores its data on **one server**."],
+      [4500, "The server fails, and **the data is unavailable**."],
     ],
   },
   {
-    title: "Three copies",
+    title: "Three replicas",
     cluster: "nodes=3&off=raft",
     speed: 0.5,
     end: 8600,
@@ -37,9 +37,9 @@ const ACTS = [
       ...atEach(6300, "# get x --consistency=s"),
     ],
     captions: [
-      [3000, "So keep **three copies**, and write to each."],
-      [4400, "One server is down for a moment, and **misses a write**."],
-      [6300, "Now **the copies disagree**. Which is right? This is the problem that Raft solves."],
+      [3000, "To tolerate a failure, the client writes to **three replicas**."],
+      [4400, "One replica is briefly down and **misses a write**."],
+      [6300, "**The replicas have diverged** and return different values. Raft prevents this."],
     ],
   },
   {
@@ -56,10 +56,10 @@ const ACTS = [
       [4400, "start n1"],
     ],
     captions: [
-      [800, "With Raft, one **leader** orders the writes. It answers when a **majority** has them."],
-      [1900, "The leader fails. The others notice its silence, and **elect a new one**."],
-      [3600, "Writes go on, and the old leader **catches up** when it returns."],
-      [5000, "The copies agree, and no confirmed write is lost. **Find out why, and try to break it.**"],
+      [800, "With Raft, one **leader** orders the writes. A write succeeds once a **majority** has stored it."],
+      [1900, "The leader fails. The other nodes time out and **elect a new leader**."],
+      [3600, "Writes continue, and the old leader **catches up** when it restarts."],
+      [5000, "The replicas agree, and no acknowledged write was lost. **The lessons explain why.**"],
     ],
   },
 ];
@@ -87,14 +87,14 @@ function guide(player, number) {
   const act = ({ title }, other) =>
     button(`${other + 1}. ${title}`, () => openTour(player, other), { "aria-current": other === number });
   return [
-    h("p", { class: "kicker" }, "Why Raft? Half a minute, on the real code."),
+    h("p", { class: "kicker" }, "Why Raft? A 30-second demonstration that runs Quorate's production code."),
     h("h2", { class: "caption" }, prose(caption(player, number))),
     h(
       "div",
       { class: "actions" },
       ACTS.map(act),
       button(player.playing ? "Pause" : "Play", () => player.toggle()),
-      h("a", { href: "#lesson=election", class: "button primary" }, "Start lesson 1"),
+      h("a", { href: "#lesson=state-machine", class: "button primary" }, "Start the lessons"),
     ),
   ];
 }

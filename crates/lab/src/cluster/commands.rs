@@ -7,9 +7,9 @@ use quorate_raft::{Consistency, NodeId, Transferee};
 
 use super::Cluster;
 use crate::client::{Origin, Reply};
-use crate::command::{Command, Stop};
+use crate::command::{Command, Delivery, Stop};
 use crate::request::{Operation, Request};
-use crate::{Error, refuse};
+use crate::{Error, narration, refuse};
 
 impl Cluster {
     pub(crate) fn command(&mut self, line: &str, origin: Origin) -> Result<(), Error> {
@@ -26,17 +26,20 @@ impl Cluster {
 
     fn check(&mut self, command: &Command) -> Result<(), Error> {
         match command {
-            Command::Call(Some(id), _) | Command::Stop(id, Stop::Kill) | Command::Snapshot(id) => {
-                self.process(*id).map(drop)
+            Command::Counter(Delivery::Direct(id, _) | Delivery::Log(Some(id), _))
+            | Command::Call(Some(id), _)
+            | Command::Stop(id, Stop::Kill)
+            | Command::Snapshot(id) => self.process(*id).map(drop),
+            Command::Call(None, _) | Command::Counter(Delivery::Log(None, _) | Delivery::Roll) => {
+                self.any_node().map(drop)
             }
-            Command::Call(None, _) => self.any_node().map(drop),
             Command::Start(id) => match self.server(*id)?.process {
-                Some(_) => refuse!("{id} is running already"),
+                Some(_) => refuse!("{id} is already running"),
                 None => Ok(()),
             },
             Command::Timeout(id) => match self.process(*id)?.driver.node().election_timer() {
                 Some(_) => Ok(()),
-                None => refuse!("{id} leads, and a leader has no election timer"),
+                None => refuse!("{id} is the leader, so it has no election timer"),
             },
             Command::Stop(id, _) | Command::Disk(id, _) | Command::Clock(id, _) | Command::Heal(Some(id)) => {
                 self.server(*id).map(drop)
@@ -79,7 +82,8 @@ impl Cluster {
                 }
             }
             Command::Heal(None) => self.network.cuts.clear(),
-            Command::Heal(Some(id)) => self.network.heal(id),
+            Command::Heal(Some(id)) => self.heal(id),
+            Command::Counter(delivery) => self.update_counter(delivery)?,
             Command::Drop(number) => self.network.take(number).map(|packet| self.lose(&packet))?,
             Command::Delay(number, by) => self.network.delay(now, number, by)?,
             Command::Duplicate(number) => self.network.duplicate(now, number)?,
@@ -132,6 +136,19 @@ impl Cluster {
         Ok(())
     }
 
+    /// Restores a node's links and names the peers, because one of them may have been isolated on purpose.
+    fn heal(&mut self, id: NodeId) {
+        let mut peers = self.ids();
+        peers.retain(|peer| self.network.is_cut(id, *peer));
+        if !peers.is_empty() {
+            self.journal.note(
+                "fault",
+                format!("{id} is reconnected to {}.", narration::names(peers)),
+            );
+        }
+        self.network.heal(id);
+    }
+
     fn cut(&mut self, a: NodeId, b: NodeId) {
         for packet in self.network.cut(a, b) {
             self.lose(&packet);
@@ -139,13 +156,14 @@ impl Cluster {
     }
 
     /// The node that a client asks if it names none.
-    fn any_node(&self) -> Result<NodeId, Error> {
+    pub(super) fn any_node(&self) -> Result<NodeId, Error> {
         let node = self.leader().or_else(|| self.running().first().copied());
-        node.ok_or_else(|| Error::new("all nodes are down: start one"))
+        node.ok_or_else(|| Error::new("all nodes are down; start a node first"))
     }
 
     pub(crate) fn required_leader(&self) -> Result<NodeId, Error> {
-        self.leader()
-            .ok_or_else(|| Error::new("this needs a leader: let time run until there is one"))
+        self.leader().ok_or_else(|| {
+            Error::new("the cluster has no leader; resume the simulation until one is elected")
+        })
     }
 }

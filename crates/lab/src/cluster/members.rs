@@ -32,8 +32,8 @@ impl Cluster {
             if !process.admits(guest, &shown)? {
                 self.journal.trace(format_args!("{host} refuses {guest}"));
                 let text = format!(
-                    "{host} refuses {guest}: it knew {guest} with another disk, so {guest} has forgotten its votes \
-                     and entries. {guest} stops and must be replaced."
+                    "{host} rejects {guest} because {guest}'s data directory has changed, so its votes and log entries \
+                     are lost. {guest} stops and must be replaced."
                 );
                 self.journal.note("fault", text);
                 self.stop(guest, Stop::Unplug);
@@ -49,7 +49,7 @@ impl Cluster {
             process.driver.stop();
             if process.applier.machine().is_watched() {
                 self.clients
-                    .print(id, "watch", "unknown", "ended: the node is down".to_owned());
+                    .print(id, "watch", "unknown", "canceled: the node is down".to_owned());
             }
         }
         self.clients.disconnect(id);
@@ -77,14 +77,14 @@ impl Cluster {
     /// The members after a change, and the new one among them.
     pub(super) fn plan(&mut self, change: Change) -> Result<(Target, Option<NodeId>), Error> {
         if self.is_without_raft {
-            refuse!("without Raft the nodes form no cluster, so it has no members to change");
+            refuse!("membership cannot be changed while Raft is disabled");
         }
         let leader = self.required_leader()?;
         let mut target = Target::of(&self.process(leader)?.driver.status().configuration);
         let newcomer = (!matches!(change, Change::Remove(_))).then_some(NodeId(self.last_id.0 + 1));
         if let Some(id) = newcomer {
             if self.servers.len() >= MAX_SERVERS {
-                refuse!("the picture has room for {MAX_SERVERS} nodes: remove one first");
+                refuse!("the laboratory supports at most {MAX_SERVERS} nodes; remove a node first");
             }
             target = target.with_voter(id, MemberInfo::default()).map_err(Error::new)?;
         }

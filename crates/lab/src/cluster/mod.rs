@@ -6,6 +6,7 @@ mod background;
 mod commands;
 mod members;
 mod observer;
+mod replicas;
 mod work;
 
 use quorate_node::DriverInput;
@@ -18,7 +19,7 @@ use crate::network::{Content, Network, Packet};
 use crate::safety::Safety;
 use crate::script::RAFT;
 use crate::server::{Process, Server};
-use crate::{Error, Millis, Script, refuse};
+use crate::{Error, Lesson, Millis, Script, refuse};
 use background::Background;
 
 pub(crate) struct Cluster {
@@ -31,6 +32,8 @@ pub(crate) struct Cluster {
     pub(crate) background: Background,
     /// True if each node is a cluster of its own.
     pub(crate) is_without_raft: bool,
+    /// True in the lesson on state machine replication.
+    pub(crate) has_counter: bool,
     /// The members of the newest configuration that was applied.
     members: Configuration,
     last_id: NodeId,
@@ -66,6 +69,7 @@ impl Cluster {
                 Safety::default()
             },
             is_without_raft,
+            has_counter: script.lesson.is_some_and(Lesson::has_counter),
             journal: Journal::default(),
             background: Background::new(script.seed),
             members,
@@ -144,14 +148,14 @@ impl Cluster {
     fn server(&mut self, id: NodeId) -> Result<&mut Server, Error> {
         match self.servers.iter_mut().find(|server| server.id == id) {
             Some(server) => Ok(server),
-            None => refuse!("there is no node {id}"),
+            None => refuse!("node {id} does not exist"),
         }
     }
 
     fn process(&mut self, id: NodeId) -> Result<&mut Process, Error> {
         match &mut self.server(id)?.process {
             Some(process) => Ok(process),
-            None => refuse!("{id} is down: `start {id}` starts it"),
+            None => refuse!("{id} is down; start it with `start {id}`"),
         }
     }
 
@@ -235,7 +239,8 @@ impl Cluster {
     fn stop_if_failed(&mut self, id: NodeId, outcome: Result<(), Error>) {
         if let Err(error) = outcome {
             self.journal.trace(format_args!("{id} fails"));
-            self.journal.note("fault", format!("{id} stops: {error}."));
+            self.journal
+                .note("fault", format!("{id} stops because of an error: {error}."));
             self.stop(id, Stop::Kill);
         }
     }

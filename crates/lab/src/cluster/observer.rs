@@ -49,7 +49,7 @@ impl Cluster {
         if earlier.is_none_or(|earlier| earlier.reason != reason || earlier.time + SAME_REFUSAL < self.now())
         {
             self.journal
-                .note("refusal", format!("{from} refuses {what} {to}. \"{reason}\""));
+                .note("refusal", format!("{from} rejects {what} from {to}. {reason}"));
         }
         Some(reason)
     }
@@ -67,7 +67,7 @@ impl Cluster {
             let refused = process.refused_next.entry(from).or_default();
             refused.retain(|earlier| *earlier > before);
             refused.push(before);
-            let text = format!("{to} moves its next index for {from} back from {before} to {after}.");
+            let text = format!("{to} lowers its next index for {from} from {before} to {after}.");
             self.journal.note("log", text);
         }
     }
@@ -112,7 +112,15 @@ impl Cluster {
         for id in self.safety.committed().take(FACTS_OF_COMMITS) {
             _ = writeln!(facts, "now committed {id}");
         }
-        _ = writeln!(facts, "now {}.", narration::members(&self.members));
+        if !self.members.is_joint() && self.members.learners().is_empty() {
+            let voters: Vec<String> = self.members.voters().iter().map(NodeId::to_string).collect();
+            _ = writeln!(facts, "now voters={}.", voters.join(","));
+        }
+        if let Some(comparison) = self.compare_replicas() {
+            let counts = self.replicas().map(|(_, store)| store.counter.history.len());
+            let count = counts.min().unwrap_or(0);
+            _ = writeln!(facts, "now replicas={} commands={count}.", comparison.name());
+        }
         facts
     }
 }

@@ -107,10 +107,8 @@ impl Cluster {
         if let Some(saved) = self.process(id)?.save_snapshot(now)? {
             self.journal.trace(format_args!("{id} saves snapshot {saved}"));
             if self.background.load == 0 {
-                self.journal.note(
-                    "log",
-                    format!("{id} saves its keys as of entry {} in a snapshot.", saved.index),
-                );
+                self.journal
+                    .note("log", format!("{id} takes a snapshot at index {}.", saved.index));
             }
         }
         Ok(())
@@ -120,7 +118,7 @@ impl Cluster {
         for news in self.process(id)?.applier.machine_mut().poll() {
             self.journal.trace(format_args!("{id} watch {news}"));
             self.journal
-                .note("client", format!("{id} tells a watcher: {news}."));
+                .note("client", format!("{id} sends a watch event: {news}."));
             self.clients.print(id, "watch", "event", news);
         }
         Ok(())
@@ -132,10 +130,8 @@ impl Cluster {
             self.journal
                 .trace(format_args!("{node} answers {state} {request}: {answer}"));
             if call.origin == Origin::Person {
-                self.journal.note(
-                    "client",
-                    format!("{node} to the client of \"{request}\": {answer}."),
-                );
+                self.journal
+                    .note("client", format!("Result of \"{request}\" on {node}: {answer}."));
             }
             match (reply, call.floor, call.newcomer) {
                 (Reply::Written { id, revision, .. }, ..) => {

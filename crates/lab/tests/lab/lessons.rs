@@ -4,16 +4,16 @@ use quorate_lab::{Lesson, Run, Script, StepKind};
 
 use super::{check, led, open, replay};
 
-fn lessons() -> impl Iterator<Item = &'static Lesson> {
+pub(super) fn lessons() -> impl Iterator<Item = &'static Lesson> {
     Lesson::all().iter().filter(|lesson| lesson.bug.is_none())
 }
 
-fn begin(name: &str) -> Run {
+pub(super) fn begin(name: &str) -> Run {
     replay(&Script::new(Some(Lesson::named(name).unwrap())))
 }
 
 /// Gives commands while the step lasts, and waits for its end. Returns true if it is done.
-fn attempt(run: &mut Run, commands: &[&str]) -> bool {
+pub(super) fn attempt(run: &mut Run, commands: &[&str]) -> bool {
     let done = run.steps_done();
     for line in commands {
         // The moves of an earlier step may have made a command needless.
@@ -24,12 +24,12 @@ fn attempt(run: &mut Run, commands: &[&str]) -> bool {
     run.steps_done() > done || run.finish_step()
 }
 
-fn solve(run: &mut Run) -> bool {
+pub(super) fn solve(run: &mut Run) -> bool {
     run.step().is_some_and(|step| attempt(run, &step.commands))
 }
 
 /// The run at the beginning of each challenge of a lesson.
-fn challenges(lesson: &'static Lesson) -> Vec<Script> {
+pub(super) fn challenges(lesson: &'static Lesson) -> Vec<Script> {
     let (mut run, mut found) = (begin(lesson.name), Vec::new());
     while let Some(step) = run.step() {
         if step.kind == StepKind::Challenge {
@@ -134,7 +134,7 @@ fn after_any_move_that_solves_a_challenge_the_lesson_can_be_finished() {
 fn figure_8_has_two_endings() {
     let fork = challenges(Lesson::named("figure-8").unwrap()).remove(0);
     let tallies = replay(&fork).tallies().join("\n");
-    let old = "entry 2 (x=1): [n1 yes, n2 yes, n3 -] 2, needs 2; a majority, but of an old term";
+    let old = "entry 2 (x=1): [n1 yes, n2 yes, n3 -] 2, needs 2; not committed: from an earlier term";
     assert!(tallies.contains(old), "{tallies}");
     for (moves, ending, shown) in [
         (
@@ -147,9 +147,9 @@ fn figure_8_has_two_endings() {
             "x=1 is overwritten",
             "n1 truncates its log from 2",
         ),
-        (&[], "x=1 is final", "n3 PreVoteDenied term=4 log ends at 3@3"),
-        (&["stop n1", "link n2 n3"], "x=1 is final", "n2 leads term 4"),
-        (&["heal"], "x=1 is final", "n3 truncates its log from 2"),
+        (&[], "x=1 is committed", "n3 PreVoteDenied term=4 log ends at 3@3"),
+        (&["stop n1", "link n2 n3"], "x=1 is committed", "n2 leads term 4"),
+        (&["heal"], "x=1 is committed", "n3 truncates its log from 2"),
     ] {
         let mut run = replay(&fork);
         assert!(attempt(&mut run, moves) && solve(&mut run), "{}", run.script());
@@ -176,7 +176,7 @@ fn any_two_moves_at_the_fork_of_figure_8_lead_to_a_true_ending() {
             run.script()
         );
         assert!(solve(&mut run), "{}", run.script());
-        let is_final = run.ending().unwrap().title == "x=1 is final";
+        let is_final = run.ending().unwrap().title == "x=1 is committed";
         assert_eq!(
             run.to_string().contains("[2@1 x=1]"),
             is_final,
@@ -190,17 +190,27 @@ fn any_two_moves_at_the_fork_of_figure_8_lead_to_a_true_ending() {
 fn each_way_to_treat_the_first_leader_has_its_own_explanation() {
     let script = challenges(Lesson::named("election").unwrap()).remove(0);
     for (line, is_done, remark, why) in [
-        ("stop n1", true, "wait for their timers", "n1 is off"),
-        ("kill n1", true, "skip their timers", "n1 is off"),
-        ("isolate n1", true, "nobody hears it", "n1 hears no leader"),
-        ("stop n2", false, "causes no election", "reaches 2 of 3 voters"),
+        ("stop n1", true, "their election timers expire", "n1 is down"),
+        ("kill n1", true, "without waiting", "n1 is down"),
+        ("isolate n1", true, "it is partitioned", "n1 has no leader"),
+        (
+            "stop n2",
+            false,
+            "does not trigger an election",
+            "can reach 2 of 3 voters",
+        ),
         (
             "cut n1 n2",
             false,
-            "refuses to help a rival",
-            "no majority: n3 still has a leader",
+            "rejects pre-vote requests",
+            "cannot win an election: n3 still has a leader",
         ),
-        ("transfer n2", false, "hand over on purpose", "n2 leads term 2"),
+        (
+            "transfer n2",
+            false,
+            "leadership transfer",
+            "n2 is the leader in term 2",
+        ),
     ] {
         let mut run = replay(&script);
         assert_eq!(attempt(&mut run, &[line]), is_done, "{line}");
@@ -211,10 +221,32 @@ fn each_way_to_treat_the_first_leader_has_its_own_explanation() {
 }
 
 #[test]
+fn rejected_request_is_explained_after_its_cause_has_passed() {
+    let mut run = replay(&challenges(Lesson::named("read-index").unwrap())[0]);
+    assert!(!attempt(&mut run, &["n3 put x 5"]));
+    assert!(run.explanation()[0].contains("\"put x 5\" on n3, failed (rejected: "));
+    assert!(run.remarks().any(|text| text.contains("Retry the write")));
+    assert!(attempt(&mut run, &["n3 put x 5"]));
+    assert!(!run.explanation().concat().contains("failed"));
+}
+
+#[test]
+fn reconnecting_an_isolated_peer_is_reported() {
+    let mut run = replay(&challenges(Lesson::named("figure-8").unwrap())[0]);
+    run.command("isolate n1").unwrap();
+    run.command("heal n3").unwrap();
+    assert_eq!(count_notes(&run, "n3 is reconnected to n1 and n2."), 1);
+    assert!(run.remarks().any(|text| text.contains("also reconnects n1")));
+}
+
+#[test]
 fn another_move_during_a_prediction_leaves_the_lesson() {
     let mut run = begin("election");
     assert!(!attempt(&mut run, &["timeout n2", "timeout n1"]));
-    assert!(run.remarks().any(|text| text.contains("experiment of your own")));
+    assert!(
+        run.remarks()
+            .any(|text| text.contains("question no longer applies"))
+    );
 }
 
 #[track_caller]
@@ -227,9 +259,9 @@ fn refusals_are_told_with_their_reasons() {
     let mut run = begin("repair");
     while solve(&mut run) {}
     for text in [
-        "n3 refuses the entries of n2. \"Our logs differ: my entry 4 is of term 2, not 3.\"",
-        "n2 moves its next index for n3 back from 5 to 3.",
-        "n2 moves its next index for n3 back from 3 to 2.",
+        "n3 rejects AppendEntries from n2. Log mismatch: entry 4 has term 2, not 3.",
+        "n2 lowers its next index for n3 from 5 to 3.",
+        "n2 lowers its next index for n3 from 3 to 2.",
     ] {
         assert_eq!(count_notes(&run, text), 1, "{text}");
     }
@@ -237,7 +269,7 @@ fn refusals_are_told_with_their_reasons() {
     assert_eq!(
         count_notes(
             &run,
-            "n1 refuses to vote for n3. \"One vote in term 1: I voted for myself"
+            "n1 rejects RequestVote from n3. Already voted for itself in term 1"
         ),
         1
     );
@@ -251,12 +283,15 @@ fn a_node_that_asks_in_vain_is_told_of_once() {
     assert!(run.trace().matches("n3 is pre-candidate").count() > 5);
     assert_eq!(count_notes(&run, "n3 has no leader"), 1);
     assert_eq!(
-        count_notes(&run, "n2 refuses the pre-vote of n3. \"I have a leader"),
+        count_notes(
+            &run,
+            "n2 rejects a pre-vote request from n3. Leader n1 is still active"
+        ),
         1
     );
     assert!(
         run.tallies()
-            .contains(&"Would vote for n3: [n1 -, n2 no, n3 yes] 1, needs 2; no majority".into())
+            .contains(&"Pre-votes for n3: [n1 -, n2 no, n3 yes] 1, needs 2; no quorum".into())
     );
 }
 
@@ -293,6 +328,14 @@ fn moves_are_understood_in_plain_words() {
         ("Repair all links", "heal"),
         ("make n2 the leader", "transfer n2"),
         ("Write Key=Value at n2", "n2 put Key Value"),
+        ("Restore all links", "heal"),
+        ("write x on n2", "n2 put x 1"),
+        ("write x=5 on n2", "n2 put x 5"),
+        ("read x on n2", "n2 get x"),
+        ("read x locally on n2", "n2 get x --consistency=s"),
+        ("isolate n3 and write x", "isolate n3;put x 1"),
+        ("apply double on n2", "n2 apply double"),
+        ("put apply double", "put apply double"),
         ("write a key", "put x 1"),
         ("read x locally at n3", "n3 get x --consistency=s"),
         ("put a \"b; c\"", "put a \"b; c\""),
@@ -305,10 +348,10 @@ fn moves_are_understood_in_plain_words() {
         );
     }
     for (words, reason) in [
-        ("do not stop n1", "no command \"do\""),
-        ("stop", "name a node, as in: stop n1"),
+        ("do not stop n1", "unknown command \"do\""),
+        ("stop", "specify a node, for example: stop n1"),
         ("put x", "put KEY VALUE"),
-        (";", "no command"),
+        (";", "unknown command"),
     ] {
         let error = run.understand(words).unwrap_err().to_string();
         assert!(error.contains(reason), "{words}: {error}");

@@ -1,7 +1,9 @@
 //! The lessons, the console, URLs and faults, without a browser. `tests/browser/lab-traces.mjs` has the levels' bugs.
 #![allow(clippy::unwrap_used)]
 
+mod curriculum;
 mod lessons;
+mod state_machine;
 
 use quorate_lab::{Bugs, Lesson, Run, Script, StepKind, Tracing, page};
 
@@ -102,18 +104,20 @@ fn messages_are_dropped_delayed_and_duplicated() {
 fn a_refused_command_says_why_and_changes_nothing() {
     let (mut run, mut untouched) = (led(), led());
     for (line, reason) in [
-        ("", "a request is missing"),
-        ("fly", "no command \"fly\""),
+        ("", "expected a request"),
+        ("fly", "unknown command \"fly\""),
         ("put x", "put KEY VALUE"),
         ("put \"x 1", "closing quote"),
         ("put x \u{1b}[2J", "control characters"),
         ("txn then put x 1 and put x 2", "duplicate key"),
-        ("isolate n1 n9", "no node n9"),
+        ("isolate n1 n9", "node n9 does not exist"),
         ("cut n1 n1", "two different nodes"),
-        ("start n1", "running already"),
+        ("start n1", "already running"),
+        ("n1 apply double", "only in the lesson"),
+        ("propose random", "only in the lesson"),
         ("clock n1 0", "from 10 to 400"),
         ("drop 9999", "not in flight"),
-        ("replace n9", "no node n9"),
+        ("replace n9", "node n9 does not exist"),
     ] {
         let error = run.command(line).unwrap_err().to_string();
         assert!(error.contains(reason), "{line}: {error}");
@@ -134,7 +138,7 @@ fn urls_keep_any_text_and_name_their_mistakes() {
         ("#do=5:heal,4:heal", "command 2"),
         ("#do=heal", "TIME:COMMAND"),
         ("#t=99999999999", "\"t\" in the URL"),
-        ("#lesson=x", "there are election"),
+        ("#lesson=x", "available lessons: state-machine, election"),
         ("#off=M0", "no level"),
     ] {
         let error = url.parse::<Script>().unwrap_err().to_string();

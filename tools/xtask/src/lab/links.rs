@@ -36,15 +36,15 @@ fn of_lesson(root: &Path, lesson: &str) -> Result<Value> {
         let value = lesson.lines().find_map(|line| line.strip_prefix(key));
         value
             .map(str::trim)
-            .with_context(|| format!("the line {key} is missing"))
+            .with_context(|| format!("missing directive {key}"))
     };
     let (file, name) = field(".code")?
         .split_once(' ')
-        .context("write .code FILE FUNCTION")?;
+        .context("expected .code FILE FUNCTION")?;
     let path = format!("crates/{file}");
     let (url, source) = committed(root, &path)?;
-    let (line, text) =
-        function(&source, name).with_context(|| format!("{path} has no function {name}, or several"))?;
+    let (line, text) = function(&source, name)
+        .with_context(|| format!("{path} must contain exactly one function named {name}"))?;
     let scenario = format!("crates/raft/tests/traces/{}.txt", field(".scenario")?);
     let section = field(".thesis")?;
     let known = SECTIONS.iter().find(|(number, ..)| *number == section);
@@ -104,7 +104,12 @@ fn function(source: &str, name: &str) -> Option<(usize, String)> {
 }
 
 const THESIS: &str = "https://github.com/ongardie/dissertation/blob/0c10ea1b53d73bf6d163bdde8e4141a1cbd8f36a";
-const SECTIONS: [(&str, &str, &str); 10] = [
+const SECTIONS: [(&str, &str, &str); 11] = [
+    (
+        "2.1",
+        "Achieving fault tolerance with replicated state machines",
+        "motivation/problem.tex",
+    ),
     ("3.4", "Leader election", "basicraft/consensus.tex#L157"),
     ("3.5", "Log replication", "basicraft/consensus.tex#L244"),
     ("3.6.1", "Election restriction", "basicraft/consensus.tex#L459"),
