@@ -44,7 +44,7 @@ step_scripts() {
     local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py,e2e/lease_outages.py} benches/{stores,comparison/tls.py} packaging/{train,notices,manual}.py)
     local javascript=(tests/browser/{daily-use,lint,pictures,incidents,kubernetes,manual}.mjs
         crates/dashboard/page/{changes,clients,events,focus,reports,space,watch}.js
-        crates/lab/web/{callouts,geometry,practice,step,tallies,tour}.js)
+        crates/lab/web/{callouts,geometry,machines,practice,step,tallies,tour}.js)
     needs shellcheck &&
         check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,packaging_sources,page,publish,recovery}.sh tests/{cluster,exams,kubernetes,released,systems}/*.sh \
             tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{build,report-size,publish,kubernetes/generate}
