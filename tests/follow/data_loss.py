@@ -44,7 +44,7 @@ def restart_relay(pair: Pair, new_endpoint: str) -> None:
     # With this timeout, a relay that only waits for the new cluster misses the cutover on a machine of any speed.
     flags = ["--listen", f"{pair.relay.host}:{CLIENT_PORT}", "--command-timeout", "30s"]
     pair.spawn(pair.relay, ["ctl", "follow", "relay", *clusters, *flags, *pair.login])
-    pair.tools.wait("the relay", lambda: "clients go to" in pair.relay.log())
+    pair.tools.wait("the relay", lambda: "forwarding client connections to" in pair.relay.log())
 
 
 def put_through_relay(pair: Pair, key: str) -> bool:
@@ -167,7 +167,7 @@ def lag_of_stalled_copy(pair: Pair) -> None:
     pair.new.kill_all()
     pair.old.listed[0].send(signal.SIGCONT)
     output = pair.succeed(*pair.words("end", "--keep", "old", "--force"))
-    expect("the end warns of the loss", "the old cluster may lack any number of revisions" in output)
+    expect("the end warns of the loss", "the old cluster may be missing an unknown number of revisions" in output)
 
 
 def lag_of_full_copy(pair: Pair) -> None:
@@ -180,7 +180,7 @@ def lag_of_full_copy(pair: Pair) -> None:
     pair.tools.wait("the lag", lambda: status(pair)["lag"] == backlog)
     pair.old.kill_all()
     output = pair.tools.wait("the end", lambda: pair.succeed(*pair.words("end", "--keep", "new", "--force")))
-    expect("the end counts the loss", f"the new cluster lacks at least {backlog} revisions" in output)
+    expect("the end counts the loss", f"the new cluster is missing at least {backlog} revisions" in output)
 
 
 class WritingLink(Link):
@@ -213,7 +213,7 @@ def force_beside_writes(pair: Pair) -> None:
             end = pair.run(*pair.words("end", "--keep", keep, "--force", port=RELAY_PORT))
             if end.returncode == 0:
                 break
-            expect(f"the refusal names the cause: {end.stdout}", "has later writes" in end.stdout)
+            expect(f"the refusal names the cause: {end.stdout}", "has unreplicated writes" in end.stdout)
             pair.ctl(pair.source, "put", "still", "open")
             pair.follower.send(signal.SIGCONT)
     pair.source = keep

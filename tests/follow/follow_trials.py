@@ -34,7 +34,7 @@ def speed(pair: Pair, revisions: int) -> str:
         before = pair.revision(source)
         pair.succeed("bench", "put", "--clients", "100", "--total", str(revisions), "--endpoints", pair.endpoints(source))
         pair.follow()
-        pair.tools.wait("the follower's turn", lambda: "this process copies" in pair.follower.log(), every=0.01)
+        pair.tools.wait("the follower's turn", lambda: "replicating from" in pair.follower.log(), every=0.01)
         began = time.monotonic()
         while pair.status()["equalRevision"] < before + revisions:
             pair.tools.check()

@@ -123,7 +123,7 @@ class Pair:
 
     def start_relay(self) -> None:
         self.spawn_relay()
-        self.tools.wait("the relay", lambda: "clients go to" in self.relay.log())
+        self.tools.wait("the relay", lambda: "forwarding client connections to" in self.relay.log())
 
     def begin(self) -> None:
         """Makes the new cluster follow the running old one."""

@@ -114,11 +114,11 @@ def regranted_lease(pair: Pair) -> None:
     pair.old.listed[0].call("lease/grant", {"ID": 7, "TTL": 800})
     later = {"LD_PRELOAD": str(library), "FAKETIME": "+1h", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_DISABLE_SHM": "1"}
     pair.follower.spawn([str(pair.quorate), *pair.words("run")], pair.new.variables() | later)
-    pair.tools.wait("the report", lambda: "lease 7 lasts 800 s" in pair.run(*pair.words("status")).stdout)
-    expect("the keys were compared", "keys are equal" in pair.follower.log())
-    pair.refused("still accepts the writes: lease 7", *pair.words("switch", "--to", "new"))
+    pair.tools.wait("the report", lambda: "lease 7 has a TTL of 800s" in pair.run(*pair.words("status")).stdout)
+    expect("the keys were compared", "keys match in both clusters" in pair.follower.log())
+    pair.refused("still accepts writes: lease 7", *pair.words("switch", "--to", "new"))
     for _ in range(3):
-        pair.refused("lease 7 lasts 800 s", *pair.words("status"))
+        pair.refused("lease 7 has a TTL of 800s", *pair.words("status"))
     pair.ctl("old", "lease", "revoke", "7")
     same(pair)
     pair.switch()
@@ -141,7 +141,7 @@ def users(pair: Pair) -> None:
     pair.login = ["--user", "root:secret"]
     pair.restore(pair.save())
     for login in ([], ["--user", "app:one"], ["--user", "root:wrong"]):
-        pair.refused("with the role root", *pair.words("run")[:-2], *login)
+        pair.refused("with the root role", *pair.words("run")[:-2], *login)
     pair.follow()
     pair.proven()
     change("user add late:two, user grant-role late app, user delete gone, role grant-permission app write extra")
@@ -174,7 +174,7 @@ def late_login(pair: Pair) -> None:
     pair.follower.kill()
     pair.login = ["--user", "root:secret"]
     pair.follow()
-    pair.tools.wait("the relay to let go", lambda: "clients wait\n" in pair.relay.log())
+    pair.tools.wait("the relay to let go", lambda: "paused forwarding" in pair.relay.log())
     pair.switch()
     pair.refused("deadline exceeded", "ctl", "--endpoints", pair.relay.client_url, *pair.login, "put", "a", "b")
     same(pair)
@@ -194,12 +194,13 @@ def differences(pair: Pair) -> None:
     good, bad = pair.save(), pair.folder / "bad.db"
     bad.write_bytes(good.read_bytes().replace(b"secret one", b"secret two"))
     pair.restore(bad, "new", ["--follow", "--skip-hash-check"])
-    pair.refused('"victim" (version 1, created 3, changed 3, lease 0) has two different values', *pair.words("run"))
+    difference = '"victim" (version 1, create revision 3, mod revision 3, lease 0) has a different value in each cluster'
+    pair.refused(difference, *pair.words("run"))
     # A restored etcd has the same id each time, and a Quorate does not.
     pair.restore(good, "old", [])
     pair.begin()
     pair.restore(bad, "old", ["--skip-hash-check"])
-    pair.refused('"victim"' if pair.is_etcd else "not the one that following began with", *pair.words("compare"))
+    pair.refused('"victim"' if pair.is_etcd else "cluster ID mismatch", *pair.words("compare"))
     expect("no value is shown", "secret" not in pair.run(*pair.words("compare")).stdout)
 
 
@@ -214,9 +215,9 @@ def stray_write(pair: Pair) -> None:
         pair.ctl("old", "put", "second", "v")
         pair.ctl("new", "put", "proper", "v")
         pair.follow()
-        stops(pair, 'the old one has "stray"')
+        stops(pair, 'the old cluster has "stray"')
         pair.refused("", *pair.words("switch", "--to", "old"))
-    pair.refused("may lack writes", *pair.words("end", "--keep", "old"))
+    pair.refused("may be missing writes", *pair.words("end", "--keep", "old"))
     pair.succeed(*pair.words("end", "--keep", "new"))
     pair.follower.wait_for_exit()
     pair.ctl("new", "put", "large", text="x" * 1_000_000)
@@ -236,21 +237,21 @@ def mistakes(pair: Pair) -> None:
     pair.start("old")
     pair.ctl("old", "put", "a", "1")
     pair.restore(pair.save(), flags=[])
-    pair.refused("has data of its own", *pair.words("run"))
-    pair.refused("has not begun", *pair.words("switch", "--to", "new"))
+    pair.refused("already contains data", *pair.words("run"))
+    pair.refused("replication has not started", *pair.words("switch", "--to", "new"))
     pair.refused("the same cluster", *pair.at("new"), "follow", "run", "--old", pair.endpoints("new"))
     pair.ctl("new", "put", "still", "open")
     pair.begin()
-    swapped = "is not Quorate" if pair.is_etcd else "not the one"
+    swapped = "is not Quorate" if pair.is_etcd else "cluster ID mismatch"
     pair.refused(swapped, *pair.at("old"), "follow", "run", "--old", pair.endpoints("new"))
     with closing(Pair(pair.quorate, pair.old.binary, pair.folder / "other", 1)) as other:
         other.start("old")
         for command in (["run"], ["switch", "--to", "new"], ["end", "--keep", "old", "--force"]):
-            pair.refused("not the one that following began with", *pair.at("new"), "follow", *command, "--old", other.endpoints("old"))
+            pair.refused("cluster ID mismatch", *pair.at("new"), "follow", *command, "--old", other.endpoints("old"))
     pair.follower.kill()
     pair.ctl("old", "del", "a")
     pair.ctl("old", "put", "b", "1")
-    pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
+    pair.refused("has unreplicated writes", *pair.words("end", "--keep", "new", "--force"))
     pair.ctl("old", "compaction", "4")
     pair.follow()
     stops(pair, "compacted up to revision 4")
@@ -272,7 +273,7 @@ def replace_partner(pair: Pair, *closing_words: str) -> None:
 
 def opens_only_alone(pair: Pair, etcd_refusal: str) -> None:
     force, put = pair.words("end", "--keep", "old", "--force"), [*pair.at("old"), "put", "a", "b"]
-    pair.refused("has another partner", *force)
+    pair.refused("belongs to another migration", *force)
     pair.refused(etcd_refusal if pair.is_etcd else "read-only copy", *put)
     pair.new.kill_all()
     pair.succeed(*force)
@@ -317,7 +318,7 @@ def early_force(pair: Pair) -> None:
     pair.restore(pair.save())
     pair.refused("stop its members", *pair.words("end", "--keep", "new", "--force"))
     pair.ctl("old", "put", "a", "b")
-    pair.refused("has later writes", *pair.words("end", "--keep", "new", "--force"))
+    pair.refused("has unreplicated writes", *pair.words("end", "--keep", "new", "--force"))
     pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
 
 
@@ -329,7 +330,7 @@ def taken_copy(pair: Pair) -> None:
     with closing(Pair(pair.quorate, pair.old.binary, pair.folder / "other", 1)) as other:
         other.sides["old"] = pair.old
         other.restore(pair.save("new"), flags=[])
-        other.refused("has another partner", *other.words("run", "--reverse"))
+        other.refused("belongs to another migration", *other.words("run", "--reverse"))
     pair.switch()
 
 
@@ -354,7 +355,7 @@ def interrupt_switch(pair: Pair) -> None:
         pair.relay.kill()
         pair.start_relay()
         pair.spawn(command, pair.words("switch", "--to", OTHER[pair.source]))
-        pair.tools.wait("the switch", lambda: "clients wait\n" in pair.relay.log() or command.has_exited(), every=0.005)
+        pair.tools.wait("the switch", lambda: "paused forwarding" in pair.relay.log() or command.has_exited(), every=0.005)
         pair.follower.kill()
         command.kill()
         status = json.loads(pair.run(*pair.words("status", "-w", "json")).stdout)
@@ -402,7 +403,7 @@ def lost_old(pair: Pair) -> None:
 def lost_in_switch(pair: Pair) -> None:
     """The new cluster is lost during a switch back. When it returns, the undoing of that switch moves no clients."""
     lose(pair, "new", interrupt_switch)
-    expect("the follower names the cause", "opened by force" in pair.follower.log())
+    expect("the follower names the cause", "forcibly made writable" in pair.follower.log())
 
 
 def lost_new(pair: Pair) -> None:
@@ -412,8 +413,8 @@ def lost_new(pair: Pair) -> None:
     pair.spawn_relay()
     pair.tools.wait("the relay", pair.relay.log)
     pair.tools.pause(2)
-    expect("a relay that starts lets its clients wait", "clients go to" not in pair.relay.log())
-    pair.refused("opened by force", *pair.words("end", "--keep", "new"))
+    expect("a relay that starts lets its clients wait", "forwarding client connections to" not in pair.relay.log())
+    pair.refused("forcibly made writable", *pair.words("end", "--keep", "new"))
     pair.succeed(*pair.words("end", "--keep", "old", "--force"))
     pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
     expect("clients go on with their data", "kvs" not in pair.tools.call(pair.relay, "kv/range", {"key": encode("before")}))
@@ -442,7 +443,7 @@ def restarted_relay(pair: Pair) -> None:
     pair.relay.kill()
     pair.start_relay()
     pair.switch()
-    pair.tools.wait("the relay", lambda: "clients go to the old cluster" in pair.relay.log())
+    pair.tools.wait("the relay", lambda: "forwarding client connections to the old cluster" in pair.relay.log())
     pair.switch()
     pair.old.kill_all()
     pair.relay.kill()

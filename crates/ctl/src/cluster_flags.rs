@@ -9,7 +9,7 @@ use tonic::transport::Endpoint;
 /// The endpoints of a cluster, with the login and the TLS settings for them.
 #[derive(Args, Clone)]
 pub struct ClusterFlags {
-    /// Client endpoints, separated by commas
+    /// Comma-separated list of client endpoints to connect to
     #[arg(
         long,
         value_name = "LIST",

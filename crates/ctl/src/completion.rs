@@ -10,9 +10,9 @@ use clap_complete::{Shell, generate};
     after_help = "Examples:\n  quorate completion bash > /etc/bash_completion.d/quorate\n  source <(quorate completion zsh)"
 )]
 pub struct Options {
-    /// The shell that the script is for
+    /// Shell to generate the completion script for
     shell: Shell,
-    /// Accepted for compatibility with etcdctl, without effect
+    /// Ignored; accepted for compatibility with etcdctl
     #[arg(long)]
     no_descriptions: bool,
 }

@@ -157,7 +157,7 @@ impl Client {
         });
         let endpoints: Vec<(String, Target)> = endpoints.collect::<Result<_, Failure>>()?;
         match endpoints.is_empty() {
-            true => Err(Failure::arguments("no endpoint is given")),
+            true => Err(Failure::arguments("no endpoints specified; set --endpoints")),
             false => Ok(Self {
                 endpoints,
                 settings,
@@ -358,7 +358,7 @@ impl Client {
             Ok(channel)
         };
         let answered = timeout(self.settings.dial_timeout, answering).await;
-        answered.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+        answered.unwrap_or_else(|_| Err("timed out waiting for a response".to_owned()))
     }
 
     fn endpoint(&self, place: usize) -> &(String, Target) {
@@ -403,7 +403,7 @@ impl Client {
                 }
                 Err(_) => Err(Failure::with(
                     code::BAD_CONNECTION,
-                    "the server's token is not text",
+                    "the server returned an authentication token that contains invalid characters",
                 )),
             },
             Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(Ok(bare)),

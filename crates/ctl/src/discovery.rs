@@ -57,11 +57,11 @@ struct Record {
 /// Looks up the SRV records of a name, and sorts them by priority. The list is never empty.
 async fn look_up(name: &str, servers: &[SocketAddr]) -> Result<Vec<Record>, String> {
     let id = RandomState::new().hash_one(name).to_le_bytes();
-    let query = query([id[0], id[1]], name).ok_or("it is no name of a domain")?;
+    let query = query([id[0], id[1]], name).ok_or("invalid domain name")?;
     let mut problem = String::new();
     for server in servers {
         let answer = timeout(TIMEOUT, ask(&query, *server)).await;
-        match answer.unwrap_or_else(|_| Err(format!("{server} does not answer"))) {
+        match answer.unwrap_or_else(|_| Err(format!("query to DNS server {server} timed out"))) {
             Ok(answer) => {
                 let mut records = records(&query, &answer)?;
                 records.sort_by_key(|record| record.priority);
@@ -74,7 +74,7 @@ async fn look_up(name: &str, servers: &[SocketAddr]) -> Result<Vec<Record>, Stri
 }
 
 async fn ask(query: &[u8], server: SocketAddr) -> Result<Vec<u8>, String> {
-    let cannot = |error: std::io::Error| format!("cannot ask {server}: {error}");
+    let cannot = |error: std::io::Error| format!("cannot query DNS server {server}: {error}");
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -110,14 +110,14 @@ fn query(id: [u8; 2], name: &str) -> Option<Vec<u8>> {
 
 /// The SRV records in the answer to a query. The list is never empty.
 fn records(query: &[u8], answer: &[u8]) -> Result<Vec<Record>, String> {
-    let damaged = || "the name server's answer makes no sense".to_owned();
+    let damaged = || "malformed DNS response".to_owned();
     let is_truncated = answer.get(2).ok_or_else(damaged)? & 2 != 0;
     let code = answer.get(3).ok_or_else(damaged)? & 15;
     match code {
-        0 if is_truncated => return Err("there are too many records".to_owned()),
+        0 if is_truncated => return Err("DNS response was truncated: too many SRV records".to_owned()),
         0 => {}
         3 => return Err("no such host".to_owned()),
-        code => return Err(format!("the name server refuses with code {code}")),
+        code => return Err(format!("DNS server returned error code {code}")),
     }
     let is_our_question = answer
         .get(HEADER_BYTES..query.len())

@@ -30,16 +30,16 @@ use tower::service_fn;
 /// The TLS flags of commands that are clients.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsFlags {
-    /// Authorities of the servers' certificates, in PEM form [default: those of the system]
+    /// CA bundle for verifying server certificates, in PEM format [default: the system CA bundle]
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT")]
     pub(crate) cacert: Option<PathBuf>,
-    /// Client certificate, in PEM form
+    /// TLS client certificate, in PEM format
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CERT")]
     pub(crate) cert: Option<PathBuf>,
-    /// Key of the client certificate, in PEM form
+    /// Private key for the TLS client certificate, in PEM format
     #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY")]
     pub(crate) key: Option<PathBuf>,
-    /// Accept any certificate of a server, without a check
+    /// Skip verification of server certificates (insecure)
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
     pub(crate) insecure_skip_tls_verify: bool,
 }
@@ -112,12 +112,12 @@ pub fn target(text: &str, tls: &Tls, change: impl Fn(Endpoint) -> Endpoint) -> a
         false => format!("{scheme}://{text}"),
     };
     let endpoint = Endpoint::from_shared(address.clone())
-        .with_context(|| format!("{address} is not an endpoint; give host:port or http://host:port"))?;
+        .with_context(|| format!("invalid endpoint {address}; expected host:port or http://host:port"))?;
     let connector = match endpoint.uri().scheme_str() {
         Some("https") => Some(tls.connector.clone().with_context(|| {
             format!(
-                "{address} needs TLS: give the authority of its certificate with --cacert, or write \
-                 http:// if the server has no TLS"
+                "{address} uses TLS, but no CA bundle was found; pass one with --cacert, or use http:// \
+                 if the server does not use TLS"
             )
         })?),
         _ => None,
@@ -163,8 +163,8 @@ impl TlsFlags {
         let pair = match (self.cert.clone(), self.key.clone()) {
             (Some(cert_file), Some(key_file)) => Some(KeyPairFiles { cert_file, key_file }),
             (None, None) => None,
-            (Some(_), None) => bail!("--cert needs the key of the certificate: give it with --key"),
-            (None, Some(_)) => bail!("--key needs its certificate: give it with --cert"),
+            (Some(_), None) => bail!("--cert requires --key, the private key for the client certificate"),
+            (None, Some(_)) => bail!("--key requires --cert, the client certificate for the private key"),
         };
         let authorities = self.cacert.clone().or_else(authorities::of_system);
         let trust = match (self.insecure_skip_tls_verify, authorities) {
@@ -200,17 +200,18 @@ impl Target {
         if self.connector.is_some() {
             let is_plain = text.starts_with("HTTP/") && !speaks_tls;
             let address = address.replacen("https://", "http://", 1);
-            return is_plain.then(|| format!("it has no TLS: write {address}"));
+            return is_plain.then(|| format!("the server does not use TLS; connect to {address} instead"));
         }
         if speaks_tls {
             let address = address.replacen("http://", "https://", 1);
             return Some(format!(
-                "it needs TLS: write {address}, and give the authority of its certificate with --cacert"
+                "the server requires TLS; connect to {address} and pass the CA bundle with --cacert"
             ));
         }
         let is_for_members = text.starts_with("HTTP/1.1 421");
         is_for_members.then(|| {
-            "this port is for members only: clients use another one, usually 2379 (--listen-client-urls)"
+            "this is a peer port; connect to the client port instead (set by --listen-client-urls, \
+             usually 2379)"
                 .to_owned()
         })
     }
@@ -235,11 +236,12 @@ impl Target {
             && is_of_certificate(alert)
         {
             return Some(format!(
-                "it refuses this client ({alert}): give a certificate that it accepts with --cert and --key"
+                "the server rejected the TLS handshake ({alert}); use --cert and --key to present a \
+                 client certificate that the server trusts"
             ));
         }
         Some(match error.is_of_unknown_authority() {
-            true => format!("{error}: name that authority with --cacert"),
+            true => format!("{error}; pass the CA bundle that verifies the server certificate with --cacert"),
             false => error.to_string(),
         })
     }
@@ -261,14 +263,18 @@ impl Target {
             Ok(channel) => match time::timeout(timeout, wait_until_served(&channel)).await {
                 Ok(Ok(())) => return Ok(channel),
                 Ok(Err(status)) => reason(&status),
-                Err(_) => bail!("{address} does not serve yet: its log says what it waits for"),
+                Err(_) => bail!(
+                    "{address} accepted the connection but is not serving requests yet; check the \
+                     member's log for the cause"
+                ),
             },
             Err(error) => cause(&error),
         };
         Err(match self.diagnose().await {
             Some(reason) => anyhow!("{address}: {reason}"),
             None => anyhow!(
-                "cannot reach {address}: {reason}; is a node running there? Give other endpoints with --endpoints"
+                "cannot reach {address}: {reason}; check that the member is running and that --endpoints \
+                 is correct"
             ),
         })
     }

@@ -25,28 +25,28 @@ use tonic::metadata::AsciiMetadataValue;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = crate::help::GLOBAL_HEADING)]
 pub(crate) struct Global {
-    /// Client endpoints, separated by commas
+    /// Comma-separated list of client endpoints to connect to
     #[arg(long, global = true, value_name = "LIST", default_value = "127.0.0.1:2379")]
     pub(super) endpoints: Vec<String>,
-    /// Format of the output: simple, table, json, fields or protobuf
+    /// Output format: simple, table, json, fields or protobuf
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     pub(super) write_out: String,
     /// Show keys and values in hexadecimal
     #[arg(long, global = true)]
     pub(super) hex: bool,
-    /// Time limit for connecting to an endpoint; 0 means none
+    /// Timeout for connecting to an endpoint; 0 disables the timeout
     #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "2s")]
     pub(super) dial_timeout: Duration,
-    /// Time limit of a short command
+    /// Request timeout for short-running commands such as get and put
     #[arg(long, global = true, value_parser = duration::parse, value_name = "TIME", default_value = "5s")]
     pub(super) command_timeout: Duration,
-    /// Time without an answer after which the server is pinged; 0 means never
+    /// Idle time after which the client sends a keepalive ping to the server; 0 disables keepalive pings
     #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "2s")]
     pub(super) keepalive_time: Duration,
-    /// Time limit for the answer to a ping; 0 means none
+    /// Timeout for the response to a keepalive ping; 0 disables the timeout
     #[arg(long, global = true, value_parser = limit, value_name = "TIME", default_value = "6s")]
     pub(super) keepalive_timeout: Duration,
-    /// User to log in as: NAME or NAME:PASSWORD; a missing password is asked for
+    /// User to authenticate as, given as NAME or NAME:PASSWORD; prompts for the password if none is provided
     #[arg(
         long,
         global = true,
@@ -55,7 +55,7 @@ pub(crate) struct Global {
         hide_default_value = true
     )]
     user: String,
-    /// The password of --user
+    /// Password for the user given by --user
     #[arg(
         long,
         global = true,
@@ -65,22 +65,22 @@ pub(crate) struct Global {
         hide_default_value = true
     )]
     password: String,
-    /// Authorities of the servers' certificates, in PEM form
+    /// CA bundle for verifying server certificates, in PEM format [default: the system CA bundle]
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) cacert: Option<PathBuf>,
-    /// Client certificate, in PEM form
+    /// TLS client certificate, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) cert: Option<PathBuf>,
-    /// Key of the client certificate, in PEM form
+    /// Private key for the TLS client certificate, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
     pub(super) key: Option<PathBuf>,
-    /// Accept any certificate of a server, without a check
+    /// Skip verification of server certificates (insecure)
     #[arg(long, global = true)]
     insecure_skip_tls_verify: bool,
-    /// Connect without TLS to endpoints that have no scheme
+    /// Connect without TLS to endpoints that have no URL scheme, unless --cacert, --cert or --key is set
     #[arg(long, global = true, default_value_t = true, action = clap::ArgAction::Set)]
     insecure_transport: bool,
-    /// Token to send instead of logging in; it wins over --user
+    /// JWT to authenticate with; takes precedence over --user
     #[arg(
         long,
         global = true,
@@ -89,7 +89,7 @@ pub(crate) struct Global {
         hide_default_value = true
     )]
     auth_jwt_token: String,
-    /// Domain whose SRV records name the endpoints
+    /// Domain to query for DNS SRV records that list the cluster's endpoints
     #[arg(
         short = 'd',
         long,
@@ -99,7 +99,7 @@ pub(crate) struct Global {
         hide_default_value = true
     )]
     pub(super) discovery_srv: String,
-    /// Suffix for the names of the services that --discovery-srv looks up
+    /// Suffix to append to the DNS SRV service name queried by --discovery-srv
     #[arg(
         long,
         global = true,
@@ -108,16 +108,16 @@ pub(crate) struct Global {
         hide_default_value = true
     )]
     discovery_srv_name: String,
-    /// Accept endpoints without TLS from --discovery-srv
+    /// Accept non-TLS endpoints discovered through --discovery-srv
     #[arg(long, global = true, default_value_t = true, action = clap::ArgAction::Set)]
     insecure_discovery: bool,
-    /// Accepted for compatibility with etcdctl, without effect: the server limits the size of requests
+    /// Ignored; accepted for compatibility with etcdctl (only the server limits the request size)
     #[arg(long, global = true, value_name = "BYTES", default_value_t = 0)]
     max_request_bytes: usize,
-    /// Accepted for compatibility with etcdctl, without effect: answers of any size are read
+    /// Ignored; accepted for compatibility with etcdctl (the client accepts responses of any size)
     #[arg(long, global = true, value_name = "BYTES", default_value_t = 0)]
     max_recv_bytes: usize,
-    /// Show the global options on standard error
+    /// Print the values of the global options to standard error
     #[arg(long, global = true)]
     debug: bool,
 }
@@ -236,8 +236,8 @@ impl Global {
     pub(super) fn credentials(&self) -> Result<Option<Credentials>, Failure> {
         if !self.auth_jwt_token.is_empty() {
             let token = AsciiMetadataValue::try_from(&self.auth_jwt_token);
-            let token = token
-                .map_err(|_| Failure::arguments("--auth-jwt-token has characters that no token can have"))?;
+            let token =
+                token.map_err(|_| Failure::arguments("--auth-jwt-token contains invalid characters"))?;
             return Ok(Some(Credentials::Token(token)));
         }
         Credentials::of_user(&self.user, &self.password, "Password: ")

@@ -63,7 +63,7 @@ impl RemovalOnSignal {
         Self(tokio::spawn(async move {
             let code = caught.await;
             if fs::remove_file(&file).is_ok() {
-                let said = format!("interrupted: the unfinished {} was removed", file.display());
+                let said = format!("interrupted; removed the incomplete file {}", file.display());
                 output::print_with_timeout(move || output::print_error(&said));
             }
             std::process::exit(code)

@@ -94,7 +94,7 @@ pub trait Program {
         _to: &Path,
         _member: &str,
     ) -> impl Future<Output = anyhow::Result<bool>> {
-        async { anyhow::bail!("this program saves no snapshot") }
+        async { anyhow::bail!("this binary does not support saving snapshots") }
     }
 
     /// Reads the users that have a password, each with its hash, from the snapshot that a member sends.
@@ -105,7 +105,7 @@ pub trait Program {
     fn password_hashes(
         _stream: Streaming<SnapshotResponse>,
     ) -> impl Future<Output = anyhow::Result<Vec<(String, String)>>> {
-        async { anyhow::bail!("this program reads no snapshot") }
+        async { anyhow::bail!("this binary does not support reading snapshots") }
     }
 
     /// Reads some keys of a state in a continuous backup. Returns its revision, and the keys in their order.
@@ -114,7 +114,7 @@ pub trait Program {
     ///
     /// If the backup does not have that state, or cannot be read.
     fn read_backup(_query: BackupQuery) -> impl Future<Output = anyhow::Result<(i64, Vec<KeyValue>)>> {
-        async { anyhow::bail!("this program reads no continuous backup") }
+        async { anyhow::bail!("this binary does not support reading continuous backups") }
     }
 }
 

@@ -20,7 +20,7 @@ use tonic::{Request, Status};
 /// The login flags of commands that are clients.
 #[derive(Args, Clone, Default)]
 pub struct LoginFlags {
-    /// User to log in as, if authentication is on
+    /// User to authenticate as, if authentication is enabled
     #[arg(
         long,
         value_name = "NAME[:PASSWORD]",
@@ -28,7 +28,7 @@ pub struct LoginFlags {
         hide_env_values = true
     )]
     user: Option<String>,
-    /// Password, if it is not in --user [default: read from the standard input]
+    /// Password for the user given by --user, unless included in that option [default: read from standard input]
     #[arg(
         long,
         value_name = "PASSWORD",
@@ -97,7 +97,11 @@ impl LoginFlags {
         match AuthClient::new(channel).authenticate(request).await {
             Ok(answer) => {
                 let token = answer.into_inner().token.parse();
-                let token = token.map_err(|_| Status::internal("the token of the login is not text"))?;
+                let token = token.map_err(|_| {
+                    Status::internal(
+                        "the server returned an authentication token that contains invalid characters",
+                    )
+                })?;
                 Ok(Token(Some(token)))
             }
             Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(Token::default()),
@@ -114,7 +118,7 @@ impl LoginFlags {
         let outcome = self.log_in(channel).await;
         outcome
             .map_err(|status| anyhow!("{}", reason(&status)))
-            .context("cannot log in")
+            .context("cannot authenticate")
     }
 }
 
@@ -132,4 +136,5 @@ fn asked_password() -> &'static str {
 }
 
 /// The message for a user who has to log in.
-pub const HINT: &str = "authentication is on: log in with --user NAME:PASSWORD, or with ETCDCTL_USER";
+pub const HINT: &str =
+    "authentication is enabled; provide credentials with --user NAME:PASSWORD or ETCDCTL_USER";

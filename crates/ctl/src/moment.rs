@@ -25,11 +25,17 @@ impl Moment {
             .filter(|rest| rest.contains('+'))
             .unwrap_or(text);
         let mut forms = ["%+", "%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"].into_iter();
-        match forms.find_map(|form| DateTime::parse_from_str(zoned, form).ok()).map(SystemTime::from) {
-            Some(time) if time > SystemTime::now() + Duration::from_secs(60) => Err("that is in the future: check the zone"),
+        match forms
+            .find_map(|form| DateTime::parse_from_str(zoned, form).ok())
+            .map(SystemTime::from)
+        {
+            Some(time) if time > SystemTime::now() + Duration::from_secs(60) => {
+                Err("the timestamp is in the future; check its time zone")
+            }
             Some(time) => Ok(Moment::At(time)),
             None => with_days(text).map(Moment::Ago).ok_or(
-                "write a time with its zone, as in 2026-01-31T12:00:00Z or 2026-01-31T13:00:00+01:00, or a duration, as in 15m",
+                "expected a timestamp with a time zone, such as 2026-01-31T12:00:00Z or \
+                 2026-01-31T13:00:00+01:00, or a duration before now, such as 15m",
             ),
         }
     }

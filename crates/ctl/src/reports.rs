@@ -87,8 +87,8 @@ impl<'a> Call<'a> {
         let mut is_token_new = false;
         loop {
             let service = client.service().await;
-            let service =
-                service.map_err(|failure| Status::permission_denied(format!("cannot log in: {failure}")))?;
+            let service = service
+                .map_err(|failure| Status::permission_denied(format!("cannot authenticate: {failure}")))?;
             let status = match self.send(service).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
@@ -102,7 +102,7 @@ impl<'a> Call<'a> {
                 tokio::time::sleep(RETRY_PAUSE).await;
             } else if is_broken {
                 client.leave(&status);
-                return Err(Status::unavailable("the connection to the member broke"));
+                return Err(Status::unavailable("the connection to the member was lost"));
             } else {
                 return Err(status);
             }
@@ -118,7 +118,7 @@ impl<'a> Call<'a> {
             request = request.header(AUTHORIZATION, token);
         }
         let request = request.body(Body::new(Full::new(self.body.clone())));
-        let request = request.map_err(|_| Status::not_found("the dashboard has no such call"))?;
+        let request = request.map_err(|_| Status::not_found("unknown dashboard API method"))?;
         let response = service.oneshot(request).await.map_err(broken)?;
         // Members echo the header. Without it the answer is that of etcd, or of an earlier release.
         if !response.headers().contains_key(FROM_CTL)
@@ -140,7 +140,7 @@ impl<'a> Call<'a> {
         let code = error["code"].as_i64().and_then(|code| i32::try_from(code).ok());
         let message = error["message"]
             .as_str()
-            .unwrap_or("the server has refused the call");
+            .unwrap_or("the server rejected the request");
         Err(Status::new(code.map_or(Code::Unknown, Code::from), message))
     }
 }
@@ -148,9 +148,10 @@ impl<'a> Call<'a> {
 /// The body of a response.
 pub(crate) async fn json(response: Response<Body>) -> Result<Value, Status> {
     let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
-    let body =
-        body.map_err(|error| Status::unavailable(format!("quorate: the answer broke off: {error}")))?;
-    serde_json::from_slice(&body.to_bytes()).map_err(|_| Status::internal("quorate: the answer is not JSON"))
+    let body = body
+        .map_err(|error| Status::unavailable(format!("quorate: cannot read the response body: {error}")))?;
+    serde_json::from_slice(&body.to_bytes())
+        .map_err(|_| Status::internal("quorate: the server's response is not valid JSON"))
 }
 
 /// A status with a source, by which a broken connection is told from a refusal.
@@ -166,7 +167,8 @@ const FROM_CTL: &str = "quorate-ctl";
 const OWN_ERROR_PREFIX: &str = "quorate: ";
 /// The status details that distinguish [`unsupported`] from an `Unimplemented` error that a member returns.
 const UNSUPPORTED_TAG: &[u8] = b"unsupported";
-const NO_REPORTS: &str = "quorate: this server has no reports: it is etcd, or an earlier release of Quorate";
+const NO_REPORTS: &str = "quorate: this server does not support usage reports or the dashboard API, \
+     because it runs etcd or an earlier Quorate release";
 const MAX_BYTES: usize = 64 << 20;
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(super) fn line() -> Result<String, Failure> {
     let mut line = String::new();
     let read = io::stdin().lock().read_line(&mut line);
     match read.context("cannot read standard input")? {
-        0 => Err(Failure::error("nothing was given on standard input")),
+        0 => Err(Failure::error("unexpected end of standard input")),
         _ => Ok(line.trim_end_matches(['\n', '\r']).to_string()),
     }
 }

@@ -22,7 +22,8 @@ impl<S: Scan> ChangedIn<S> {
         // A read at revision 0 would return the current state, not the one before revision 1.
         if revision < 2 {
             return Err(Status::invalid_argument(format!(
-                "revision {revision} changed no keys: the first write has revision 2"
+                "revision {revision} did not change any keys; the first write to a cluster creates \
+                 revision 2"
             )));
         }
         // This reports a future or compacted revision by its number.

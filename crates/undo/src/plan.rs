@@ -85,14 +85,18 @@ impl Plan {
     /// The warnings about Kubernetes' objects. Ordinary keys need none.
     pub fn warnings(&self) -> Vec<Warning> {
         let warnings = [
-            ("Other changes", self.about_breadth()),
+            ("Scope", self.about_breadth()),
             ("Deletion", self.about_deletion()),
-            ("Rights", self.about_rights()),
+            ("Permissions", self.about_rights()),
             ("Volumes", self.about_volumes()),
             (
                 "Compaction",
-                (!self.is_from_backup)
-                    .then(|| format!("{} Write this undo soon.", target::KUBERNETES_COMPACTS)),
+                (!self.is_from_backup).then(|| {
+                    format!(
+                        "{} Apply this undo before the target revision is compacted.",
+                        target::KUBERNETES_COMPACTS
+                    )
+                }),
             ),
         ];
         let warnings = warnings.into_iter().filter(|_| !self.objects.is_empty());
@@ -127,8 +131,9 @@ impl Plan {
             .map(|(_, object)| namespace_of(object))
             .collect();
         (places.len() > 1).then(|| {
-            "This takes back changes in more than one namespace, or to the whole cluster, whoever made them. If you \
-             have lost one namespace, choose only that."
+            "This undo spans multiple namespaces or includes cluster-scoped objects, and it reverts the \
+             changes of all users and controllers. To recover a single namespace, select only that \
+             namespace."
                 .to_owned()
         })
     }
@@ -141,20 +146,20 @@ impl Plan {
             .map(|(_, object)| label(object));
         if let Some(doomed) = list(doomed) {
             return Some(format!(
-                "Kubernetes was already deleting {doomed} at that revision, and will go on. To prevent that, go back \
-                 further."
+                "Kubernetes was already deleting {doomed} at the target revision and will resume the \
+                 deletion after the undo. To prevent this, choose an earlier revision."
             ));
         }
         let names = list(self.terminating.iter().cloned())?;
         Some(format!(
-            "Kubernetes is still deleting the namespace {names}, and may delete more while this is written. Wait until \
-             it is gone, or undo once more afterwards."
+            "Kubernetes is still deleting the namespace {names} and may delete more objects while the \
+             undo is applied. Wait for the deletion to finish, or run the undo again afterward."
         ))
     }
 
     fn about_rights(&self) -> Option<String> {
-        let general = "Objects are written past the API server, so Kubernetes checks no permission and no admission \
-                       rule, and its audit log has no entry.";
+        let general = "Undo writes objects directly to the store, bypassing the Kubernetes API server's \
+             authorization, admission control and audit log.";
         let mut rights: Vec<_> = self
             .each_object()
             .filter(|(_, object)| object.is_about_rights())
@@ -167,16 +172,21 @@ impl Plan {
         Some(match list(rights) {
             None => general.to_owned(),
             Some(rights) => format!(
-                "This changes permissions or credentials, and can bring back what was revoked on purpose: {rights}. {general}"
+                "This undo changes permissions or credentials and may restore access that was \
+                 deliberately revoked: {rights}. {general}"
             ),
         })
     }
 
     fn about_volumes(&self) -> Option<String> {
         let mut objects = self.each_object();
-        objects.any(|(verb, object)| verb == Verb::Restore && object.is_volume_claim()).then(|| {
-            "A claim comes back, but not the data of a volume that was deleted with it (reclaim policy Delete).".to_owned()
-        })
+        objects
+            .any(|(verb, object)| verb == Verb::Restore && object.is_volume_claim())
+            .then(|| {
+                "Undo restores a PersistentVolumeClaim object, but cannot recover the data on a volume that \
+                 was deleted with the claim (reclaim policy Delete)."
+                    .to_owned()
+            })
     }
 }
 

@@ -48,7 +48,7 @@ impl Selection {
         match !name.is_empty() && name.iter().all(is_allowed) {
             true => Ok(Selection::Namespace(String::from_utf8_lossy(name).into_owned())),
             false => Err(Status::invalid_argument(
-                "the name of a namespace has only small letters, digits and hyphens",
+                "invalid Kubernetes namespace name: expected lowercase letters, digits and hyphens",
             )),
         }
     }

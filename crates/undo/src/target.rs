@@ -48,19 +48,20 @@ impl Target {
             }
             (Target::BeforeDeletion, _) => {
                 return Err(Status::invalid_argument(
-                    "give the revision or the time to go back to",
+                    "no undo target specified; provide the revision or time to restore the keys to",
                 ));
             }
         };
         if target > current {
             return Err(Status::out_of_range(format!(
-                "revision {target} does not exist yet: the current one is {current}"
+                "revision {target} does not exist yet; the current revision is {current}"
             )));
         }
         match oldest(store, &key, target, current).await? {
             oldest if oldest == target => Ok(Revisions { target, current }),
             oldest => Err(Status::out_of_range(format!(
-                "revision {target} was compacted: the history begins at {oldest}; only a backup{flag_hint} has older values{}",
+                "revision {target} has been compacted, and the oldest available revision is {oldest}; \
+                 older values can be restored only from a backup{flag_hint}{}",
                 note_on_kubernetes(selection)
             ))),
         }
@@ -82,7 +83,8 @@ pub(crate) fn explain(status: Status, undo: &Undo) -> Status {
     match is_compaction(&status) {
         false => status,
         true => Status::out_of_range(format!(
-            "revision {} was compacted meanwhile; only a backup has its values{}",
+            "revision {} was compacted while the undo was being prepared; its values can be restored only \
+             from a backup{}",
             undo.revisions.target,
             note_on_kubernetes(&undo.selection)
         )),
@@ -91,7 +93,7 @@ pub(crate) fn explain(status: Status, undo: &Undo) -> Status {
 
 fn note_on_kubernetes(selection: &Selection) -> String {
     match selection.range().key.starts_with(REGISTRY) {
-        true => format!(". {KUBERNETES_COMPACTS}"),
+        true => format!("; {KUBERNETES_COMPACTION_HINT}"),
         false => String::new(),
     }
 }
@@ -109,7 +111,8 @@ async fn before_deletion(
     let key = Bytes::from(namespace_key(name));
     if is_alive(store, &key, current).await? {
         return Err(Status::failed_precondition(format!(
-            "the namespace {name} exists, so there is no deletion to undo: give the revision or the time to go back to"
+            "namespace {name:?} exists, so there is no deletion to undo; to undo other changes, specify a \
+             target revision or time"
         )));
     }
     let oldest = oldest(store, &key, 1, current).await?;
@@ -117,8 +120,9 @@ async fn before_deletion(
     while alive == gone || !is_alive(store, &key, alive).await? {
         if alive == oldest {
             return Err(Status::not_found(format!(
-                "no namespace {name} was found in the history, which begins at revision {oldest}: check the name, or \
-                 give a revision at which it existed. {KUBERNETES_COMPACTS} Only a backup{flag_hint} has older objects"
+                "namespace {name:?} was not found in the key history, which starts at revision {oldest} \
+                 ({KUBERNETES_COMPACTION_HINT}); check the name, specify a revision at which the \
+                 namespace existed, or restore it from a backup{flag_hint}"
             )));
         }
         (gone, alive) = (alive, (alive - 1 - (current - alive) / 20).max(oldest));
@@ -139,8 +143,8 @@ async fn is_alive(store: &impl Store, key: &Bytes, revision: i64) -> Result<bool
     };
     if kv.value.starts_with(b"k8s:enc:") {
         return Err(Status::failed_precondition(
-            "namespaces are encrypted here, so the beginning of a deletion cannot be seen: give the revision or the \
-             time to go back to",
+            "cannot determine when the namespace deletion started, because Namespace objects are \
+             encrypted at rest; specify a target revision or time",
         ));
     }
     Ok(Object::read(key, &kv.value).is_some_and(|object| !object.is_being_deleted()))
@@ -175,4 +179,8 @@ async fn read_at(store: &impl Store, key: &Bytes, revision: i64) -> Result<i64, 
     Ok(store.range(request).await?.header.unwrap_or_default().revision)
 }
 
-pub(crate) const KUBERNETES_COMPACTS: &str = "By default Kubernetes compacts the history every five minutes, so a change can be undone for five to ten minutes.";
+/// [`KUBERNETES_COMPACTS`] as a clause for error messages.
+const KUBERNETES_COMPACTION_HINT: &str =
+    "by default, Kubernetes compacts every five minutes, which leaves five to ten minutes of history";
+pub(crate) const KUBERNETES_COMPACTS: &str = "By default, Kubernetes compacts the key history every five \
+     minutes, so a change can be undone for only five to ten minutes.";

@@ -76,8 +76,8 @@ impl Undo {
         Err(reword(
             &status,
             format!(
-                "{reason}. Before that, {written} of {total} changes were written: an undo to revision {target} continues, \
-             and one to revision {before} takes them back"
+                "{reason}; {written} of {total} changes were applied before this error; undo to revision \
+                 {target} again to apply the rest, or undo to revision {before} to reverse them"
             ),
         ))
     }
@@ -87,8 +87,8 @@ impl Undo {
     #[must_use]
     pub fn new_preview(&self, target_flag: Option<&str>) -> String {
         match target_flag {
-            Some(flag) => format!("a new preview with {flag} {}", self.revisions.target),
-            None => "a new preview".to_owned(),
+            Some(flag) => format!("a new undo preview with {flag} {}", self.revisions.target),
+            None => "a new undo preview".to_owned(),
         }
     }
 }
@@ -141,7 +141,8 @@ impl<S: Store, P: FnMut(usize)> Writer<'_, S, P> {
         let response = response.map_err(|status| with_advice(&status, &self.new_preview))?;
         if !response.succeeded {
             return Err(Status::aborted(format!(
-                "keys have changed since the preview, so nothing was written in this transaction: look at {}",
+                "keys have changed since the preview, so this transaction was not applied; run {} to \
+                 review the current changes",
                 self.new_preview
             )));
         }
@@ -193,15 +194,15 @@ fn with_advice(status: &Status, new_preview: &str) -> Status {
     let reason = status.message();
     let is = |error: EtcdError| reason == error.message();
     let advice = if is(EtcdError::TooManyOps) {
-        "give the server's --max-txn-ops"
+        "set the undo's --max-txn-ops to the value configured on the server"
     } else if is(EtcdError::RequestTooLarge) {
-        "give the server's --max-request-bytes"
+        "set the undo's --max-request-bytes to the value configured on the server"
     } else if is(EtcdError::LeaseNotFound) {
-        "a lease has ended since the preview; look at a new one"
+        "a lease expired or was revoked after the preview; run a new undo preview"
     } else if is(EtcdError::PermissionDenied) {
-        "an undo needs the right to write its keys"
+        "undo requires write permission on all keys that it changes"
     } else {
-        &format!("the transaction may have been written; {new_preview} shows the changes that are left")
+        &format!("the transaction may have been applied; run {new_preview} to see the remaining changes")
     };
     reword(status, format!("{reason}: {advice}"))
 }

@@ -24,13 +24,13 @@ use std::ffi::OsString;
 /// The commands of `auth`.
 #[derive(Subcommand)]
 pub(crate) enum Auth {
-    /// Turn authentication on: clients must log in
+    /// Enable authentication, so that clients must present credentials
     #[command(after_help = "Example:\n  quorate ctl auth enable")]
     Enable,
-    /// Turn authentication off
+    /// Disable authentication
     #[command(after_help = "Example:\n  quorate ctl auth disable --user root:secret")]
     Disable,
-    /// Show if authentication is on
+    /// Show whether authentication is enabled
     #[command(after_help = "Example:\n  quorate ctl auth status")]
     Status,
 }
@@ -111,46 +111,47 @@ pub(crate) enum User {
     /// Delete a user
     #[command(after_help = "Example:\n  quorate ctl user delete alice")]
     Delete {
-        /// The user
+        /// Name of the user to delete
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
     },
-    /// Show the roles of a user
+    /// Show the roles granted to a user
     #[command(after_help = "Example:\n  quorate ctl user get alice --detail")]
     Get {
-        /// The user
+        /// Name of the user to show
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
-        /// Show the permissions of each role
+        /// Also show the permissions of each role granted to the user
         #[arg(long)]
         detail: bool,
     },
-    /// Show all users
+    /// List all users
     #[command(after_help = "Example:\n  quorate ctl user list")]
     List(args::NotAllowed),
-    /// Change the password of a user
+    /// Change a user's password
     #[command(
         after_help = "Example:\n  quorate ctl user passwd alice\n  echo secret | quorate ctl user passwd alice --interactive=false"
     )]
     Passwd {
-        /// The user
+        /// Name of the user whose password is changed
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
-        /// Ask for the password twice; if false, read it from a line of standard input
+        /// Prompt for the password and its confirmation; with --interactive=false, read the password from
+        /// standard input instead
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
         interactive: bool,
     },
     /// Grant a role to a user
-    #[command(after_help = "Example:\n  quorate ctl user grant-role alice reading")]
+    #[command(after_help = "Example:\n  quorate ctl user grant-role alice reader")]
     GrantRole {
-        /// The user and the role
+        /// User name, followed by the role to grant
         #[arg(value_name = "NAME ROLE")]
         words: Vec<OsString>,
     },
     /// Revoke a role from a user
-    #[command(after_help = "Example:\n  quorate ctl user revoke-role alice reading")]
+    #[command(after_help = "Example:\n  quorate ctl user revoke-role alice reader")]
     RevokeRole {
-        /// The user and the role
+        /// User name, followed by the role to revoke
         #[arg(value_name = "NAME ROLE")]
         words: Vec<OsString>,
     },
@@ -159,16 +160,17 @@ pub(crate) enum User {
 /// The arguments of `user add`.
 #[derive(Args)]
 pub(crate) struct Add {
-    /// The user, or name:password
+    /// Name of the new user, or NAME:PASSWORD to set the password without a prompt
     #[arg(value_name = "NAME")]
     words: Vec<OsString>,
-    /// Ask for the password twice; if false, read it from a line of standard input
+    /// Prompt for the password and its confirmation; with --interactive=false, read the password from standard
+    /// input instead
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     interactive: bool,
-    /// The password
+    /// Password for the new user
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     new_user_password: String,
-    /// Add the user without a password: it can log in by a certificate only
+    /// Create the user without a password; the user can then authenticate only with a client certificate
     #[arg(long)]
     no_password: bool,
 }

@@ -22,10 +22,10 @@ use tokio::time::{interval, sleep_until};
 /// The commands of `check`.
 #[derive(Subcommand)]
 pub(crate) enum Check {
-    /// Write for a minute, and report if the cluster is fast enough
+    /// Run a 60-second write workload and check the cluster's throughput and latency
     #[command(after_help = "Example:\n  quorate ctl check perf --load m")]
     Perf(Perf),
-    /// Write many keys, and report the memory that the first endpoint uses for them
+    /// Write a test data set and report how much the memory usage of the first endpoint grows
     #[command(after_help = "Example:\n  quorate ctl check datascale --load m")]
     Datascale(Datascale),
 }
@@ -36,10 +36,10 @@ pub(crate) struct Perf {
     /// Ignored
     #[arg(hide = true)]
     words: Vec<OsString>,
-    /// The load: s (small), m (medium), l (large) or xl (very large)
+    /// Workload size: s (150 writes/s), m (1,000 writes/s), l (8,000 writes/s) or xl (15,000 writes/s)
     #[arg(long, value_name = "LOAD", default_value = "s")]
     load: String,
-    /// Prefix of the keys to write
+    /// Unused key prefix for the test data, which is deleted after the test
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-perf/")]
     prefix: String,
     #[command(flatten)]
@@ -128,10 +128,10 @@ pub(super) async fn refuse_existing(client: &Client, prefix: &str) -> Result<(),
 /// The cleanup after a check: its keys are deleted, then the steps that these flags ask for follow.
 #[derive(Args)]
 pub(super) struct Cleanup {
-    /// Compact the history when the check is done
+    /// Compact the key history up to the latest revision after the test
     #[arg(long)]
     auto_compact: bool,
-    /// Defragment all endpoints when the check is done
+    /// Defragment all endpoints after the test
     #[arg(long)]
     auto_defrag: bool,
 }

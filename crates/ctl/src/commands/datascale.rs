@@ -23,10 +23,10 @@ pub(crate) struct Datascale {
     /// Ignored
     #[arg(hide = true)]
     words: Vec<OsString>,
-    /// The load: s (small), m (medium), l (large) or xl (very large)
+    /// Workload size: s (10,000 keys), m (100,000 keys), l (1,000,000 keys) or xl (3,000,000 keys)
     #[arg(long, value_name = "LOAD", default_value = "s")]
     load: String,
-    /// Prefix of the keys to write
+    /// Unused key prefix for the test data, which is deleted after the test
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-datascale/")]
     prefix: String,
     #[command(flatten)]

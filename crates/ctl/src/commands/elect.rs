@@ -18,10 +18,10 @@ use std::os::unix::ffi::OsStrExt;
 /// The arguments of `elect`.
 #[derive(Args)]
 pub(crate) struct Elect {
-    /// The name of the election, and the value to publish as its leader
+    /// Election name, followed by the value to publish once elected; omit the value with --listen
     #[arg(value_name = "NAME [PROPOSAL]")]
     words: Vec<OsString>,
-    /// Show the current leader, and each later one
+    /// Observe the election without campaigning: print the current leader and every leader change
     #[arg(short, long)]
     listen: bool,
 }

@@ -24,26 +24,26 @@ use std::time::{Duration, Instant};
 pub(crate) struct Endpoints {
     #[command(subcommand)]
     question: EndpointCommand,
-    /// Ask all members of the cluster, and not only --endpoints
+    /// Query every member in the cluster's member list instead of only those in --endpoints
     #[arg(long, global = true)]
     cluster: bool,
 }
 
 #[derive(Subcommand)]
 enum EndpointCommand {
-    /// Check that each endpoint can commit, and show how long it takes
+    /// Check each endpoint's health with a linearizable read, and report its latency and any active alarms
     #[command(after_help = "Example:\n  quorate ctl endpoint health --cluster")]
     Health(args::Ignored),
-    /// Show the id, the version, the leader and the log position of each endpoint
+    /// Show each endpoint's member ID, version, database size, leader status, and Raft term and index
     #[command(after_help = "Example:\n  quorate ctl endpoint status --cluster -w table")]
     Status(args::Ignored),
-    /// Show a hash of each endpoint's data
+    /// Show the hash of each endpoint's key-value history, to check that members are consistent
     #[command(after_help = "Example:\n  quorate ctl endpoint hashkv --cluster")]
     Hashkv {
         /// Ignored
         #[arg(hide = true)]
         words: Vec<OsString>,
-        /// Revision to hash; 0 means the current one
+        /// Highest revision to include in the hash; 0 means the current revision
         #[arg(
             long,
             value_name = "REVISION",

@@ -23,19 +23,19 @@ use tonic::{Response, Status};
 /// The arguments of `put`.
 #[derive(Args)]
 pub(crate) struct Put {
-    /// The key and the value; a missing value is read from standard input
+    /// Key and value to write; if the value is omitted, it is read from standard input
     #[arg(value_name = "KEY [VALUE]")]
     words: Vec<OsString>,
-    /// The lease to attach the key to, in hexadecimal
+    /// ID of the lease to attach the key to, in hexadecimal; 0 means no lease
     #[arg(long, value_name = "ID", default_value = "0")]
     lease: String,
-    /// Show the key and its value from before
+    /// Print the previous key-value pair
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the value that the key has
+    /// Update the key without changing its current value
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the lease that the key has
+    /// Update the key without changing its current lease
     #[arg(long)]
     ignore_lease: bool,
 }
@@ -95,25 +95,25 @@ fn standard_input() -> Result<Bytes, Failure> {
 /// The arguments of `get`.
 #[derive(Args)]
 pub(crate) struct Get {
-    /// The key, or the first key of a range and the key after its last
+    /// Key to read, or a key range from KEY (inclusive) to RANGE_END (exclusive)
     #[arg(value_name = "KEY [RANGE_END]")]
     words: Vec<OsString>,
-    /// Get all keys that begin with the key
+    /// Get all keys that have KEY as a prefix
     #[arg(long)]
     prefix: bool,
-    /// Get all keys from the key on
+    /// Get all keys that are greater than or equal to KEY in byte order
     #[arg(long)]
     from_key: bool,
-    /// Maximum number of keys to get; 0 means all
+    /// Maximum number of keys to return; 0 means no limit
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     limit: i64,
-    /// Order of the keys: ASCEND or DESCEND
+    /// Sort order of the results: ASCEND or DESCEND
     #[arg(long, value_name = "ORDER", default_value = "", hide_default_value = true)]
     order: String,
-    /// Property that the keys are sorted by: CREATE, KEY, MODIFY, VALUE or VERSION
+    /// Field to sort the results by: CREATE, KEY, MODIFY, VALUE or VERSION
     #[arg(long, value_name = "BY", default_value = "", hide_default_value = true)]
     sort_by: String,
-    /// Revision at which the keys are read; 0 means now
+    /// Revision at which to read the keys; 0 means the current revision
     #[arg(
         long,
         value_name = "REVISION",
@@ -121,31 +121,31 @@ pub(crate) struct Get {
         allow_negative_numbers = true
     )]
     rev: i64,
-    /// Read the newest data (l, linearizable), or the data of one member, which may be old (s, serializable)
+    /// Read consistency: l (linearizable) or s (serializable, which may return stale data)
     #[arg(long, value_name = "KIND", default_value = "l")]
     consistency: String,
     /// Get keys without their values
     #[arg(long)]
     keys_only: bool,
-    /// Get only the number of keys; needs -w fields
+    /// Get only the number of matching keys; requires --write-out=fields
     #[arg(long)]
     count_only: bool,
-    /// Show only the values; needs -w simple
+    /// Print only the values, without their keys; requires --write-out=simple
     #[arg(long)]
     print_value_only: bool,
-    /// Get keys that were created at this revision or later
+    /// Get only keys created at or after this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     min_create_rev: i64,
-    /// Get keys that were created at this revision or before
+    /// Get only keys created at or before this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     max_create_rev: i64,
-    /// Get keys that were last written at this revision or later
+    /// Get only keys last modified at or after this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     min_mod_rev: i64,
-    /// Get keys that were last written at this revision or before
+    /// Get only keys last modified at or before this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     max_mod_rev: i64,
-    /// Have the server send the keys in parts, as etcd 3.7 does
+    /// Fetch the results in chunks with the RangeStream RPC, as in etcd 3.7
     #[arg(long)]
     stream: bool,
 }
@@ -278,16 +278,16 @@ fn sorting(order: &str, by: &str) -> Result<(SortOrder, SortTarget), Failure> {
 /// The arguments of `del`.
 #[derive(Args)]
 pub(crate) struct Del {
-    /// The key, or the first key of a range and the key after its last
+    /// Key to delete, or a key range from KEY (inclusive) to RANGE_END (exclusive)
     #[arg(value_name = "KEY [RANGE_END]")]
     words: Vec<OsString>,
-    /// Delete all keys that begin with the key
+    /// Delete all keys that have KEY as a prefix
     #[arg(long)]
     prefix: bool,
-    /// Delete all keys from the key on
+    /// Delete all keys that are greater than or equal to KEY in byte order
     #[arg(long)]
     from_key: bool,
-    /// Show the keys and values that were deleted
+    /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
 }
@@ -322,10 +322,10 @@ impl Del {
 /// The arguments of `compaction`.
 #[derive(Args)]
 pub(crate) struct Compaction {
-    /// The revision before which the history is deleted
+    /// Revision to compact to; earlier revisions can no longer be read
     #[arg(value_name = "REVISION")]
     words: Vec<OsString>,
-    /// Wait until the history is removed; the files shrink later
+    /// Wait until the compacted revisions have been removed from the store; disk space is reclaimed later
     #[arg(long)]
     physical: bool,
 }

@@ -25,37 +25,37 @@ pub(crate) enum Lease {
     /// Create a lease
     #[command(after_help = "Example:\n  quorate ctl lease grant 60")]
     Grant {
-        /// Time to live in seconds
+        /// Lease time to live (TTL), in seconds
         #[arg(value_name = "TTL")]
         words: Vec<OsString>,
     },
-    /// End a lease, and delete the keys attached to it
+    /// Revoke a lease and delete the keys attached to it
     #[command(after_help = "Example:\n  quorate ctl lease revoke 67a2a20a3e783a01")]
     Revoke {
-        /// The lease, in hexadecimal
+        /// Lease ID, in hexadecimal
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
     },
-    /// Show the time to live of a lease
+    /// Show a lease's granted and remaining TTL
     #[command(after_help = "Example:\n  quorate ctl lease timetolive 67a2a20a3e783a01 --keys")]
     Timetolive {
-        /// The lease, in hexadecimal
+        /// Lease ID, in hexadecimal
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
         /// Show the keys that are attached to the lease
         #[arg(long)]
         keys: bool,
     },
-    /// Show all leases
+    /// List all active leases
     #[command(after_help = "Example:\n  quorate ctl lease list")]
     List(args::Ignored),
-    /// Keep a lease alive by renewing it
+    /// Keep a lease alive by renewing it until interrupted
     #[command(after_help = "Example:\n  quorate ctl lease keep-alive 67a2a20a3e783a01")]
     KeepAlive {
-        /// The lease, in hexadecimal
+        /// Lease ID, in hexadecimal
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
-        /// Renew the lease only once
+        /// Renew the lease once and exit
         #[arg(long)]
         once: bool,
     },
@@ -185,7 +185,7 @@ async fn renew(client: &Client, id: i64, limit: Duration) -> Result<LeaseKeepAli
         let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
         let mut stream = lease(service).lease_keep_alive(requests).await?.into_inner();
         let answer = stream.message().await?;
-        let answer = answer.ok_or_else(|| Status::unavailable("the stream of renewals has ended"))?;
+        let answer = answer.ok_or_else(|| Status::unavailable("the lease keep-alive stream was closed"))?;
         Ok(Response::new(answer))
     };
     client.ask_within(limit, Idempotency::Idempotent, renew).await

@@ -18,10 +18,10 @@ use std::process::{Command, ExitStatus};
 /// The arguments of `lock`.
 #[derive(Args)]
 pub(crate) struct Lock {
-    /// The name of the lock, and a command to run while it is held
+    /// Lock name, optionally followed by a command to run while holding the lock
     #[arg(value_name = "NAME [COMMAND]")]
     words: Vec<OsString>,
-    /// Seconds after which the lock is released if this process dies
+    /// TTL of the lock's lease, in seconds; if this process crashes, the lock is released when the lease expires
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     ttl: i64,
 }
@@ -83,8 +83,8 @@ async fn run_command(command: &[OsString], head: &Head, session: &Session<'_>) -
     let ended = tokio::select! {
         ended = &mut running => ended,
         lost = session.lost() => {
-            let reason = lost.err().map_or("its lease has expired".to_string(), |failure| failure.to_string());
-            output::print_error(&format!("the lock is lost while the command runs: {reason}"));
+            let reason = lost.err().map_or("the lock's lease expired".to_string(), |failure| failure.to_string());
+            output::print_error(&format!("lost the lock while the command is still running: {reason}"));
             running.await
         }
     };

@@ -21,10 +21,10 @@ use std::path::{Path, PathBuf};
 /// The commands of `alarm`.
 #[derive(Subcommand)]
 pub(crate) enum Alarms {
-    /// Show all alarms
+    /// List all active alarms
     #[command(after_help = "Example:\n  quorate ctl alarm list")]
     List(args::NotAllowed),
-    /// Clear all alarms
+    /// Disarm all active alarms
     #[command(after_help = "Example:\n  quorate ctl alarm disarm")]
     Disarm(args::NotAllowed),
 }
@@ -106,10 +106,11 @@ pub(crate) struct Defrag {
     /// Ignored
     #[arg(hide = true)]
     words: Vec<OsString>,
-    /// Defragment all members of the cluster, and not only --endpoints
+    /// Defragment every member in the cluster's member list instead of only those in --endpoints
     #[arg(long)]
     cluster: bool,
-    /// Data directory of a stopped node, instead of endpoints
+    /// Data directory of a stopped Quorate member; accepted for etcdctl compatibility and left unchanged, because
+    /// Quorate does not need defragmentation
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
@@ -146,10 +147,10 @@ fn defragment_directory(directory: &Path) -> Result<(), Failure> {
     };
     // With `GUARD` beside it, `member` is Quorate's, and only keeps etcd out.
     if directory.join("member").is_dir() && !directory.join("GUARD").exists() {
-        return Err(cannot("it belongs to etcd: use etcdutl defrag"));
+        return Err(cannot("this is an etcd data directory; use `etcdutl defrag`"));
     }
     if !directory.join("IDENTITY").exists() {
-        return Err(cannot("it is no data directory"));
+        return Err(cannot("not a Quorate data directory"));
     }
     Ok(output::print(&format!(
         "Finished defragmenting directory[{shown}]\n"
@@ -172,7 +173,7 @@ pub(super) async fn defragment(client: &Client) -> Result<(), Failure> {
 /// The arguments of `move-leader`.
 #[derive(Args)]
 pub(crate) struct MoveLeader {
-    /// Id of the new leader, in hexadecimal
+    /// Member ID of the new leader, in hexadecimal
     #[arg(value_name = "ID")]
     words: Vec<OsString>,
 }
@@ -211,21 +212,21 @@ impl MoveLeader {
 /// The commands of `downgrade`.
 #[derive(Subcommand)]
 pub(crate) enum Downgrade {
-    /// Check if the cluster can be downgraded to a version
+    /// Check whether an etcd cluster can be downgraded to the target version
     #[command(after_help = "Example:\n  quorate ctl downgrade validate 3.4")]
     Validate {
-        /// The version
+        /// etcd version to downgrade to, such as 3.4
         #[arg(value_name = "VERSION")]
         words: Vec<OsString>,
     },
-    /// Begin a downgrade to a version
+    /// Start downgrading an etcd cluster to the target version
     #[command(after_help = "Example:\n  quorate ctl downgrade enable 3.4")]
     Enable {
-        /// The version
+        /// etcd version to downgrade to, such as 3.4
         #[arg(value_name = "VERSION")]
         words: Vec<OsString>,
     },
-    /// Cancel a downgrade
+    /// Cancel an etcd cluster downgrade that is in progress
     #[command(after_help = "Example:\n  quorate ctl downgrade cancel")]
     Cancel,
 }

@@ -19,35 +19,35 @@ use std::ffi::OsString;
 /// The commands of `member`.
 #[derive(Subcommand)]
 pub(crate) enum Members {
-    /// Show the members
+    /// List the cluster members
     #[command(after_help = "Example:\n  quorate ctl member list -w table")]
     List(args::Ignored),
-    /// Add a member, and show how to start it
+    /// Add a member to the cluster and print the environment variables needed to start it
     #[command(after_help = "Example:\n  quorate ctl member add d --peer-urls http://10.0.0.4:2380")]
     Add(Add),
-    /// Remove a member
+    /// Remove a member from the cluster
     #[command(after_help = "Example:\n  quorate ctl member remove 91716de20897e7a2")]
     Remove {
-        /// Id of the member, in hexadecimal
+        /// ID of the member to remove, in hexadecimal
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
     },
-    /// Change the peer URLs of a member
+    /// Update a member's peer URLs
     #[command(
         after_help = "Example:\n  quorate ctl member update 91716de20897e7a2 --peer-urls http://10.0.0.9:2380"
     )]
     Update {
-        /// Id of the member, in hexadecimal
+        /// ID of the member to update, in hexadecimal
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
-        /// New peer URLs of the member, separated by commas
+        /// Comma-separated list of the member's new peer URLs
         #[arg(long, value_name = "LIST")]
         peer_urls: Vec<String>,
     },
     /// Promote a learner to a voting member
     #[command(after_help = "Example:\n  quorate ctl member promote 91716de20897e7a2")]
     Promote {
-        /// Id of the member, in hexadecimal
+        /// ID of the learner to promote, in hexadecimal
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
     },
@@ -59,7 +59,7 @@ pub(crate) struct Add {
     /// Name of the new member
     #[arg(value_name = "NAME")]
     words: Vec<OsString>,
-    /// Peer URLs of the new member, separated by commas
+    /// Comma-separated list of peer URLs for the new member
     #[arg(long, value_name = "LIST")]
     peer_urls: Vec<String>,
     /// Add the member as a learner, which does not vote until it is promoted

@@ -23,34 +23,35 @@ use tokio::time::sleep;
 /// The arguments of `make-mirror`.
 #[derive(Args)]
 pub(crate) struct MakeMirror {
-    /// An endpoint of the other cluster
+    /// Client endpoint of the destination cluster
     #[arg(value_name = "DESTINATION")]
     words: Vec<OsString>,
-    /// Copy only the keys with this prefix
+    /// Mirror only the keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// Prefix of the keys in the other cluster [default: that of --prefix]
+    /// Key prefix that replaces --prefix in the destination cluster [default: same as --prefix]
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     dest_prefix: OsString,
-    /// Copy the keys without their prefix
+    /// Strip --prefix from the keys written to the destination cluster
     #[arg(long)]
     no_dest_prefix: bool,
-    /// User to log in as at the other cluster: NAME or NAME:PASSWORD
+    /// User for authenticating to the destination cluster, as NAME or NAME:PASSWORD
     #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
     dest_user: String,
-    /// The password of --dest-user
+    /// Password for the user given by --dest-user
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     dest_password: String,
-    /// Authorities of the other cluster's certificates, in PEM form
+    /// CA bundle for verifying the destination cluster's server certificates, in PEM format
     #[arg(long, value_name = "FILE")]
     dest_cacert: Option<PathBuf>,
-    /// Client certificate for the other cluster, in PEM form
+    /// TLS client certificate for connecting to the destination cluster, in PEM format
     #[arg(long, value_name = "FILE")]
     dest_cert: Option<PathBuf>,
-    /// Key of --dest-cert, in PEM form
+    /// Private key for the client certificate given by --dest-cert, in PEM format
     #[arg(long, value_name = "FILE")]
     dest_key: Option<PathBuf>,
-    /// Connect without TLS to a destination that has no scheme
+    /// Connect without TLS if the destination endpoint has no URL scheme and no destination certificate or CA
+    /// bundle is set
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     dest_insecure_transport: bool,
 }

@@ -36,7 +36,7 @@ use std::ffi::OsString;
 #[derive(Args)]
 #[command(
     infer_subcommands = true,
-    after_help = "Examples:\n  quorate ctl put hello world\n  quorate ctl get --prefix config/\n  quorate ctl endpoint status --cluster -w table\n\nEvery global option can also be set by a variable: ETCDCTL_ENDPOINTS stands for --endpoints."
+    after_help = "Examples:\n  quorate ctl put hello world\n  quorate ctl get --prefix config/\n  quorate ctl endpoint status --cluster -w table\n\nEach global option can also be set with an environment variable, such as ETCDCTL_ENDPOINTS for --endpoints."
 )]
 pub struct Options<P: Program> {
     #[command(flatten)]
@@ -47,80 +47,81 @@ pub struct Options<P: Program> {
 
 #[derive(Subcommand)]
 enum Command<P: Program> {
-    /// Write a key
+    /// Write a key-value pair
     #[command(
         after_help = "Examples:\n  quorate ctl put hello world\n  quorate ctl put config < config.json"
     )]
     Put(kv::Put),
-    /// Read a key, or a range of keys
+    /// Read a key or a range of keys
     #[command(
         after_help = "Examples:\n  quorate ctl get hello\n  quorate ctl get --prefix config/ --keys-only"
     )]
     Get(kv::Get),
-    /// Delete a key, or a range of keys
+    /// Delete a key or a range of keys
     #[command(after_help = "Examples:\n  quorate ctl del hello\n  quorate ctl del --prefix config/")]
     Del(kv::Del),
-    /// Run a transaction: compare keys, then read or write according to the result
+    /// Run a transaction from standard input: comparisons, success requests and failure requests, each section
+    /// ending with an empty line
     // Without the alias, `t` would be the beginning of `top` too.
     #[command(
         alias = "t",
         after_help = "Example:\n  printf 'mod(\"a\") = \"0\"\\n\\nput a first\\n\\nget a\\n\\n' | quorate ctl txn"
     )]
     Txn(txn::Txn),
-    /// Bring keys back to a revision or a time, after showing the changes
+    /// Restore keys to their state at an earlier revision or time, after previewing the changes
     #[command(
-        after_help = "Examples:\n  quorate ctl undo --prefix config/ --to 5m\n  quorate ctl undo hello --to 1200 --dry-run\n  quorate ctl undo --namespace shop --to 3h --from s3://bucket/folder"
+        after_help = "Examples:\n  quorate ctl undo --prefix config/ --to 5m\n  quorate ctl undo hello --to 1200 --dry-run\n  quorate ctl undo --namespace shop --to 3h --from s3://bucket/prefix"
     )]
     Undo(undo::Undo),
-    /// Delete the history before a revision
+    /// Compact the key history, discarding revisions older than the given revision
     #[command(
         visible_alias = "compact",
         after_help = "Example:\n  quorate ctl compaction 1000"
     )]
     Compaction(kv::Compaction),
-    /// Show events of keys as they happen
+    /// Watch a key or a range of keys for changes
     #[command(
         after_help = "Examples:\n  quorate ctl watch --prefix config/\n  quorate ctl watch --prefix config/ -- sh -c 'echo $ETCD_WATCH_KEY'\n  quorate ctl watch -i"
     )]
     Watch(watch::Watch),
-    /// Create, renew, show and revoke leases
+    /// Grant, renew, inspect and revoke leases
     #[command(subcommand, after_help = "Example:\n  quorate ctl lease grant 60")]
     Lease(lease::Lease),
-    /// Hold a lock, until interrupted or while a command runs
+    /// Acquire a distributed lock and hold it until interrupted, or until the given command exits
     #[command(
         after_help = "Examples:\n  quorate ctl lock backup\n  quorate ctl lock backup -- ./backup.sh --all"
     )]
     Lock(lock::Lock),
-    /// Campaign and lead until interrupted, or show who leads
+    /// Campaign in a named leader election and hold leadership until interrupted, or observe the election
     #[command(after_help = "Examples:\n  quorate ctl elect primary host-a\n  quorate ctl elect -l primary")]
     Elect(elect::Elect),
-    /// List and change the members
+    /// Manage cluster membership
     #[command(subcommand, after_help = "Example:\n  quorate ctl member list -w table")]
     Member(member::Members),
-    /// Show the health, the status and the hash of endpoints
+    /// Show the health, status or key-value hash of each endpoint
     #[command(after_help = "Example:\n  quorate ctl endpoint status --cluster -w table")]
     Endpoint(endpoint::Endpoints),
-    /// Show the busiest callers and prefixes, slow and failed requests, and the use of memory and disk
+    /// Show the busiest clients and key prefixes, slow and failed requests, and memory and disk usage
     #[command(
         after_help = "Examples:\n  quorate ctl top\n  quorate ctl top --last 5m -w json\n  quorate ctl top --events"
     )]
     Top(usage::Top),
-    /// Show the keys and bytes by prefix, live and in history
+    /// Show key counts and storage usage by key prefix, for both current values and history
     #[command(after_help = "Examples:\n  quorate ctl du\n  quorate ctl du /registry/ -w json")]
     Du(usage::Du),
-    /// List and clear alarms
+    /// List and disarm alarms
     #[command(subcommand, after_help = "Example:\n  quorate ctl alarm list")]
     Alarm(maintenance::Alarms),
-    /// Defragment etcd's database; Quorate does not need it
+    /// Defragment the storage of etcd members; Quorate members do not need defragmentation
     #[command(after_help = "Example:\n  quorate ctl defrag --cluster")]
     Defrag(maintenance::Defrag),
-    /// Transfer the leadership to another member
+    /// Transfer Raft leadership to another member
     #[command(after_help = "Example:\n  quorate ctl move-leader 91716de20897e7a2")]
     MoveLeader(maintenance::MoveLeader),
-    /// Downgrade the cluster to an older version
+    /// Downgrade an etcd cluster to an earlier version; Quorate clusters do not support the Downgrade API
     #[command(subcommand, after_help = "Example:\n  quorate ctl downgrade validate 3.4")]
     Downgrade(maintenance::Downgrade),
-    /// Turn authentication on or off
+    /// Enable or disable authentication, or show its status
     #[command(subcommand, after_help = "Example:\n  quorate ctl auth status")]
     Auth(auth::Auth),
     /// Manage users
@@ -132,37 +133,38 @@ enum Command<P: Program> {
     )]
     User(auth::User),
     /// Manage roles and their permissions
-    #[command(subcommand, after_help = "Example:\n  quorate ctl role add reading")]
+    #[command(subcommand, after_help = "Example:\n  quorate ctl role add reader")]
     Role(role::Roles),
-    /// Check the performance of the cluster
+    /// Test the cluster's write performance or memory usage
     #[command(subcommand, after_help = "Example:\n  quorate ctl check perf")]
     Check(check::Check),
-    /// Save, check and restore snapshots
+    /// Save, verify and restore snapshots
     #[command(subcommand, after_help = "Example:\n  quorate ctl snapshot save backup.db")]
     Snapshot(snapshot::Snapshot<P>),
-    /// Copy keys to another cluster, and keep them up to date there
+    /// Continuously mirror keys to a destination cluster
     #[command(after_help = "Example:\n  quorate ctl make-mirror 10.1.0.1:2379 --prefix config/")]
     MakeMirror(mirror::MakeMirror),
-    /// Run Quorate beside another cluster with the same data, and switch between them
+    /// Migrate a running etcd or Quorate cluster to a new Quorate cluster, with continuous replication, cutover
+    /// and rollback
     #[command(
         subcommand,
         after_help = "Example:\n  quorate ctl follow run --old 10.0.0.1:2379 --endpoints 10.0.0.1:2479"
     )]
     Follow(follow::Follow),
-    /// Show the global options
+    /// List the global options, which every command accepts
     #[command(after_help = "Example:\n  quorate ctl options")]
     Options(args::Ignored),
-    /// Show the help of a command
+    /// Show help for a command
     #[command(after_help = "Example:\n  quorate ctl help lease grant")]
     Help {
-        /// The command
+        /// Command to show help for, such as `lease grant`
         #[arg(value_name = "COMMAND")]
         words: Vec<OsString>,
     },
-    /// Print a script that completes commands and flags in a shell
+    /// Generate a shell completion script
     #[command(after_help = "Example:\n  source <(quorate ctl completion bash)")]
     Completion(completion::Options),
-    /// Show the version of this program
+    /// Print the client version and the etcd API version
     #[command(after_help = "Example:\n  quorate ctl version")]
     Version(args::Ignored),
 }

@@ -37,8 +37,9 @@ impl Interrupts {
     ///
     /// If the system does not allow it.
     pub(super) fn catch() -> Result<Self, Failure> {
-        let caught =
-            |kind| signal(kind).map_err(|error| Failure::error(format!("cannot catch signals: {error}")));
+        let caught = |kind| {
+            signal(kind).map_err(|error| Failure::error(format!("cannot install signal handlers: {error}")))
+        };
         Ok(Self(
             caught(SignalKind::interrupt())?,
             caught(SignalKind::terminate())?,
@@ -118,7 +119,11 @@ impl<'a> Session<'a> {
         // Entering again with the same key changes nothing, so it may be sent again like a read.
         let txn = async |service| kv(service).txn(request.clone()).await;
         let entered = self.client.ask(Idempotency::Idempotent, txn).await?;
-        let own = created(&entered).ok_or_else(|| Failure::error("the server's answer names no revision"))?;
+        let own = created(&entered).ok_or_else(|| {
+            Failure::error(
+                "the server's response does not include the create revision of the lock or election key",
+            )
+        })?;
         let mut revision = entered.header.map_or(0, |header| header.revision);
         loop {
             // Each client waits only for the key just before its own, so that the end of one lock does not

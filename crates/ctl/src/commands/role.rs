@@ -21,43 +21,44 @@ use std::ffi::OsString;
 #[derive(Subcommand)]
 pub(crate) enum Roles {
     /// Add a role
-    #[command(after_help = "Example:\n  quorate ctl role add reading")]
+    #[command(after_help = "Example:\n  quorate ctl role add reader")]
     Add {
-        /// The role
+        /// Name of the new role
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
     },
     /// Delete a role
-    #[command(after_help = "Example:\n  quorate ctl role delete reading")]
+    #[command(after_help = "Example:\n  quorate ctl role delete reader")]
     Delete {
-        /// The role
+        /// Name of the role to delete
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
     },
-    /// Show the permissions of a role
-    #[command(after_help = "Example:\n  quorate ctl role get reading")]
+    /// Show a role's permissions
+    #[command(after_help = "Example:\n  quorate ctl role get reader")]
     Get {
-        /// The role
+        /// Name of the role to show
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
     },
-    /// Show all roles
+    /// List all roles
     #[command(after_help = "Example:\n  quorate ctl role list")]
     List(args::NotAllowed),
-    /// Let a role read or write keys
-    #[command(after_help = "Example:\n  quorate ctl role grant-permission reading read --prefix config/")]
+    /// Grant a role permission to read or write a key or a range of keys
+    #[command(after_help = "Example:\n  quorate ctl role grant-permission reader read --prefix config/")]
     GrantPermission {
-        /// The role; the type (read, write or readwrite); the key, or the first key of a range and the key
-        /// after its last
+        /// Role name, permission type (read, write or readwrite), and a key or a key range from KEY (inclusive)
+        /// to END_KEY (exclusive)
         #[arg(value_name = "NAME TYPE KEY [END_KEY]")]
         words: Vec<OsString>,
         #[command(flatten)]
         range: RangeFlags,
     },
     /// Revoke a permission from a role
-    #[command(after_help = "Example:\n  quorate ctl role revoke-permission reading --prefix config/")]
+    #[command(after_help = "Example:\n  quorate ctl role revoke-permission reader --prefix config/")]
     RevokePermission {
-        /// The role; the key, or the first key of a range and the key after its last
+        /// Role name, followed by the permission's key or its key range from KEY (inclusive) to END_KEY
+        /// (exclusive)
         #[arg(value_name = "NAME KEY [END_KEY]")]
         words: Vec<OsString>,
         #[command(flatten)]
@@ -68,10 +69,10 @@ pub(crate) enum Roles {
 /// The flags that make a range of keys out of one key.
 #[derive(Args)]
 pub(crate) struct RangeFlags {
-    /// All keys that begin with the key
+    /// Treat KEY as a prefix, so that the permission covers all keys that start with it
     #[arg(long)]
     prefix: bool,
-    /// All keys from the key on
+    /// Treat KEY as a lower bound, so that the permission covers all keys greater than or equal to it
     #[arg(long)]
     from_key: bool,
 }

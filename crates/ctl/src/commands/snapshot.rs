@@ -16,34 +16,34 @@ use tokio::time::timeout;
 /// The commands of `snapshot`.
 #[derive(Subcommand)]
 pub(crate) enum Snapshot<P: Program> {
-    /// Save the data of one member to a file
+    /// Save a snapshot of one member's data to a file
     #[command(after_help = "Example:\n  quorate ctl snapshot save backup.db --endpoints 10.0.0.1:2379")]
     Save {
-        /// The file, or - for the standard output
+        /// File to write the snapshot to, or - for standard output
         #[arg(value_name = "FILE")]
         words: Vec<OsString>,
     },
-    /// Check a snapshot of Quorate or etcd, and show a summary
+    /// Verify a Quorate or etcd snapshot file and print its hash, revision, key count and size
     #[command(after_help = "Example:\n  quorate ctl snapshot status backup.db -w table")]
     Status {
-        /// The file
+        /// Snapshot file to verify
         #[arg(value_name = "FILE")]
         words: Vec<OsString>,
     },
-    /// Create the data directory of a member of a new cluster from a snapshot of Quorate or etcd
+    /// Restore a Quorate or etcd snapshot into a data directory for a member of a new cluster
     Restore(Box<P::Restore>),
 }
 
 /// The format of a snapshot's summary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum StatusOutput {
-    /// Hash, revision, entries and size in one line, as etcd's tools print them
+    /// Hash, revision, total keys and size on one line, as printed by etcdutl
     Simple,
-    /// The same as a table
+    /// Hash, revision, total keys and size in a table
     Table,
-    /// One JSON object, with the names that etcd's tools use
+    /// A JSON object with the same field names as etcdutl
     Json,
-    /// One "name" : value a line
+    /// One "name" : value pair per line
     Fields,
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Txn {
     /// Not allowed
     #[arg(hide = true)]
     words: Vec<OsString>,
-    /// Prompt for each part of the transaction
+    /// Prompt for the transaction's comparisons, success requests and failure requests
     #[arg(short, long)]
     interactive: bool,
 }
@@ -109,7 +109,7 @@ fn compare(line: &str) -> Result<Compare, Failure> {
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
         _ => {
-            let reason = format!("unknown operator {operator}; there are = != > <");
+            let reason = format!("unknown operator {operator}; expected =, !=, > or <");
             return Err(invalid(format!("malformed comparison: {line} ({reason})")));
         }
     };

@@ -35,19 +35,20 @@ use tonic::{Request, Status, Streaming};
 /// The arguments of `watch`.
 #[derive(Args)]
 pub(crate) struct Watch {
-    /// The key, or the first key of a range and the key after its last
+    /// Key to watch, or a key range from KEY (inclusive) to RANGE_END (exclusive)
     #[arg(value_name = "KEY [RANGE_END]")]
     words: Vec<OsString>,
-    /// A command to run for each event
+    /// Command to run for each watch event; the event is passed in the environment variables
+    /// ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY, ETCD_WATCH_VALUE and ETCD_WATCH_REVISION
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
-    /// Read `watch` and `progress` lines from standard input
+    /// Run interactively, reading `watch` and `progress` commands from standard input
     #[arg(short, long)]
     interactive: bool,
-    /// Watch all keys that begin with the key
+    /// Watch all keys that have KEY as a prefix
     #[arg(long)]
     prefix: bool,
-    /// Revision to start from; 0 means now
+    /// Revision to start watching from; 0 means watch only future changes
     #[arg(
         long,
         value_name = "REVISION",
@@ -55,10 +56,10 @@ pub(crate) struct Watch {
         allow_negative_numbers = true
     )]
     rev: i64,
-    /// Show the key and its value from before each event
+    /// Also print the previous key-value pair for each event
     #[arg(long)]
     prev_kv: bool,
-    /// Ask the server for progress notifications from time to time
+    /// Request periodic watch progress notifications from the server
     #[arg(long)]
     progress_notify: bool,
 }
@@ -230,7 +231,7 @@ impl Session<'_> {
             tokio::select! {
                 message = stream.message() => match message {
                     Ok(Some(response)) => self.on_response(response)?,
-                    Ok(None) => return Ok(Status::unavailable("the stream of events has ended")),
+                    Ok(None) => return Ok(Status::unavailable("the watch stream was closed")),
                     Err(status) => return Ok(status),
                 },
                 line = self.lines.recv() => self.on_line(line, &sender)?,

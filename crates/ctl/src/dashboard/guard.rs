@@ -18,8 +18,9 @@ pub(super) struct Guard {
 impl Guard {
     pub(super) fn new() -> anyhow::Result<Guard> {
         let mut random = [0; 16];
-        getrandom::fill(&mut random)
-            .map_err(|error| anyhow::anyhow!("the system has no random numbers: {error}"))?;
+        getrandom::fill(&mut random).map_err(|error| {
+            anyhow::anyhow!("cannot generate a random secret for the dashboard URL: {error}")
+        })?;
         let secret = format!("{:032x}", u128::from_le_bytes(random));
         Ok(Guard { secret })
     }

@@ -35,14 +35,14 @@ use tonic::body::Body;
 /// The arguments of `quorate dashboard`.
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  quorate dashboard\n  quorate dashboard --endpoints 10.0.0.1:2379 --cacert ca.crt --cert admin.crt --key admin.key\n\nAs for `quorate ctl`, ETCDCTL_ENDPOINTS stands for --endpoints, and so on.",
+    after_help = "Examples:\n  quorate dashboard\n  quorate dashboard --endpoints 10.0.0.1:2379 --cacert ca.crt --cert admin.crt --key admin.key\n\nThis command reads the same environment variables as `quorate ctl`, such as ETCDCTL_ENDPOINTS for --endpoints.",
     mut_args = hide_if_idle
 )]
 pub struct Options {
-    /// Loopback address to serve the page on; port 0 takes a free one
+    /// Loopback address to serve the dashboard on; port 0 selects a free port
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// Let the page change nothing
+    /// Disable all dashboard actions that modify the cluster
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
@@ -69,8 +69,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     } = options;
     ensure!(
         listen.ip().is_loopback(),
-        "{listen} is not a loopback address, and the page has your rights: listen on 127.0.0.1, and reach that from \
-         another machine with `ssh -L`"
+        "{listen} is not a loopback address; the dashboard accesses the cluster with your credentials, so \
+         listen on 127.0.0.1 and use an SSH tunnel (`ssh -L`) for remote access"
     );
     let listener = TcpListener::bind(listen).await;
     let listener = listener.map_err(|error| {
@@ -81,7 +81,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .map_err(|failure| anyhow!("{failure}"))?;
     let guard = Guard::new()?;
     output::print(&format!(
-        "The dashboard is at http://{}{}\nWhoever has this address can use your rights. Ctrl-C stops serving it.\n",
+        "The dashboard is at http://{}{}\nKeep this URL secret: it grants access to the cluster with your permissions. Press Ctrl-C to stop.\n",
         listener.local_addr()?,
         guard.root()
     ))?;
@@ -95,7 +95,8 @@ async fn connect(flags: &mut Global) -> Result<Client, Failure> {
     match reports::fetch(&client, None, "hello", json!({})).await {
         Ok(_) => Ok(client),
         Err(failure) if failure.message() == crate::failure::DEADLINE => Err(Failure::error(format!(
-            "no member of Quorate answers at {}: give other endpoints with --endpoints",
+            "no Quorate member responded at {}; check that the cluster is running and that --endpoints is \
+             correct",
             client.endpoints().join(", ")
         ))),
         Err(failure) => Err(failure),
@@ -126,7 +127,7 @@ async fn answer(guard: &Guard, relay: &Relay, request: Request<Incoming>) -> Res
         return text(
             StatusCode::FORBIDDEN,
             PLAIN,
-            "Open the whole address that `quorate dashboard` has printed.\n",
+            "Access denied. Open the full URL printed by `quorate dashboard`.\n",
         );
     };
     if let Some(name) = path.strip_prefix("api/") {
@@ -134,8 +135,12 @@ async fn answer(guard: &Guard, relay: &Relay, request: Request<Incoming>) -> Res
     }
     match (request.method(), quorate_dashboard::find(&path)) {
         (&Method::GET | &Method::HEAD, Some((kind, file))) => text(StatusCode::OK, kind, file),
-        (_, Some(_)) => text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "Use GET.\n"),
-        (_, None) => text(StatusCode::NOT_FOUND, PLAIN, "There is no such file.\n"),
+        (_, Some(_)) => text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            PLAIN,
+            "Method not allowed. Use GET.\n",
+        ),
+        (_, None) => text(StatusCode::NOT_FOUND, PLAIN, "File not found.\n"),
     }
 }
 

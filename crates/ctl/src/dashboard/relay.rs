@@ -52,12 +52,12 @@ impl Relay {
         let (parts, body) = request.into_parts();
         if parts.method != Method::POST || parts.headers.get(CONTENT_TYPE).is_none_or(|kind| kind != JSON) {
             return Err(Status::invalid_argument(
-                "POST a request with Content-Type: application/json",
+                "expected a POST request with Content-Type: application/json",
             ));
         }
         let body = Limited::new(body, MAX_REQUEST_BYTES).collect().await;
         let body =
-            body.map_err(|error| Status::invalid_argument(format!("the request cannot be read: {error}")))?;
+            body.map_err(|error| Status::invalid_argument(format!("cannot read the request body: {error}")))?;
         let body = body.to_bytes();
         let is_own_status = name == "status"
             && serde_json::from_slice::<Value>(&body).is_ok_and(|request| request["member"].is_null());
@@ -68,7 +68,7 @@ impl Relay {
             _ if is_own_status => return self.status(&call).await,
             true if self.is_read_only => {
                 return Err(Status::permission_denied(
-                    "quorate dashboard was started with --read-only",
+                    "changes are disabled because `quorate dashboard` was started with --read-only",
                 ));
             }
             true => call.make(&self.client, Idempotency::NotIdempotent).await?,
@@ -84,16 +84,20 @@ impl Relay {
         if connected.is_err() {
             let reason = self.client.last_error();
             return Err(Status::unavailable(
-                reason.unwrap_or_else(|| "no endpoint answers".to_owned()),
+                reason.unwrap_or_else(|| "all endpoints are unreachable".to_owned()),
             ));
         }
         let asking = async { reports::json(call.make(&self.client, Idempotency::Idempotent).await?).await };
         let answer = timeout(TIMEOUT, asking).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("the member in use does not answer")));
+        let answer = answer.unwrap_or_else(|_| {
+            Err(Status::unavailable(
+                "the status request to the connected member timed out",
+            ))
+        });
         let trouble = match &answer {
             Ok(report) => report["leader"]
                 .is_null()
-                .then(|| Status::unavailable("it knows no leader")),
+                .then(|| Status::unavailable("the member has no leader")),
             Err(status) => [Code::Unavailable, Code::FailedPrecondition, Code::Unimplemented]
                 .contains(&status.code())
                 .then(|| status.clone()),

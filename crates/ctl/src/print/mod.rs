@@ -18,15 +18,15 @@ use text::Text;
 /// The formats of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// Lines for people and scripts
+    /// Plain text
     Simple,
-    /// A table with borders, where there is one
+    /// A table with borders, for commands that support it
     Table,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
-    /// One "name" : value a line
+    /// One "name" : value pair per line
     Fields,
-    /// The answer as it came, in protobuf
+    /// The response encoded as protobuf
     Protobuf,
 }
 

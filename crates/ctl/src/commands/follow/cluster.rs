@@ -67,7 +67,8 @@ impl Cluster {
     pub(super) fn expect_id(&self, id: u64) -> Result<()> {
         match self.id.get().filter(|known| *known != id) {
             Some(known) => Err(fatal!(
-                "{self} is not the one that following began with (ids {known:x} and {id:x}): check --old and --endpoints"
+                "cluster ID mismatch: {self} is not the cluster that this migration was started with (IDs \
+                 {known:x} and {id:x}); check --old and --endpoints"
             )),
             None => {
                 self.id.set(Some(id));
@@ -197,8 +198,11 @@ impl Cluster {
         answer: impl Future<Output = Result<T, Status>>,
     ) -> Result<T> {
         let answer = timeout(self.flags.command_timeout, answer).await;
-        let answer =
-            answer.unwrap_or_else(|_| Err(Status::unavailable("no answer within --command-timeout")));
+        let answer = answer.unwrap_or_else(|_| {
+            Err(Status::unavailable(
+                "request timed out (--command-timeout exceeded)",
+            ))
+        });
         answer.map_err(|status| self.failed(connection, &status))
     }
 
@@ -206,7 +210,7 @@ impl Cluster {
         if failure::is_unavailable(status) && !connection.is_broken.replace(true) {
             self.logins[connection.login].leave(status);
         }
-        transient!("{self}: {}", failure::text(status)).caused_by(status.clone())
+        transient!("request to {self} failed: {}", failure::text(status)).caused_by(status.clone())
     }
 
     /// The connection in use, or a new one.
@@ -223,7 +227,10 @@ impl Cluster {
             }
         }
         let first = refusals.swap_remove(0);
-        Err(transient!("{first}; give --user or --cert of a user with the role root").caused_by(first.status))
+        Err(
+            transient!("{first}; use --user or --cert to authenticate as a user with the root role")
+                .caused_by(first.status),
+        )
     }
 
     async fn connect(&self, login: usize) -> Result<Connection> {
@@ -232,13 +239,14 @@ impl Cluster {
         let Ok(service) = timeout(self.flags.command_timeout, client.service()).await else {
             let reason = client.explanation().await.or(client.last_error());
             return Err(transient!(
-                "{self}: {}",
-                reason.as_deref().unwrap_or("no member answers")
+                "cannot connect to {self}: {}",
+                reason.as_deref().unwrap_or("no member responded")
             ));
         };
         let mut connection = Connection {
-            service: service
-                .map_err(|failure| transient!("{self}: {failure}").caused_by(failure.status().cloned()))?,
+            service: service.map_err(|failure| {
+                transient!("cannot connect to {self}: {failure}").caused_by(failure.status().cloned())
+            })?,
             id: 0,
             is_etcd: false,
             login,
@@ -253,7 +261,8 @@ impl Cluster {
             }
             Err(problem) if problem.is_unimplemented() => {
                 return Err(fatal!(
-                    "{self} is not Quorate 0.2.1 or later: name an etcd with --old, or upgrade a Quorate first"
+                    "{self} is not Quorate 0.2.1 or later; if it runs etcd, pass its endpoints with \
+                     --old, and if it runs an earlier Quorate release, upgrade it first"
                 ));
             }
             Err(problem) => return Err(problem),
@@ -267,7 +276,7 @@ impl Cluster {
     }
 
     pub(super) fn decode<A: Message + Default>(&self, answer: Bytes) -> Result<A> {
-        A::decode(answer).map_err(|error| transient!("{self}: {error}"))
+        A::decode(answer).map_err(|error| transient!("cannot decode the response from {self}: {error}"))
     }
 }
 

@@ -26,7 +26,8 @@ impl Pair<'_> {
         };
         if revision < source.oldest_revision().await? {
             return Err(transient!(
-                "{target} lags so far that {source} has compacted its revision: write or compact less"
+                "cannot compare keys: {source} has already compacted the latest revision replicated to \
+                 {target}; reduce the write rate or retain more history"
             ));
         }
         let mut count = 0;
@@ -96,7 +97,8 @@ impl Pair<'_> {
             .find(|(id, ttl)| new.get(id).is_some_and(|other| other != *ttl))
         {
             Some((id, ttl)) => Err(transient!(
-                "lease {:x} lasts {ttl} s in the old cluster and {} s in the new one: revoke it, or wait until it ends",
+                "lease {:x} has a TTL of {ttl}s in the old cluster but {}s in the new cluster; revoke the \
+                 lease or wait for it to expire",
                 id.0,
                 new[id]
             )),
@@ -116,7 +118,7 @@ async fn common_revision(source: &Cluster, target: &Cluster) -> Result<i64> {
         .await
         .map_or("a key".to_owned(), |changes| quote(&changes[0].key));
     Err(fatal!(
-        "the clusters differ at revision {}: only {target} has changed {key}; {RESTORE}",
+        "the clusters have diverged at revision {}: {key} was modified only in {target}; {RESTORE}",
         newest + 1
     ))
 }
@@ -125,21 +127,24 @@ async fn common_revision(source: &Cluster, target: &Cluster) -> Result<i64> {
 fn check_equal(revision: i64, old: &[KeyValue], new: &[KeyValue]) -> Result<()> {
     let place = old.iter().zip(new).take_while(|(old, new)| old == new).count();
     let describe = |kv: &KeyValue| match (quote(&kv.key), kv.version) {
-        (key, 0) => format!("the deletion of {key}"),
+        (key, 0) => format!("a delete event for {key}"),
         (key, version) => {
             let (created, changed, lease) = (kv.create_revision, kv.mod_revision, kv.lease);
-            format!("{key} (version {version}, created {created}, changed {changed}, lease {lease:x})")
+            format!(
+                "{key} (version {version}, create revision {created}, mod revision {changed}, lease \
+                 {lease:x})"
+            )
         }
     };
     let difference = match [old, new].map(|kvs| kvs.get(place).map(describe)) {
         [None, None] => return Ok(()),
-        [Some(old), None] => format!("only the old one has {old}"),
-        [None, Some(new)] => format!("only the new one has {new}"),
-        [Some(old), Some(new)] if old == new => format!("{old} has two different values"),
-        [Some(old), Some(new)] => format!("the old one has {old} where the new one has {new}"),
+        [Some(old), None] => format!("only the old cluster has {old}"),
+        [None, Some(new)] => format!("only the new cluster has {new}"),
+        [Some(old), Some(new)] if old == new => format!("{old} has a different value in each cluster"),
+        [Some(old), Some(new)] => format!("the old cluster has {old}, but the new cluster has {new}"),
     };
     Err(fatal!(
-        "the clusters differ at revision {revision}: {difference}; {RESTORE}"
+        "the clusters have diverged at revision {revision}: {difference}; {RESTORE}"
     ))
 }
 

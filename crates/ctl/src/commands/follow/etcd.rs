@@ -161,6 +161,6 @@ fn first_password(user: &str) -> Result<String> {
         return Ok(FOLLOWER.to_owned());
     }
     let mut random = [0; 24];
-    getrandom::fill(&mut random).map_err(|error| transient!("cannot make a password: {error}"))?;
+    getrandom::fill(&mut random).map_err(|error| transient!("cannot generate a random password: {error}"))?;
     Ok(BASE64_STANDARD.encode(random))
 }

@@ -60,15 +60,16 @@ impl<'a> Events<'a> {
         {
             let message = timeout(SILENCE_TIMEOUT, self.stream.message()).await;
             let message = message.ok().and_then(Result::transpose);
-            let message = message.unwrap_or_else(|| Err(Status::unavailable("the watch has stopped")));
+            let message = message
+                .unwrap_or_else(|| Err(Status::unavailable("the watch stream was closed or timed out")));
             let message = message.map_err(|status| cluster.failed(&self.connection, &status))?;
             if message.canceled || message.compact_revision > 0 {
                 let reason = if message.compact_revision > 0 {
-                    "it is compacted"
+                    "the revision has been compacted"
                 } else {
                     &message.cancel_reason
                 };
-                let problem = transient!("{cluster} does not send revision {next}: {reason}");
+                let problem = transient!("cannot watch {cluster} from revision {next}: {reason}");
                 return Err(problem.caused_by(Status::cancelled(message.cancel_reason)));
             }
             self.is_fragment = message.fragment;
@@ -82,7 +83,7 @@ impl<'a> Events<'a> {
             .count();
         if count == 0 {
             return Err(fatal!(
-                "the history of {cluster} lacks revision {next}: {RESTORE}"
+                "revision {next} is missing from the event history of {cluster}; {RESTORE}"
             ));
         }
         self.next += 1;

@@ -73,7 +73,8 @@ impl Cluster {
         self.unfreeze(pairing).await?;
         match pairing.source() == Side::Old && !self.is_open().await? {
             true => Err(transient!(
-                "{self} refuses writes: it may have switched to a third cluster"
+                "{self} should be writable but is fenced (rejecting client writes); another migration may \
+                 have cut its clients over to a different cluster"
             )),
             false => Ok(()),
         }
@@ -118,7 +119,9 @@ impl Cluster {
             copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
         } else if stored.epoch > pairing.epoch {
             return Err(transient!(
-                "{self} has a later follower, or following was ended there: if this lasts, run `quorate ctl follow end --force`"
+                "cannot update the migration state of {self}: another replicator has taken over, or the \
+                 migration was ended on that cluster; if this error persists, run \
+                 `quorate ctl follow end --force`"
             ));
         }
         self.store(stored.epoch, copy).await
@@ -135,10 +138,11 @@ fn alarm_id(pairing: &Pairing) -> u64 {
     ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & EPOCH_BITS
 }
 
-pub(super) const FORCED_OPEN: &str =
-    "was opened by force, so both accept writes: choose one with `quorate ctl follow end --force`";
-pub(super) const TAKEN: &str =
-    "has another partner: see docs/3-run/migration.md#troubleshooting-a-live-migration";
+pub(super) const FORCED_OPEN: &str = "was forcibly made writable, so both clusters now accept writes \
+     (split brain); choose the cluster to keep with `quorate ctl follow end --force --keep CLUSTER`";
+pub(super) const TAKEN: &str = "belongs to another migration with a different Quorate cluster; set \
+     --endpoints to that Quorate cluster, or if it is permanently lost, see \
+     `quorate docs migration troubleshooting-a-live-migration`";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;
 /// More epochs than a follower goes through before it finds the cluster open.

@@ -61,7 +61,7 @@ impl<'a> Follower<'a> {
             problem = self.renew_while(is_copy) => return Err(problem),
         }
         self.stand_by(TAKEOVER_TIMEOUT).await?;
-        Ok("Following was ended.".to_owned())
+        Ok("Replication has stopped because the migration was ended.".to_owned())
     }
 
     /// Acts whenever no other follower has been heard for `timeout`, until following is ended.
@@ -127,7 +127,9 @@ impl<'a> Follower<'a> {
             ..found
         });
         if phase == Phase::Draining || (phase == Phase::Preparing && !was_own) {
-            phase = self.refuse(transient!("the follower was interrupted; try again"));
+            phase = self.refuse(transient!(
+                "the replicator was interrupted during the cutover; retry `quorate ctl follow switch`"
+            ));
         }
         if phase == Phase::Following {
             // The stored lag may be hours old, and the first heartbeat would present it as current.
@@ -176,7 +178,7 @@ impl<'a> Follower<'a> {
     }
 
     fn refuse(&self, problem: Problem) -> Phase {
-        log(&format!("the switch is not made: {}", problem.text));
+        log(&format!("cutover aborted: {}", problem.text));
         self.pairing.borrow_mut().refusal = Some(problem.text);
         Phase::Settling
     }
@@ -207,7 +209,7 @@ impl<'a> Follower<'a> {
             loop {
                 sleep_until(sent + HEARTBEAT).await;
                 let deadline = sent + TAKEOVER_TIMEOUT - 2 * HEARTBEAT;
-                let late = transient!("the new cluster does not answer the follower's heartbeat");
+                let late = transient!("timed out writing the replicator's heartbeat to the new cluster");
                 sent = select! {
                     biased;
                     () = sleep_until(deadline) => return Err(late),
@@ -229,8 +231,12 @@ impl<'a> Follower<'a> {
         let (source, _) = self.source_and_target();
         let revision = timeout(LAG_TIMEOUT, source.revision())
             .await
-            .map_err(|_| transient!("the lag is unknown: {source} did not answer within {LAG_TIMEOUT:?}"))?
-            .map_err(|problem| transient!("the lag is unknown: {problem}").caused_by(problem.status))?;
+            .map_err(|_| {
+                transient!("cannot measure replication lag: {source} did not respond within {LAG_TIMEOUT:?}")
+            })?
+            .map_err(|problem| {
+                transient!("cannot measure replication lag: {problem}").caused_by(problem.status)
+            })?;
         self.pairing.borrow_mut().source_revision = revision;
         Ok(())
     }
@@ -274,7 +280,7 @@ impl<'a> Follower<'a> {
             }
             Ok(()) => {
                 if problems.remove(job).is_some() && problems.is_empty() {
-                    log("all problems are over");
+                    log("all replication errors are resolved");
                 }
             }
         }

@@ -14,7 +14,7 @@ impl Follower<'_> {
     /// `Following`: keeps the target equal, and proves it.
     pub(super) async fn follow(&self) -> Result<()> {
         let (source, target) = self.source_and_target();
-        log(&format!("this process copies {source} to {target}"));
+        log(&format!("replicating from {source} to {target}"));
         let fence = async || self.pair.old.check_settled(&self.current()).await;
         let mut failures = 0;
         let users = async || {
@@ -43,7 +43,10 @@ impl Follower<'_> {
         let checks = async {
             for cluster in [source, target] {
                 if !cluster.alarms().await?.is_empty() {
-                    return Err(transient!("{cluster} has an alarm: see `quorate ctl alarm list`"));
+                    return Err(transient!(
+                        "{cluster} has an active alarm; check `quorate ctl alarm list` and resolve the \
+                         alarm before the cutover"
+                    ));
                 }
                 self.pair.check_quota(source.side, cluster.side).await?;
             }
@@ -52,8 +55,12 @@ impl Follower<'_> {
             self.pair.compare_leases().await?;
             self.compare().await?;
             let caught_up = timeout(CATCH_UP_TIMEOUT, self.until_caught_up()).await;
-            caught_up
-                .map_err(|_| transient!("{target} does not catch up: see `quorate ctl follow status`"))??;
+            caught_up.map_err(|_| {
+                transient!(
+                    "timed out waiting for {target} to catch up; check the replication lag with \
+                     `quorate ctl follow status`"
+                )
+            })??;
             // A lease that ran out in a frozen etcd could not be renewed any more.
             Renewals::default().renew(source).await
         };
@@ -80,16 +87,24 @@ impl Follower<'_> {
             // In etcd 3.5, a second alarm replaces the first.
             let is_frozen = !old.is_open().await? && old.alarms().await?.len() <= 1;
             if !is_frozen || self.compare().await? != source.revision().await? {
-                return Err(transient!("the writes have not stopped: was an alarm changed?"));
+                return Err(transient!(
+                    "cannot confirm that writes have stopped for the cutover; check whether an alarm was \
+                     raised or disarmed on the old cluster, then retry"
+                ));
             }
             match Some(source.users().await?) == *source.known_users.borrow() {
                 true => Ok(()),
-                false => Err(transient!("users or roles were changed meanwhile; try again")),
+                false => Err(transient!(
+                    "users or roles were modified during the cutover; retry `quorate ctl follow switch`"
+                )),
             }
         };
         let drained = timeout(DRAIN_TIMEOUT, drain).await;
         drained.map_err(|_| {
-            transient!("the last writes did not reach {target} within {DRAIN_TIMEOUT:?}; try again")
+            transient!(
+                "the remaining writes were not replicated to {target} within {DRAIN_TIMEOUT:?}; retry \
+                 `quorate ctl follow switch`"
+            )
         })?
     }
 
@@ -162,7 +177,9 @@ impl Follower<'_> {
     async fn compare_all_if_due(&self, are_leases_due: &mut bool) -> Result<()> {
         if unix_time().abs_diff(self.current().compared_at) >= COMPARE_EVERY_SECS {
             let (revision, keys) = self.pair.compare_keys(self.source()).await?;
-            log(&format!("all {keys} keys are equal at revision {revision}"));
+            log(&format!(
+                "verified that all {keys} keys match in both clusters at revision {revision}"
+            ));
             self.pairing.borrow_mut().compared_at = unix_time();
             self.source_and_target().0.forget_passwords();
             *are_leases_due = true;
@@ -188,14 +205,16 @@ impl Follower<'_> {
         if found.revision.is_none() {
             if wanted.is_enabled && !found.opened().is_enabled {
                 return Err(transient!(
-                    "etcd 3.4 accepts no password hashes: turn authentication off again, or upgrade etcd"
+                    "cannot replicate users to etcd 3.4, which cannot import password hashes; disable \
+                     authentication on the new cluster, or upgrade etcd"
                 ));
             }
             // This does not block the way back. `switch` prints it.
             goal.hashes.retain(|_, hash| !hash.is_empty());
             let names = found.other_passwords(&goal);
             let problem = transient!(
-                "etcd 3.4 accepts no password hashes: after a switch back, set the passwords of {names:?} again"
+                "cannot replicate passwords to etcd 3.4, which cannot import password hashes; after a \
+                 rollback to etcd, reset the passwords of users {names:?}"
             );
             self.note("passwords", if names.is_empty() { Ok(()) } else { Err(problem) })?;
             goal.hashes.clear();
@@ -207,14 +226,15 @@ impl Follower<'_> {
             return Ok(());
         }
         log(&format!(
-            "the users and roles of {target} get {} changes",
+            "replicating {} user and role changes to {target}",
             changes.len()
         ));
         self.apply(&changes).await?;
         let changed = target.users_with_passwords(self.pair.hashes).await?;
         match changed.changes(&goal).first() {
             Some(change) => Err(transient!(
-                "{target} ignores {change:?}: delete that user or role there"
+                "the replicated user or role change {change:?} had no effect on {target}; delete the \
+                 affected user or role from that cluster"
             )),
             None => Ok(()),
         }

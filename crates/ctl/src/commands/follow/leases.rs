@@ -55,7 +55,7 @@ impl Cluster {
                 .any(|id| !times.contains_key(id))
         {
             return Err(transient!(
-                "{self} does not tell the time to live of a new lease yet"
+                "cannot replicate a newly granted lease yet: {self} has not reported its TTL"
             ));
         }
         let grant = |&id| Command::LeaseGrant {

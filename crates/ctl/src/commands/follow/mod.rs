@@ -42,50 +42,57 @@ use std::path::PathBuf;
 /// The subcommands of `follow`.
 #[derive(Subcommand)]
 pub(crate) enum Follow {
-    /// Keep both clusters equal and compare them, until interrupted; --endpoints names the new one
+    /// Run the migration replicator, which continuously copies changes from the writable cluster to the other
+    /// cluster and verifies the copy
     #[command(
         after_help = "Example:\n  quorate ctl follow run --old 10.0.0.1:2379 --endpoints 10.0.0.1:2479"
     )]
     Run {
         #[command(flatten)]
         old: Old,
-        /// Begin with the old cluster as the copy; it must be restored from a backup of the new one
+        /// Start by replicating from the new cluster (--endpoints) to the old cluster (--old), which must have
+        /// been restored from a snapshot of the new cluster
         #[arg(long)]
         reverse: bool,
     },
-    /// Show the lag, and since when the clusters are equal; the exit code is 1 if that is not known
+    /// Show the migration's writable cluster, replication lag and verification status; exit with code 1 if
+    /// replication has an error or the copy has not been verified
     #[command(after_help = "Example:\n  quorate ctl follow status -w json")]
     Status,
-    /// Compare all keys of both clusters at one revision now
+    /// Verify a migration by comparing all keys in the old and new clusters at the same revision
     #[command(after_help = "Example:\n  quorate ctl follow compare --old 10.0.0.1:2379")]
     Compare(Old),
-    /// Pass the connections of clients to the cluster that accepts writes, until interrupted
+    /// Run a TCP proxy that forwards client connections to whichever cluster of the migration currently accepts
+    /// writes
     #[command(after_help = "Example:\n  quorate ctl follow relay --listen 10.0.0.1:2579 --old 10.0.0.1:2379")]
     Relay {
         #[command(flatten)]
         old: Old,
-        /// Address for the clients
+        /// Address on which the relay accepts client connections
         #[arg(long, value_name = "IP:PORT")]
         listen: SocketAddr,
     },
-    /// Make one cluster accept the writes, and the other follow it
+    /// Cut over or roll back a migration: make the cluster given by --to writable and reverse the direction of
+    /// replication
     #[command(after_help = "Example:\n  quorate ctl follow switch --to new --old 10.0.0.1:2379")]
     Switch {
         #[command(flatten)]
         old: Old,
-        /// Cluster that is to accept writes
+        /// Cluster that accepts writes after the switch: new for a cutover, or old for a rollback
         #[arg(long, value_name = "CLUSTER", value_parser = side())]
         to: Side,
     },
-    /// Stop following for good; the other cluster stays closed
+    /// End the migration and stop replication; the cluster given by --keep stays writable, and the other cluster
+    /// stays fenced against client writes
     #[command(after_help = "Example:\n  quorate ctl follow end --keep new --old 10.0.0.1:2379")]
     End {
         #[command(flatten)]
         old: Old,
-        /// Cluster that goes on
+        /// Cluster that remains in service after the migration ends
         #[arg(long, value_name = "CLUSTER", value_parser = side())]
         keep: Side,
-        /// Open that cluster though it may lack the last writes, because the other one is lost
+        /// Make the cluster given by --keep writable even if it is missing recent writes; use only when the other
+        /// cluster has failed, because unreplicated writes are lost
         #[arg(long)]
         force: bool,
     },
@@ -94,16 +101,17 @@ pub(crate) enum Follow {
 /// The flags that reach the old cluster. Both clusters have the same users, so they share the login.
 #[derive(Args)]
 pub(crate) struct Old {
-    /// Client endpoints of the old cluster, separated by commas
+    /// Comma-separated client endpoints of the old cluster, which you are migrating from; --endpoints specifies
+    /// the new Quorate cluster
     #[arg(long, value_name = "LIST", required = true)]
     old: Vec<String>,
-    /// Authorities of the old cluster's certificates [default: that of --cacert]
+    /// CA bundle for verifying the old cluster's server certificates [default: same as --cacert]
     #[arg(long, value_name = "FILE")]
     old_cacert: Option<PathBuf>,
-    /// Client certificate for the old cluster [default: that of --cert]
+    /// TLS client certificate for connecting to the old cluster [default: same as --cert]
     #[arg(long, value_name = "FILE", requires = "old_key")]
     old_cert: Option<PathBuf>,
-    /// Key of --old-cert
+    /// Private key for the client certificate given by --old-cert
     #[arg(long, value_name = "FILE", requires = "old_cert")]
     old_key: Option<PathBuf>,
 }

@@ -32,18 +32,23 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
     let (source, target, lag) = (now.source(), now.source().other(), now.lag());
     let is_switching = now.phase() != Phase::Following;
     let mut lines = vec![match is_switching {
-        true => format!("A switch is under way, and clients may wait. The {source} cluster is the source."),
+        true => format!(
+            "A cutover is in progress, so client requests may be delayed. The {source} cluster is the \
+             replication source."
+        ),
         false if !now.problems.is_empty() => {
-            format!("The {source} cluster accepts writes. The lag is unknown.")
+            format!("The {source} cluster accepts writes. Replication lag is unknown.")
         }
-        false => format!("The {source} cluster accepts writes. The {target} one lags by {lag} revisions."),
+        false => {
+            format!("The {source} cluster accepts writes. The {target} cluster lags by {lag} revisions.")
+        }
     }];
     if let (Some(since), revision) = (now.equal_since.map(date), now.equal_revision) {
         lines.push(format!(
-            "They have been equal since {since}, up to revision {revision}."
+            "The data in both clusters has matched since {since} (verified up to revision {revision})."
         ));
         lines.push(format!(
-            "All keys were last compared at {}.",
+            "The last full comparison of all keys was at {}.",
             date(now.compared_at)
         ));
     }
@@ -82,7 +87,8 @@ pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
     pair.compare_leases().await?;
     let newest = source.revision().await?;
     Ok(format!(
-        "All {keys} keys are equal at revision {revision}, and {source} is at {newest}."
+        "All {keys} keys match in both clusters at revision {revision}. The current revision of {source} \
+         is {newest}."
     ))
 }
 
@@ -93,10 +99,12 @@ pub(super) async fn switch(pair: &Pair<'_>, to: Side) -> Result<String> {
     tokio::select! {
         outcome = request_switch(&substitute, first, to) => outcome?,
         // It waits longer than a follower, which would stay afterwards.
-        outcome = substitute.stand_by(2 * TAKEOVER_TIMEOUT) => return outcome.and(Err(fatal!("following was ended"))),
+        outcome = substitute.stand_by(2 * TAKEOVER_TIMEOUT) => {
+            return outcome.and(Err(fatal!("cannot complete the cutover because the migration was ended")));
+        }
     }
     Ok(format!(
-        "The {to} cluster accepts writes, and the {} one follows it.",
+        "The {to} cluster accepts writes, which are replicated to the {} cluster.",
         to.other()
     ))
 }
@@ -122,8 +130,12 @@ async fn request_switch(substitute: &Follower<'_>, first: Pairing, to: Side) -> 
         } else if source == to {
             return Ok(());
         } else if is_requested {
-            let reason = now.refusal.unwrap_or("another switch came after it".to_owned());
-            return Err(fatal!("the {source} cluster still accepts the writes: {reason}"));
+            let reason = now
+                .refusal
+                .unwrap_or("a later `quorate ctl follow switch` command reversed this cutover".to_owned());
+            return Err(fatal!(
+                "cutover failed, and the {source} cluster still accepts writes: {reason}"
+            ));
         }
         now.set_phase(Phase::Preparing);
         (now.epoch, now.refusal) = (now.epoch + 1, None);
@@ -131,7 +143,9 @@ async fn request_switch(substitute: &Follower<'_>, first: Pairing, to: Side) -> 
             Ok(()) => is_requested = true,
             Err(problem) if is_stale(&problem) => {}
             Err(problem) => {
-                return Err(fatal!("{problem}; the switch may have begun, so run this again"));
+                return Err(fatal!(
+                    "{problem}; the cutover may have started, so run this command again"
+                ));
             }
         }
     }
@@ -141,7 +155,9 @@ pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
     let stored = active(pair.pairing().await?)?;
     if stored.source() != keep || stored.phase() != Phase::Following {
         return Err(fatal!(
-            "the {keep} cluster may lack writes: switch to it first, or add --force if the other one is lost"
+            "cannot end the migration: the {keep} cluster may be missing writes; run \
+             `quorate ctl follow switch --to {keep}` first, or add --force if the other cluster is \
+             permanently lost"
         ));
     }
     // A lost copy does not prevent the end.
@@ -150,10 +166,13 @@ pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
     }
     pair.new.store(stored.epoch, ended(&stored, keep)).await?;
     if let Err(problem) = pair.old.unfreeze(&ended(&stored, keep)).await {
-        log(&format!("the old cluster does not know of the end: {problem}"));
+        log(&format!(
+            "failed to record the end of the migration on the old cluster: {problem}"
+        ));
     }
     Ok(format!(
-        "The {keep} cluster goes on alone. The {} one stays closed.",
+        "Migration ended. The {keep} cluster remains in service, and the {} cluster stays fenced against \
+         client writes.",
         keep.other()
     ))
 }
@@ -180,7 +199,10 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         if newest > revision || (is_alone && other.is_open().await?) {
             return Err(fatal!("{other} {HAS_LATER_WRITES}"));
         } else if was_open && other.is_open().await.unwrap_or(false) {
-            log(&format!("{other} is open too, and may have writes of its own"));
+            log(&format!(
+                "{other} is also writable and may have writes that are missing from the cluster you are \
+                 keeping"
+            ));
         }
         let is_replicating = matches!(stored.phase(), Phase::Following | Phase::Preparing);
         if is_replicating && !is_copy && !was_open {
@@ -189,15 +211,22 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
     }
     let end = ended(&stored, keep);
     let closed = match keep {
-        _ if !has_partner(&stored) => Err(fatal!("it does not answer, or was never paired")),
+        _ if !has_partner(&stored) => Err(fatal!(
+            "the new cluster is unreachable, or replication was never started"
+        )),
         Side::Old => pair.new.store(stored.epoch, end.clone()).await,
         Side::New => pair.old.freeze(&end).await,
     };
     let final_revision = match closed {
-        Err(problem) if is_stale(&problem) => return Err(fatal!("the follower has just acted; try again")),
+        Err(problem) if is_stale(&problem) => {
+            return Err(fatal!(
+                "the replicator changed the migration state concurrently; run this command again"
+            ));
+        }
         Err(problem) => {
             log(&format!(
-                "{other} is not closed, so keep it stopped, and repeat this if it returns: {problem}"
+                "failed to fence {other} against writes: {problem}; keep its members stopped, and run \
+                 this command again if they come back online"
             ));
             None
         }
@@ -212,7 +241,8 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         Side::New => pair.new.store(stored.epoch, end).await?,
     }
     Ok(format!(
-        "The {keep} cluster goes on alone, from revision {revision}. Restart the relays."
+        "Migration ended. The {keep} cluster accepts writes, continuing from revision {revision}. Restart \
+         all `quorate ctl follow relay` processes."
     ))
 }
 
@@ -258,17 +288,18 @@ async fn fence_source_if_copied(pair: &Pair<'_>, stored: Pairing) -> Result<Pair
 fn warn_of_missing_writes(end: &Pairing, revision: i64, final_revision: Option<i64>) {
     let loss = match final_revision {
         Some(last) if last <= revision => return,
-        Some(last) => format!("lacks {} revisions", last - revision),
+        Some(last) => format!("is missing {} revisions", last - revision),
         None if end.source_revision > revision => {
-            format!("lacks at least {} revisions", end.source_revision - revision)
+            format!("is missing at least {} revisions", end.source_revision - revision)
         }
-        None => "may lack any number of revisions".to_owned(),
+        None => "may be missing an unknown number of revisions".to_owned(),
     };
     let kept = end.source();
     let other = kept.other();
     log(&format!(
-        "warning: the {kept} cluster {loss}. Writes that the {other} cluster acknowledged after revision {revision} \
-         exist only there, so keep its data directories: see docs/3-run/migration.md#if-a-lost-cluster-returns"
+        "warning: the {kept} cluster {loss}; writes that the {other} cluster acknowledged after revision \
+         {revision} were not replicated, so keep its data directories to recover them; see \
+         `quorate docs migration if-a-lost-cluster-returns`"
     ));
 }
 
@@ -286,15 +317,18 @@ fn ended(stored: &Pairing, keep: Side) -> Pairing {
 fn active(pairing: Pairing) -> Result<Pairing> {
     match pairing.phase() {
         Phase::Unpaired => Err(fatal!(
-            "following has not begun: start `quorate ctl follow run`, or see its log"
+            "replication has not started; start `quorate ctl follow run`, or check its log if it is \
+             already running"
         )),
         Phase::Ended => Err(fatal!(
-            "following was ended, and the {} cluster was kept",
+            "the migration has already ended, with the {} cluster kept in service",
             pairing.source()
         )),
         Phase::Following | Phase::Preparing | Phase::Draining | Phase::Settling => Ok(pairing),
     }
 }
 
-const HAS_LATER_WRITES: &str = "runs and has later writes, or accepts its own: switch if following works, or stop its members to give those up";
-const NO_FOLLOWER: &str = "no follower runs: start `quorate ctl follow run`";
+const HAS_LATER_WRITES: &str = "is still running and has unreplicated writes or accepts writes \
+     independently; use `quorate ctl follow switch` if replication is working, or stop its members and \
+     retry to discard those writes";
+const NO_FOLLOWER: &str = "no replicator is running; start one with `quorate ctl follow run`";

@@ -52,7 +52,10 @@ impl Pair<'_> {
         };
         let new_id = self.new.connection().await?.id;
         if old_id == new_id {
-            return Err(fatal!("--old and --endpoints name the same cluster"));
+            return Err(fatal!(
+                "--old and --endpoints refer to the same cluster; set --old to the cluster you are \
+                 migrating from and --endpoints to the new Quorate cluster"
+            ));
         }
         let is_taken = of_old.is_active() && of_old.new_id != new_id;
         if is_taken || self.old.users().await?.is_closed_for_another(new_id) {
@@ -86,12 +89,15 @@ impl Pair<'_> {
         let (from, target) = self.source_and_target(source);
         if source == Side::Old && stored.phase() == Phase::Ended {
             return Err(fatal!(
-                "following was ended: docs/3-run/migration.md#troubleshooting-a-live-migration says how to begin again"
+                "the migration has already ended; to start another, recreate the replica cluster from a \
+                 new snapshot of the writable cluster; see \
+                 `quorate docs migration troubleshooting-a-live-migration`"
             ));
         }
         if !from.is_open().await? {
             return Err(fatal!(
-                "{from} refuses writes, so it cannot be followed: check --old, --endpoints and --reverse"
+                "{from} is fenced against client writes, so it cannot be the replication source; check \
+                 --old, --endpoints and --reverse"
             ));
         }
         from.users().await?.check_names()?;
@@ -99,7 +105,8 @@ impl Pair<'_> {
         match source == Side::New || stored.is_closed || is_empty {
             true => resumable_revision(from, target).await.map(drop),
             false => Err(fatal!(
-                "the new cluster has data of its own: make it from a backup of the old one, with `quorate snapshot restore --follow`"
+                "cannot start replication: the new cluster is writable and already contains data; \
+                 recreate it from a snapshot of the old cluster with `quorate snapshot restore --follow`"
             )),
         }
     }
@@ -112,11 +119,14 @@ impl Pair<'_> {
             Some(quota) if bytes > quota => {
                 let (bytes, quota) = (size(bytes), size(quota));
                 return Err(fatal!(
-                    "the data has {bytes}, and the quota of {cluster} is {quota}: raise its --quota-backend-bytes"
+                    "the data to replicate ({bytes}) exceeds the storage quota of {cluster} ({quota}); \
+                     raise its --quota-backend-bytes"
                 ));
             }
             Some(_) => {}
-            None => log(&format!("the quota of {cluster} is unknown, and not checked")),
+            None => log(&format!(
+                "cannot determine the storage quota of {cluster}; skipping the quota check"
+            )),
         }
         Ok(())
     }

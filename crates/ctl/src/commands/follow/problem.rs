@@ -98,8 +98,8 @@ pub(super) fn date(unix_time: i64) -> String {
 }
 
 /// The advice for a copy that cannot go on.
-pub(super) const RESTORE: &str =
-    "restore the copy from a new backup (docs/3-run/migration.md#troubleshooting-a-live-migration)";
+pub(super) const RESTORE: &str = "recreate the replica cluster from a new snapshot of the cluster that \
+     serves client writes (see `quorate docs migration troubleshooting-a-live-migration`)";
 
 #[cfg(test)]
 mod tests {

@@ -21,9 +21,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio::{select, try_join};
 
 pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> {
-    let listener =
-        listen(address).map_err(|error| fatal!("cannot listen on {address}: {error}; change --listen"))?;
-    log("clients wait until the new cluster is a copy of the old one, and only one of them accepts writes");
+    let listener = listen(address).map_err(|error| {
+        fatal!("cannot listen on {address}: {error}; choose another address with --listen")
+    })?;
+    log(
+        "relay started; client connections are queued until the new cluster is set up for replication and \
+         exactly one cluster accepts writes",
+    );
     let (mut route, mut last) = (None, None);
     let lease = RelayLease::expired();
     loop {
@@ -33,9 +37,10 @@ pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> 
             () = serve(pair, &lease, route, &listener) => route,
             () = lease.renew_until_fenced(&pair.old), if route == Some(Side::Old) => None,
         };
-        log(&route.map_or("clients wait".to_owned(), |side| {
-            format!("clients go to the {side} cluster")
-        }));
+        log(&route.map_or(
+            "paused forwarding; client connections are queued until a cluster accepts writes".to_owned(),
+            |side| format!("forwarding client connections to the {side} cluster"),
+        ));
     }
 }
 
@@ -138,7 +143,7 @@ async fn serve(pair: &Pair<'_>, lease: &RelayLease, route: Option<Side>, listene
                 ));
             }
             Err(error) => {
-                log(&format!("cannot accept a client: {error}"));
+                log(&format!("failed to accept a client connection: {error}"));
                 sleep(RETRY_PAUSE).await;
             }
         }

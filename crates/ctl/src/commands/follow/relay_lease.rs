@@ -57,7 +57,8 @@ impl RelayLease {
                 Err(problem) if problem.text != logged => {
                     logged = problem.text;
                     log(&format!(
-                        "clients wait until the old cluster confirms that it is not fenced: {logged}"
+                        "holding client traffic until the old cluster confirms that it still accepts \
+                         writes: {logged}"
                     ));
                 }
                 Err(_) => {}

@@ -133,7 +133,8 @@ impl<'a, 'p> Replay<'a, 'p> {
         if found != expected {
             // The comparison before the next attempt names the key.
             return Err(transient!(
-                "{target} is at revision {found} instead of {expected}"
+                "unexpected revision after replicating changes: {target} is at revision {found}, expected \
+                 {expected}"
             ));
         }
         self.revision = found;
@@ -161,7 +162,8 @@ pub(super) async fn resumable_revision(source: &Cluster, target: &Cluster) -> Re
     // etcd can drop the deletions of the compacted revision itself, so a watch must begin after it.
     match revision < oldest {
         true => Err(fatal!(
-            "{source} is compacted up to revision {oldest}, and {target} is only at {revision}: {RESTORE}"
+            "cannot resume replication: {source} is compacted up to revision {oldest}, but {target} is \
+             only at revision {revision}; {RESTORE}"
         )),
         false => Ok(revision),
     }

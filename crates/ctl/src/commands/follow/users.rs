@@ -86,7 +86,8 @@ impl Users {
         match *self == self.opened() {
             true => Ok(()),
             false => Err(transient!(
-                "the user {FOLLOWER} and the roles {FOLLOWER}* and {SUSPENDED}* are reserved: delete them"
+                "the user name {FOLLOWER} and the role names {FOLLOWER}* and {SUSPENDED}* are reserved \
+                 for live migration; delete any such users and roles from the writable cluster"
             )),
         }
     }
@@ -231,7 +232,8 @@ impl Cluster {
             let hashes = hashes.map_err(|error| {
                 // The reader quotes etcd's error if the server rejects the credentials in the stream.
                 let status = tonic::Status::unknown(format!("{error:#}"));
-                transient!("cannot read the passwords of {self}: {error:#}").caused_by(status)
+                transient!("cannot read password hashes from a snapshot of {self}: {error:#}")
+                    .caused_by(status)
             })?;
             let mut hashes = BTreeMap::from_iter(hashes);
             read.hashes = names

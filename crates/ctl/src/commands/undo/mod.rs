@@ -22,59 +22,65 @@ pub use target::Target;
 #[derive(Args)]
 #[command(group(ArgGroup::new("undone").required(true).args(["one_key", "prefix", "pattern", "namespace"])))]
 pub(crate) struct Undo {
-    /// The key to bring back
+    /// Key to restore to its earlier state
     #[arg(value_name = "KEY")]
     one_key: Option<OsString>,
-    /// Bring back all keys with this prefix; '' means all keys
+    /// Undo changes to all keys with this prefix; an empty prefix ('') selects every key
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// Bring back all keys that begin like this, where * stands for any text; '/registry/*/NAME/' means --namespace NAME
+    /// Undo changes to all keys whose prefix matches this pattern, in which * matches any characters;
+    /// '/registry/*/NAME/' is equivalent to --namespace NAME
     #[arg(long, value_name = "PATTERN")]
     pattern: Option<OsString>,
-    /// Bring back a namespace of Kubernetes, with all its objects
+    /// Restore a Kubernetes namespace and all of its objects
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<OsString>,
-    /// Undo only those of the selected keys that this revision wrote or deleted
+    /// Limit the undo to the selected keys that were written or deleted in this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "from")]
     changed_in: Option<i64>,
-    /// The revision to go back to, a time ago such as 90s, 5m or 1d, or a time such as 2026-01-31T12:00:00Z; for a deleted namespace, the default is just before its deletion
+    /// Point in time to restore the keys to: a revision number, a duration before now (such as 90s, 5m or 1d), or
+    /// a timestamp (such as 2026-01-31T12:00:00Z); for a deleted Kubernetes namespace, defaults to just before
+    /// the deletion
     #[arg(long, value_name = "REVISION|TIME", value_parser = Target::parse)]
     #[arg(required_unless_present_any = ["pattern", "namespace"])]
     to: Option<Target>,
-    /// Take the earlier keys from this continuous backup, which also has what the cluster has compacted
+    /// Location of a continuous backup to read the earlier values from; use this option if the cluster has
+    /// already compacted the target revision
     #[arg(long, value_name = "URL", requires = "to")]
     from: Option<String>,
-    /// File with the key of that backup, if it is encrypted
+    /// File containing the encryption key for the backup given by --from, if the backup is encrypted
     #[arg(long, alias = "key-file", value_name = "FILE", requires = "from")]
     backup_key_file: Option<PathBuf>,
-    /// The lineage of that backup, if several have the revision or the time
+    /// Backup lineage (timeline) to read from, if more than one lineage contains the revision or time given by
+    /// --to
     #[arg(long, value_name = "NUMBER", requires = "from")]
     lineage: Option<u64>,
-    /// Bring back deleted keys only: change and delete no key that exists
+    /// Restore only deleted keys, without modifying or deleting existing keys
     #[arg(long)]
     deleted_only: bool,
-    /// Leave this key as it is; * stands for any text; may be repeated
+    /// Exclude this key from the undo; * matches any characters, and the option can be repeated
     #[arg(long, value_name = "KEY")]
     except: Vec<OsString>,
-    /// Show all changes, and write nothing
+    /// Print all planned changes without applying them
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Write without asking
+    /// Apply the changes without prompting for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Allow several transactions if the changes do not fit into one
+    /// Split the undo into multiple transactions if it is too large for one; clients may then observe a partially
+    /// applied undo
     #[arg(long)]
     in_parts: bool,
-    /// Also overwrite keys of the preview that others write after it
+    /// Apply the previewed changes even to keys that other clients have modified since the preview
     #[arg(long)]
     force: bool,
-    /// What to do with keys whose lease has ended
+    /// How to handle keys whose lease has expired or been revoked since the target revision
     #[arg(long, value_enum, default_value = "skip")]
     ended_leases: EndedLeases,
-    /// The server's setting of this name
+    /// Maximum number of operations per transaction; set this to the server's --max-txn-ops value
     #[arg(long, value_name = "N", default_value_t = 128)]
     max_txn_ops: usize,
-    /// The server's setting of this name
+    /// Maximum request size in bytes; set this to the server's --max-request-bytes value
     #[arg(long, value_name = "BYTES", default_value_t = 1_572_864)]
     max_request_bytes: usize,
 }
@@ -97,16 +103,18 @@ pub struct BackupQuery {
 /// The treatment of a key whose lease has ended.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum EndedLeases {
-    /// Leave them as they are now
+    /// Do not restore these keys
     Skip,
-    /// Bring them back without a lease, so that they never expire
+    /// Restore these keys without a lease, so that they never expire
     Detach,
 }
 
 impl Undo {
     pub(super) async fn run<P: Program>(&self, client: &Client, printer: Printer) -> Result<(), Failure> {
         if !printer.is_simple() {
-            return Err(Failure::arguments("undo prints text only: leave --write-out out"));
+            return Err(Failure::arguments(
+                "undo supports only the simple output format; remove --write-out",
+            ));
         }
         let undo = self.resolve::<P>(client).await?;
         let plan = self.preview(client, &undo).await?;
@@ -116,8 +124,9 @@ impl Undo {
         }
         if plan.transactions > 1 && !self.in_parts {
             return Err(Failure::error(
-                "the changes do not fit into one transaction, and nothing was written: give a longer prefix, or \
-                 --in-parts, with which clients can see the states in between",
+                "the undo is too large for one transaction, so nothing was written; select fewer keys, or \
+                 pass --in-parts to use multiple transactions (clients may then observe a partially \
+                 applied undo)",
             ));
         }
         self.confirm()?;
@@ -131,7 +140,7 @@ impl Undo {
             if is_in_parts || told.elapsed() >= PROGRESS_EVERY {
                 told = Instant::now();
                 // An output that fails must not end an undo halfway.
-                let _ = say(&format!("Wrote {written} of {total} changes."));
+                let _ = say(&format!("Applied {written} of {total} changes."));
             }
         };
         let target_flag = Some("--to");
@@ -175,7 +184,7 @@ impl Undo {
                     (None, Selection::Namespace(_)) => quorate_undo::Target::BeforeDeletion,
                     (None, _) => {
                         return Err(Failure::arguments(
-                            "give the revision or the time to go back to, with --to",
+                            "no undo target specified; pass a revision or time with --to",
                         ));
                     }
                 };
@@ -206,7 +215,7 @@ impl Undo {
         let Revisions { target, current } = undo.revisions;
         let source = if undo.past.is_some() { " of the backup" } else { "" };
         say(&format!(
-            "From revision {current} back to revision {target}{source}:"
+            "Undo preview, from revision {current} back to revision {target}{source}:"
         ))?;
         let (shown, mut seen) = (if self.dry_run { usize::MAX } else { SHOWN }, 0);
         let store = Remote(client);
@@ -219,27 +228,31 @@ impl Undo {
         });
         let plan = plan.await.map_err(failure)?;
         if seen > shown {
-            say(&format!("  and {} more; --dry-run shows all", seen - shown))?;
+            say(&format!(
+                "  and {} more; use --dry-run to list all changes",
+                seen - shown
+            ))?;
         }
         if plan.lease_ended > 0 {
             let fate = match self.ended_leases {
                 EndedLeases::Skip => {
-                    "They stay as they are; --ended-leases detach brings them back without a lease."
+                    "These keys are skipped; use --ended-leases detach to restore them without a lease."
                 }
-                EndedLeases::Detach => "They come back without a lease, and never expire.",
+                EndedLeases::Detach => "These keys will be restored without a lease and will never expire.",
             };
             say(&format!(
-                "Keys whose lease has ended: {}. {fate}",
+                "Keys whose lease has expired or been revoked: {}. {fate}",
                 plan.lease_ended
             ))?;
         }
         say(&match &undo.selection {
             _ if seen > 0 => show::summary(&plan).join("\n"),
             Selection::Key(key) | Selection::Prefix(key) if key.contains(&b'*') && self.pattern.is_none() => {
-                "Nothing to undo. A * stands for any text only in --pattern.".to_owned()
+                "Nothing to undo. The * was matched literally; use --pattern to treat it as a wildcard."
+                    .to_owned()
             }
             Selection::Key(_) => {
-                "Nothing to undo for this one key. For all keys that begin with it, use --prefix.".to_owned()
+                "Nothing to undo for this key. Use --prefix to select all keys that start with it.".to_owned()
             }
             Selection::Prefix(_) | Selection::Pattern(_) | Selection::Namespace(_) => {
                 "Nothing to undo.".to_owned()
@@ -252,7 +265,7 @@ impl Undo {
         if self.yes {
             return Ok(());
         }
-        output::print_if_read("Write these changes? [y/N] ")?;
+        output::print_if_read("Apply these changes? [y/N] ")?;
         match terminal::line()
             .unwrap_or_default()
             .trim()
@@ -260,7 +273,10 @@ impl Undo {
             .as_str()
         {
             "y" | "yes" => Ok(()),
-            _ => Err(Failure::error("nothing was written: answer y, or give --yes")),
+            _ => Err(Failure::error(
+                "undo canceled, and nothing was written; enter y at the prompt or pass --yes to apply the \
+                 changes",
+            )),
         }
     }
 }
@@ -268,17 +284,17 @@ impl Undo {
 fn report(outcome: &Outcome, new_preview: &str) -> Result<(), Failure> {
     if let Some((before, revision)) = outcome.revisions {
         say(&format!(
-            "Undone at revision {revision}. To take it back, undo with --to {before}."
+            "Undo applied at revision {revision}. To reverse it, run undo again with --to {before}."
         ))?;
     }
     for key in outcome.left.iter().take(SHOWN) {
-        say(&format!("  left    {}", quote(key)))?;
+        say(&format!("  skipped {}", quote(key)))?;
     }
     match outcome.left.len() {
         0 => Ok(()),
         left => Err(Failure::error(format!(
-            "of the objects, {left} had changed since the preview and were left as they are, and {} were written: \
-             look at {new_preview}",
+            "undo incomplete: skipped {left} Kubernetes objects that changed after the preview, and \
+             applied {} changes; run {new_preview} to see the remaining changes",
             outcome.written
         ))),
     }

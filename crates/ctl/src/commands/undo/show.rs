@@ -28,7 +28,7 @@ pub(super) fn summary(plan: &Plan) -> Vec<String> {
             .iter()
             .map(|(kind, count)| format!("{count} {kind}"))
             .collect();
-        lines.push(format!("Kinds: {}.", kinds.join(", ")));
+        lines.push(format!("Kubernetes objects by kind: {}.", kinds.join(", ")));
     }
     lines.extend(
         plan.warnings()
@@ -36,12 +36,14 @@ pub(super) fn summary(plan: &Plan) -> Vec<String> {
             .map(|warning| format!("{}: {}", warning.topic, warning.text)),
     );
     let manner = match (plan.transactions, plan.objects()) {
-        (0, _) => "each in a revision of its own".to_owned(),
+        (0, _) => "in one transaction per Kubernetes object".to_owned(),
         (1, 0) => "in one transaction".to_owned(),
         (several, 0) => format!("in {several} transactions"),
-        (1, _) => "each object in a revision of its own, and the other keys in one transaction".to_owned(),
+        (1, _) => {
+            "in one transaction per Kubernetes object and one transaction for all other keys".to_owned()
+        }
         (several, _) => {
-            format!("each object in a revision of its own, and the other keys in {several} transactions")
+            format!("in one transaction per Kubernetes object and {several} transactions for all other keys")
         }
     };
     lines.push(format!("{}, {manner}.", plan.counts));

@@ -21,7 +21,11 @@ impl Target {
         match (text.parse(), Moment::parse(text)) {
             (Ok(revision @ 1..), _) => Ok(Target::Revision(revision)),
             (Err(_), Ok(time)) if time != Moment::Ago(Duration::ZERO) => Ok(Target::Time(time)),
-            _ => Err("give a revision from 1 on, a time ago such as 90s, 5m or 1h30m, or a past time such as 2026-01-31T12:00:00Z".to_owned()),
+            _ => Err(
+                "expected a revision number (1 or higher), a duration before now such as 90s, 5m or \
+                 1h30m, or a past timestamp such as 2026-01-31T12:00:00Z"
+                    .to_owned(),
+            ),
         }
     }
 
@@ -58,8 +62,8 @@ async fn ask_member(client: &Client, ago: Duration) -> Result<i64, Failure> {
     let metadata = client.ask(Idempotency::Idempotent, ask).await?;
     let text = |name: &str| metadata.get(name)?.to_str().ok();
     let revision = text("quorate-revision").and_then(|text| text.parse().ok());
-    let reason =
-        text("quorate-no-revision").unwrap_or("this server keeps no times of revisions: give a revision");
+    let reason = text("quorate-no-revision")
+        .unwrap_or("this server does not record revision timestamps; pass a revision number to --to");
     revision
         .filter(|revision| *revision > 0)
         .ok_or_else(|| Failure::error(reason))

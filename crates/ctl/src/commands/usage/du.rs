@@ -12,10 +12,10 @@ use std::ffi::OsString;
 /// The arguments of `du`.
 #[derive(Args)]
 pub(in crate::commands) struct Du {
-    /// The prefix to divide into its largest parts; all keys if it is left out
+    /// Key prefix whose storage usage is broken down by sub-prefix [default: all keys]
     #[arg(value_name = "PREFIX")]
     prefix: Option<OsString>,
-    /// The number of parts to list
+    /// Maximum number of sub-prefixes and keys to list, largest first
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
 }
@@ -54,7 +54,7 @@ fn table(report: &Value) -> String {
     };
     let mut rows = Vec::from_iter(list(&report["parts"]).iter().map(part));
     if number(&report["others"]["versions"]) > 0.0 {
-        rows.push(row(&report["others"], "(all smaller ones)".to_owned()));
+        rows.push(row(&report["others"], "(other keys)".to_owned()));
     }
     rows.push(row(&report["total"], "(total)".to_owned()));
     columns(

@@ -17,7 +17,7 @@ fn check_format(printer: Printer) -> Result<(), Failure> {
         Format::Simple | Format::Table | Format::Json => Ok(()),
         Format::Fields | Format::Protobuf => Err(Failure::with(
             code::BAD_FEATURE,
-            "this command has the output formats simple, table and json",
+            "unsupported output format for this command; set --write-out to simple, table or json",
         )),
     }
 }

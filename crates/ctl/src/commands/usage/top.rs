@@ -14,13 +14,13 @@ use std::time::Duration;
 /// The arguments of `top`.
 #[derive(Args)]
 pub(in crate::commands) struct Top {
-    /// The time over which calls are counted, up to 15m
+    /// Time window for the request statistics, up to 15m
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = span)]
     last: Duration,
-    /// The number of rows in each list; JSON has all
+    /// Maximum number of rows in each ranked table; does not apply to JSON output
     #[arg(long, value_name = "N", default_value_t = 10)]
     limit: usize,
-    /// Show each member's events of the last week instead
+    /// Show cluster events from the last week, such as restarts and leader elections, instead of usage statistics
     #[arg(long, conflicts_with_all = ["last", "limit"])]
     events: bool,
 }
@@ -52,7 +52,9 @@ impl Top {
                 Ok(report) => members.push(report),
                 Err(failure) => {
                     let (name, error) = (text(&member["name"]), failure.message());
-                    output::print_to_stderr(&format!("There is no report from {name}: {error}"));
+                    output::print_to_stderr(&format!(
+                        "failed to get the usage report from member {name:?}: {error}"
+                    ));
                     missing.push(json!({"id": member["id"], "name": member["name"], "error": error}));
                 }
             }
@@ -80,7 +82,7 @@ impl Top {
             notices.collect(),
             self.callers(members, "WRITES/S", ["writes", "writeBytes"]),
             self.callers(members, "READS/S", ["reads", "readBytes"]),
-            self.callers(members, "OTHER CALLS/S", ["others", ""]),
+            self.callers(members, "OTHER REQUESTS/S", ["others", ""]),
             self.prefixes(members),
             self.watchers(members),
             self.requests(members, "/slow", "SLOW"),
@@ -116,7 +118,7 @@ impl Top {
             (calls * CALL_BYTES + bytes, cells.into())
         });
         self.ranking(
-            &[title, "BYTES/S", "MEMBER", "CALLER", "MOSTLY UNDER"],
+            &[title, "BYTES/S", "MEMBER", "CLIENT", "TOP PREFIX"],
             2,
             rows.collect(),
         )
@@ -173,7 +175,9 @@ impl Top {
             ];
             (-row.age(), cells.into())
         });
-        let header = [title, "AGO", "TOOK", "MEMBER", "CALLER", "METHOD", "KEY", "ERROR"];
+        let header = [
+            title, "AGE", "LATENCY", "MEMBER", "CLIENT", "METHOD", "KEY", "ERROR",
+        ];
         self.ranking(&header, 3, rows.collect())
     }
 }
@@ -261,7 +265,7 @@ fn summary(members: &[Value]) -> String {
             .sum()
     };
     format!(
-        "Watchers: {}. Streams that lag: {}.\n{}",
+        "Watchers: {}. Lagging watch streams: {}.\n{}",
         sum("watchers"),
         sum("laggingStreams"),
         last_backup(members)
@@ -288,7 +292,7 @@ fn last_backup(members: &[Value]) -> String {
         None if problem.is_some() => "unknown".to_owned(),
         None => "none".to_owned(),
     };
-    let warning = problem.map(|problem| format!("The continuous backup has a problem: {}.\n", text(problem)));
+    let warning = problem.map(|problem| format!("Continuous backup problem: {}.\n", text(problem)));
     format!("Last backup: {last}.\n{}", warning.unwrap_or_default())
 }
 
@@ -296,7 +300,11 @@ fn events(members: &[Value]) -> String {
     let mut events = Vec::from_iter(rows(members, "/events"));
     events.sort_by(|a, b| b.age().total_cmp(&a.age()));
     let row = |event: &Row<'_>| vec![span_text(event.age()), event.member(), event.text("text")];
-    columns(&["AGO", "NOTED BY", "EVENT"], 1, events.iter().map(row).collect())
+    columns(
+        &["AGE", "REPORTED BY", "EVENT"],
+        1,
+        events.iter().map(row).collect(),
+    )
 }
 
 fn span_text(seconds: f64) -> String {
@@ -305,7 +313,9 @@ fn span_text(seconds: f64) -> String {
 
 fn span(text: &str) -> Result<Duration, String> {
     let span = Some(duration::parse(text)?).filter(|span| *span <= LONGEST);
-    span.ok_or_else(|| "members keep their counts for 15m".to_owned())
+    span.ok_or_else(|| {
+        "the maximum is 15m, because members keep request statistics for only 15 minutes".to_owned()
+    })
 }
 
 /// The bytes that weigh as much as a call, as in the server's order.
