@@ -118,7 +118,7 @@ impl DisruptionCheck {
             .heard
             .filter(|heard| heard.leader == leader && is_recent(heard));
         Invariant::LeaderSheltered.require(heard.is_none(), || {
-            format!("{node} takes {leader} for gone and has heard of {heard:?}")
+            format!("{node} suspected that leader {leader} had failed despite recent contact: {heard:?}")
         })
     }
 
@@ -140,13 +140,18 @@ impl DisruptionCheck {
             self.asked = true;
             let may_ask = leader_to_respect.is_none_or(|heard| heard.term != *term);
             return Invariant::LeaderSheltered.require(may_ask, || {
-                format!("{node} asks for pre-votes in term {term} and has heard of {leader_to_respect:?}")
+                format!(
+                    "{node} started a pre-vote in term {term} despite recent contact with a leader: \
+                     {leader_to_respect:?}"
+                )
             });
         }
         if let Event::BecameCandidate { term } = event {
             let asked = std::mem::take(&mut self.asked);
             return Invariant::LeaderSheltered.require(asked || turn.called, || {
-                format!("{node} campaigns in term {term} and has asked nobody whether it could win")
+                format!(
+                    "{node} started an election in term {term} without a pre-vote or a leadership transfer"
+                )
             });
         }
         if matches!(event, Event::BecameFollower { .. } | Event::BecameLeader { .. }) {
@@ -225,7 +230,7 @@ fn check_encouragement(envelope: &Envelope, heard: HeardLeader) -> Result<(), Vi
     let is_another = envelope.to != heard.leader && envelope.term == heard.term;
     Invariant::LeaderSheltered.require(!encourages || !is_another, || {
         format!(
-            "{} encourages {} and has heard of {heard:?}",
+            "{} granted a pre-vote to {} despite recent contact with a leader: {heard:?}",
             envelope.from, envelope.to
         )
     })
@@ -244,7 +249,10 @@ fn check_term(after: &View, turn: &TurnInputs, heard: HeardLeader) -> Result<(),
     Invariant::LeaderSheltered.require(after.term <= allowed, || {
         let campaigns = turn.news[..ignored].iter().map(|news| news.envelope.to_string());
         let campaigns: Vec<_> = campaigns.collect();
-        format!("{after} listens to {campaigns:?} and has heard of {heard:?}")
+        format!(
+            "node ({after}) advanced its term in response to {campaigns:?} despite recent contact with a \
+             leader: {heard:?}"
+        )
     })
 }
 

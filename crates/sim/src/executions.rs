@@ -43,7 +43,8 @@ impl Executions {
         let first = *self.done.entry(wanted).or_insert(index);
         Invariant::OnceOnly.require(first == index, || {
             format!(
-                "{node} carries out the request for {} at {index}, it was at {first}",
+                "{node} applied the request to write value {} at index {index}, but the request was already \
+                 applied at index {first}",
                 wanted.0
             )
         })?;
@@ -67,7 +68,8 @@ impl Executions {
         let goes_forward = span.is_some_and(|(_, end)| end.is_none_or(|end| end > *floor));
         Invariant::PastState.require(goes_forward, || {
             format!(
-                "{node} reads {found:?} of key {} locally, which was there in {span:?}, after a state of {floor}",
+                "a local read on {node} returned {found:?} for key {}, but the node had already reached \
+                 index {floor}; the key held that value in the index range {span:?}",
                 key.0
             )
         })?;
@@ -90,7 +92,8 @@ impl Executions {
         let done = self.done.get(&wanted);
         Invariant::OnceOnly.require(done == Some(&index), || {
             format!(
-                "the request for {} is answered by {index}, it was carried out at {done:?}",
+                "the response to the request to write value {} refers to index {index}, but the request was \
+                 applied at {done:?}",
                 wanted.0
             )
         })
@@ -103,7 +106,7 @@ impl Executions {
                 && let Some(wanted) = operation.action.new_value()
             {
                 Invariant::OnceOnly.require(self.done.contains_key(&wanted), || {
-                    format!("no state machine carried out: {operation}")
+                    format!("an acknowledged operation was never applied by any state machine: {operation}")
                 })?;
             }
         }

@@ -41,13 +41,13 @@ pub enum Answer {
     #[display("written")]
     Written,
     /// The value of the key; none if it has no value.
-    #[display("found {}", shown(*_0))]
+    #[display("returned {}", shown(*_0))]
     Found(Option<Value>),
     /// The expected value was there, and the new value was written.
     #[display("swapped")]
     Swapped,
     /// Another value was there, which is returned, and nothing was written.
-    #[display("kept {}", shown(*_0))]
+    #[display("comparison failed, found {}", shown(*_0))]
     Kept(Option<Value>),
 }
 
@@ -161,16 +161,16 @@ impl fmt::Display for Operation {
         match self.action {
             Action::Write(value) => write!(f, "write {}", value.0)?,
             Action::Read => write!(f, "read")?,
-            Action::Swap { expected, new } => write!(f, "swap {} for {}", shown(expected), new.0)?,
+            Action::Swap { expected, new } => write!(f, "compare-and-swap {} to {}", shown(expected), new.0)?,
         }
         write!(f, " at #{}", self.invoked.0)?;
         match self.ending {
-            Ending::Unknown => write!(f, ": unknown"),
+            Ending::Unknown => write!(f, ": outcome unknown"),
             Ending::Answered { at, answer } => write!(f, ": {answer} at #{}", at.0),
         }
     }
 }
 
 fn shown(value: Option<Value>) -> String {
-    value.map_or_else(|| "nothing".to_owned(), |value| value.0.to_string())
+    value.map_or_else(|| "(no value)".to_owned(), |value| value.0.to_string())
 }

@@ -90,7 +90,10 @@ impl Incidents {
 
 /// A text that names no incident.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} names no incident: write s3 for a strike, p1-2-55 for a packet, t4 for a transfer")]
+#[error(
+    "invalid fault ID {0:?}: expected an ID such as s3 (scheduled fault), p1-2-55 (packet fault) or t4 \
+     (snapshot transfer fault), as printed by `quorate sim shrink`"
+)]
 pub struct NoIncident(String);
 
 impl FromStr for Incident {

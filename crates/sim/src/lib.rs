@@ -1,5 +1,8 @@
-//! Tests your state machine under crashes, partitions and upgrades, with the production code of Quorate. Begin with
-//! [`Simulation`].
+//! Deterministic simulation testing for state machines that are replicated with Quorate.
+//!
+//! This crate runs your state machine and Quorate's production code on simulated clocks, networks and disks. It
+//! injects crashes and network partitions, and can also test rolling upgrades. Each run is generated from a seed,
+//! so a failure can be replayed. See [`Simulation`] for an example.
 
 // The hidden items test Quorate itself.
 //

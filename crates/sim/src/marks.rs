@@ -300,7 +300,8 @@ impl Marks {
 /// The marks that many runs together never reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{seeds} seeds never reached: {missing}; a simulator that does not get there proves nothing about it"
+    "{seeds} seeds did not reach these coverage points: {missing}; the corresponding situations were not \
+     tested"
 )]
 pub struct NeverReached {
     seeds: u64,
@@ -347,7 +348,7 @@ mod tests {
         assert_eq!(marks.check(SEEDS_FOR_ALL_MARKS - 1), Ok(()));
         let never = marks.check(SEEDS_FOR_ALL_MARKS).unwrap_err().to_string();
         assert!(
-            never.starts_with("2000 seeds never reached: log-gone;"),
+            never.starts_with("2000 seeds did not reach these coverage points: log-gone;"),
             "{never}"
         );
         marks.reach(Mark::LogGone);

@@ -277,17 +277,17 @@ impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} nodes", self.nodes)?;
         if self.witnesses != Chance::NEVER {
-            write!(f, ", some of them witnesses")?;
+            write!(f, ", witnesses enabled")?;
         }
         if self.wanted != Chance::NEVER {
-            write!(f, ", some preferred as leader")?;
+            write!(f, ", leader priorities enabled")?;
         }
         let ClientProfile { clients, readers, .. } = self.client;
         let sessions = self.client.sessions.map_or("", |_| " with sessions");
-        let leases = self.node.leases.map_or("", |_| " leases,");
+        let leases = self.node.leases.map_or("", |_| " leader leases enabled,");
         write!(
             f,
-            ", {clients} clients{sessions}, {readers} readers,{leases} faults:"
+            ", {clients} clients{sessions}, {readers} read-only clients,{leases} enabled faults:"
         )?;
         if self.faults.is_empty() {
             write!(f, " none")?;

@@ -151,7 +151,7 @@ impl Machine for Registers {
         let action = match kind {
             WRITE => Action::Write(new),
             SWAP => Action::Swap { expected, new },
-            other => return Err(ApplyError(format!("entry {id}: there is no command {other}"))),
+            other => return Err(ApplyError(format!("entry {id}: unknown command type {other}"))),
         };
         if self.quirk == MachineFlaw::Forgetful && id.index.0.is_multiple_of(64) {
             return Ok(Response {
@@ -202,7 +202,7 @@ impl Machine for Registers {
         for chunk in chunks {
             bytes.extend_from_slice(&chunk?);
         }
-        let cut = |_| RestoreError::Invalid("it is cut short".to_owned());
+        let cut = |_| RestoreError::Invalid("the snapshot data is truncated".to_owned());
         let chain = bytes.try_get_u64().map_err(cut)?;
         let mut values = BTreeMap::new();
         while bytes.has_remaining() {

@@ -204,7 +204,11 @@ impl Repeatable for Registers {
             Answer::Written => (WRITTEN, None),
             Answer::Swapped => (SWAPPED, None),
             Answer::Kept(value) => (KEPT, value),
-            Answer::Found(_) => return Err(EncodeError("a command finds nothing".to_owned())),
+            Answer::Found(_) => {
+                return Err(EncodeError(
+                    "a read result is not a valid response to a command".to_owned(),
+                ));
+            }
         };
         let mut bytes = BytesMut::with_capacity(25);
         bytes.put_u64(response.id.index.0);
@@ -224,7 +228,7 @@ impl Repeatable for Registers {
             WRITTEN => Answer::Written,
             SWAPPED => Answer::Swapped,
             KEPT => Answer::Kept(value),
-            other => return Err(DecodeResponseError(format!("there is no response {other}"))),
+            other => return Err(DecodeResponseError(format!("unknown response type {other}"))),
         };
         Ok(Response {
             id: EntryId::new(index, term),

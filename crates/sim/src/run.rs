@@ -181,7 +181,7 @@ pub(crate) fn replay(seed: u64, options: &Options, scenario: Scenario) -> String
 pub(crate) fn message_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("a panic without a message").to_owned()
+    text.unwrap_or("panic without a message").to_owned()
 }
 
 impl fmt::Display for Report {
@@ -194,12 +194,13 @@ impl fmt::Display for Report {
         writeln!(f, "seed {}: {}", self.seed, self.profile)?;
         writeln!(
             f,
-            "  {} virtual, {} events, hash {}",
+            "  {} simulated, {} events, trace hash {}",
             self.time, self.events, self.hash
         )?;
         write!(
             f,
-            "  operations: {answered} answered, {unknown} unknown, {refused} refused; faults:"
+            "  client operations: {answered} completed, {unknown} with unknown outcome, {refused} rejected; \
+             injected faults:"
         )?;
         if self.faults.is_empty() {
             write!(f, " none")?;
@@ -213,11 +214,17 @@ impl fmt::Display for Report {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lines.iter().try_for_each(|line| writeln!(f, "{line}"))?;
-        writeln!(f, "seed {} fails at {}: {}", self.seed, self.time, self.broken())?;
+        writeln!(
+            f,
+            "seed {} failed at {}: invariant \"{}\" violated",
+            self.seed,
+            self.time,
+            self.broken()
+        )?;
         let detail = ServiceRule::split(&self.detail).map_or(&*self.detail, |(_, rest)| rest);
         writeln!(f, "  {detail}")?;
         writeln!(f, "  {}", self.profile)?;
-        write!(f, "replay it: {}", self.replay)
+        write!(f, "to reproduce the failure, run: {}", self.replay)
     }
 }
 

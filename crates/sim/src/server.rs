@@ -303,7 +303,7 @@ impl Server {
         }
         let opened = Storage::open(Arc::new(disk), options);
         let opened = opened.map(|(_, opened)| opened.stored);
-        opened.map_err(|error| format!("{} would not start if the power failed: {error}", self.id))
+        opened.map_err(|error| format!("{} would fail to start after a power failure: {error}", self.id))
     }
 
     /// Follows the node's campaigns by its events. Returns a mark if a campaign was lost.
@@ -413,7 +413,8 @@ impl Server {
     pub(crate) fn noticed_failure(&self, error: &dyn Display) -> Result<(), Violation> {
         Invariant::Recovery.require(self.may_stop(), || {
             format!(
-                "{} stops though its disk refuses nothing but room: {error}",
+                "{} stopped with a storage error although no I/O error was injected (a full disk must not \
+                 stop a node): {error}",
                 self.id
             )
         })
@@ -432,7 +433,7 @@ impl Server {
     pub(crate) fn not_started(&self, error: impl Display) -> NotStarted {
         match self.may_stop() {
             true => NotStarted::DiskFailed(error.to_string()),
-            false => NotStarted::Refused(format!("{} does not start: {error}", self.id)),
+            false => NotStarted::Refused(format!("{} failed to start: {error}", self.id)),
         }
     }
 

@@ -40,7 +40,7 @@ pub fn soak_with(
     let (first, last) = (seeds.start(), seeds.end());
     assert!(
         first <= last,
-        "there is no seed from {first} to {last}: ask for one at least"
+        "the seed range {first}..={last} is empty; specify at least one seed"
     );
     let untaken = Mutex::new(seeds);
     let next = || untaken.lock().next();

@@ -90,7 +90,7 @@ fn check_found(bounds: &Bounds, flaw: Flaw, wanted: Invariant) {
     let counterexample = findings.counterexample.expect("the flaw is found");
     assert_eq!(counterexample.invariant, wanted, "{counterexample}");
     let shown = counterexample.to_string();
-    assert!(shown.contains("n1 hears of no leader for too long"), "{shown}");
+    assert!(shown.contains("n1 reaches its election timeout"), "{shown}");
     assert!(
         shown.contains("n1@0 -> n2 RequestPreVote term=1 last=0@0"),
         "{shown}"

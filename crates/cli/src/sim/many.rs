@@ -59,7 +59,7 @@ impl Totals {
     /// The progress of the runs, in one line.
     fn progress(&self, took: Duration) -> String {
         format!(
-            "{:.0} s of virtual time, {:.0} events/s, {} faults, {} marks",
+            "{:.0} s simulated, {:.0} events/s, {} faults injected, {} coverage points reached",
             self.virtual_time.as_secs_f64(),
             self.events as f64 / took.as_secs_f64(),
             self.faults(),
@@ -77,8 +77,14 @@ impl Totals {
             .map(|(fault, count)| format!("{fault} {count}"));
         let marks = self.marks().map(|(mark, count)| format!("{mark} {count}"));
         format!(
-            "{} {noun} from {first}: nothing wrong. {simulated:.0} s of virtual time ({:.0} a second), {} events \
-             ({:.0} a second), {} operations answered, {} faults, in {seconds:.1} s\nfaults: {}\nmarks: {}\n",
+            "no invariant violations in {} {noun} starting at seed {first}\n\
+             simulated time: {simulated:.0} s ({:.0}x real time)\n\
+             events: {} ({:.0}/s)\n\
+             completed client operations: {}\n\
+             injected faults: {}\n\
+             elapsed time: {seconds:.1} s\n\
+             faults by type: {}\n\
+             coverage point hits: {}\n",
             self.seeds,
             simulated / seconds,
             self.events,
@@ -113,7 +119,8 @@ impl Totals {
 pub(super) fn run(first: u64, count: u64, shape: &RunFlags, format: Output) -> anyhow::Result<()> {
     ensure!(
         first.checked_add(count - 1).is_some(),
-        "--seed {first} is too large for {count} seeds: the last seed can be {} at most",
+        "--seed {first} is too large for {count} seeds: the last seed must not exceed {}; lower --seed or \
+         --seeds",
         u64::MAX,
     );
     let started = Instant::now();
@@ -148,7 +155,7 @@ fn failed(failure: &Failure, format: Output) -> anyhow::Error {
     }
     let shrink = replay.replacen("replay", "shrink", 1);
     anyhow!(
-        "{}; replay it: {replay} --trace; make it small: {shrink}",
+        "{}; to reproduce the failure, run `{replay} --trace`; to minimize it, run `{shrink}`",
         describe(failure)
     )
 }
@@ -210,7 +217,7 @@ impl Progress {
                 // If standard error is gone, the progress is lost, and nothing else.
                 let _ = writeln!(
                     io::stderr(),
-                    "{} of {seeds} seeds, {}",
+                    "completed {} of {seeds} seeds: {}",
                     totals.seeds,
                     totals.progress(elapsed)
                 );

@@ -28,44 +28,45 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Run many seeds; stop at the first that fails
+    /// Run one simulation per seed, stopping at the first invariant violation
     #[command(after_help = "Example:\n  quorate sim run --seeds 1000 --seed 1 --nodes 5")]
     Run {
         /// Number of seeds to run
         #[arg(long, value_name = "N", default_value = "100", value_parser = positive)]
         seeds: NonZeroU64,
-        /// The first seed
+        /// First seed to run; later runs use consecutive seeds
         #[arg(long, value_name = "S", default_value_t = 1)]
         seed: u64,
-        /// Format of the result
+        /// Output format
         #[arg(long, value_enum, default_value_t = Output::Text)]
         output: Output,
         #[command(flatten)]
         shape: RunFlags,
     },
-    /// Run one seed again, or a URL of the laboratory
+    /// Reproduce a simulation from its seed or from a `quorate lab` URL
     #[command(after_help = "Example:\n  quorate sim replay 4711 --trace")]
     Replay {
-        /// The seed to run, or a URL of `quorate lab` in quotes
+        /// Seed to replay, or a quoted URL from `quorate lab`
         seed: Replayed,
-        /// Print every event
+        /// Print every simulated event
         #[arg(long)]
         trace: bool,
         #[command(flatten)]
         shape: RunFlags,
     },
-    /// Reduce a seed that fails to the smallest run that still fails
+    /// Minimize a failing simulation to the smallest run that still reproduces the failure
     #[command(after_help = "Example:\n  quorate sim shrink 4711 --profile swarm")]
     Shrink {
-        /// The seed that fails
+        /// Seed of the failing simulation
         seed: u64,
-        /// Maximum number of runs to try
+        /// Maximum number of simulations to run while minimizing the failure
         #[arg(long, value_name = "N", default_value_t = MOST_RUNS)]
         runs: u64,
         #[command(flatten)]
         shape: RunFlags,
     },
-    /// Print the command that tests the simulator with deliberate bugs; it needs the sources
+    /// Print the command for mutation testing, which checks that the simulator detects injected bugs (requires a
+    /// source checkout)
     #[command(after_help = "Example:\n  quorate sim mutants --only M17 --seeds 200")]
     Mutants(mutants::Options),
 }
@@ -73,9 +74,9 @@ enum Action {
 /// The format of the result.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable text
     Text,
-    /// One object, for programs.
+    /// A single JSON object
     Json,
 }
 
@@ -138,28 +139,34 @@ fn shrink_one(seed: u64, runs: u64, shape: &RunFlags) -> anyhow::Result<()> {
         // If standard error is gone, the result may still be wanted.
         let _ = writeln!(
             io::stderr(),
-            "{runs} runs: {} incidents, {}",
+            "smallest failing run so far (attempts: {runs}, injected faults: {}): {}",
             failure.incidents.len(),
             failure.replay
         );
     };
     let Some(smallest) = shape.scenario(seed).shrink(seed, &simulation, runs, &mut show) else {
-        bail!("seed {seed} does not fail with these flags");
+        bail!(
+            "nothing to shrink: seed {seed} does not fail with these flags; pass the same flags as in the \
+             failing run"
+        );
     };
     let failure = smallest.failure;
     output::print(&format!(
-        "{failure}\n{} runs; {} incidents are left\n",
+        "{failure}\nfinished shrinking (attempts: {}, remaining injected faults: {})\n",
         smallest.runs,
         failure.incidents.len()
     ))
 }
 
 fn describe(failure: &Failure) -> String {
-    let (seed, time, detail) = (failure.seed, failure.time, &failure.detail);
-    match failure.rule() {
-        Some(_) => format!("seed {seed} fails at {time}: {detail}"),
-        None => format!("seed {seed} fails at {time}: {}: {detail}", failure.invariant),
-    }
+    let name = failure.broken();
+    // The detail of a service rule violation starts with the name of the rule.
+    let prefix = format!("{name}: ");
+    let detail = failure.detail.strip_prefix(&prefix).unwrap_or(&failure.detail);
+    format!(
+        "seed {} failed at {}: invariant \"{name}\" violated: {detail}",
+        failure.seed, failure.time
+    )
 }
 
 /// The number of trace lines that are shown of a run that fails, without `--trace`.

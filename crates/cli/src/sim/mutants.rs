@@ -9,16 +9,16 @@ use crate::args::positive;
 /// The arguments of `quorate sim mutants`.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Bugs to look for, such as M17 [default: all]
+    /// Comma-separated IDs of the bugs to inject, such as M17 [default: all]
     #[arg(long, value_name = "M", value_delimiter = ',')]
     only: Vec<String>,
-    /// Maximum number of seeds for each bug
+    /// Maximum number of seeds to run for each injected bug
     #[arg(long, value_name = "N", default_value = "3000", value_parser = positive)]
     seeds: NonZeroU64,
-    /// The first seed
+    /// First seed to run; later runs use consecutive seeds
     #[arg(long, value_name = "S", default_value_t = 1)]
     seed: u64,
-    /// Format of the result
+    /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Options {
 /// Always: there are no bugs to find.
 pub(crate) fn run(_: &Options) -> anyhow::Result<()> {
     anyhow::bail!(
-        "this program has no deliberate bugs to look for; the sources of Quorate have a command that takes the \
-         same options: cargo run -p xtask -- mutants"
+        "this binary does not contain the injected bugs for mutation testing; run `cargo run -p xtask -- \
+         mutants` with the same options in a Quorate source checkout"
     )
 }

@@ -10,26 +10,29 @@ use std::time::Duration;
 /// The flags that change the run of a seed.
 #[derive(Args, Clone)]
 pub(super) struct RunFlags {
-    /// Nodes in the cluster, 1 to 9 [default: each seed draws its own number]
+    /// Number of nodes in the simulated cluster, from 1 to 9 [default: chosen randomly for each seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: Option<u64>,
-    /// Seconds, in virtual time, during which faults happen, 1 to 86400
+    /// Duration of fault injection in simulated seconds, from 1 to 86400
     #[arg(long, value_name = "SECONDS", default_value_t = FAULTS_FOR, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     faults_for: u64,
-    /// Kind of faults: swarm, calm, lite, one-fault, partial, membership, disk, clock, performance, forgetting,
-    /// limping, fetch, keyspace, filling, healing or backup. With all, the seeds take turns with all but the last five
+    /// Fault injection profile. The value "all" rotates through swarm, calm, lite, one-fault, partial, membership,
+    /// disk, clock, performance, forgetting and limping. The profiles fetch, keyspace, filling, healing and backup
+    /// run only when selected by name.
+    /// For descriptions, see `quorate docs simulator profiles`
     #[arg(long, value_name = "P", default_value = "all")]
     profile: Profile,
-    /// Names of faults to leave out, separated by commas
+    /// Comma-separated fault types to disable, such as drop,power-loss
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     without: Vec<Fault>,
-    /// Incidents to keep, as `quorate sim shrink` prints them; or none
+    /// Inject only the faults with these comma-separated IDs, as printed by `quorate sim shrink`, or "none" for an
+    /// empty list
     #[arg(long, value_name = "INCIDENTS")]
     only: Option<Only>,
-    /// Maximum number of clients, and of clients that only read
+    /// Maximum number of simulated clients; the limit applies separately to read-write and read-only clients
     #[arg(long, value_name = "N")]
     clients: Option<u64>,
-    /// Number of operations after which clients begin no new ones
+    /// Stop starting new client operations after this many operations
     #[arg(long, value_name = "N")]
     operations: Option<u64>,
 }

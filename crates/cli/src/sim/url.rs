@@ -22,7 +22,10 @@ impl FromStr for Replayed {
             Ok(seed) => Ok(Self::Seed(seed)),
             Err(_) if text.contains(['#', '=']) => Ok(Self::Url(text.parse()?)),
             Err(error) => {
-                bail!("{error}; give a seed, or a URL of the laboratory with its part after #, in quotes")
+                bail!(
+                    "{error}; expected a numeric seed, or a quoted URL from `quorate lab` including the \
+                     fragment after #"
+                )
             }
         }
     }
@@ -32,7 +35,7 @@ impl FromStr for Replayed {
 pub(super) fn replay(script: &Script, trace: bool, shape: &RunFlags) -> anyhow::Result<()> {
     ensure!(
         shape.is_default(),
-        "a URL decides its whole run: leave out all flags but --trace"
+        "a laboratory URL already specifies all simulation settings; remove every flag except --trace"
     );
     let tracing = if trace { Tracing::Lines } else { Tracing::Hash };
     let (run, refused) = Run::replay(script, Bugs::Absent, tracing)?;
@@ -47,7 +50,11 @@ pub(super) fn replay(script: &Script, trace: bool, shape: &RunFlags) -> anyhow::
     ));
     match run.violations().first() {
         // A closed pipe must not hide that the run failed.
-        Some(violation) => bail!("{} is broken: {}", violation.invariant.name(), violation.detail),
+        Some(violation) => bail!(
+            "safety property \"{}\" violated: {}",
+            violation.invariant.name(),
+            violation.detail
+        ),
         None => printed,
     }
 }

@@ -259,7 +259,10 @@ impl Clients {
             // Revisions must follow real time (H2): a write acknowledged before this one began has a lower index.
             let (id, floor) = (response.id, current.floor);
             Invariant::RevisionOrder.require(id.index > floor, || {
-                format!("a write is acknowledged at {id}, an earlier one was at {floor}")
+                format!(
+                    "a write was acknowledged as entry {id}, but an earlier write had already completed at \
+                     index {floor}"
+                )
             })?;
         }
         self.acknowledged = self.acknowledged.max(response.id.index);
@@ -372,7 +375,10 @@ impl Clients {
     fn close(&mut self, request: RequestId) -> Result<Requester, Violation> {
         let closed = self.requests.remove(&request);
         Invariant::AnsweredOnce.require(closed.is_some(), || {
-            format!("request {} is answered twice, or after its node died", request.0)
+            format!(
+                "request {} received a second response, or a response after its node had stopped",
+                request.0
+            )
         })?;
         Ok(closed.expect("required above").requester)
     }

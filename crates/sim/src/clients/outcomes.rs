@@ -85,7 +85,8 @@ impl Outcomes {
                 let is_told = !command.has_twin && command.term.is_some_and(|term| term < told_in_time);
                 Invariant::OutcomeTold.require(!is_told || *failure != Failure::Unknown, || {
                     format!(
-                        "{after} does not know what became of a command of {:?}, and was told entries of {}",
+                        "node ({after}) reported an unknown outcome for a command from term {:?}, although \
+                         it has committed entries from the later term {}",
                         command.term, self.told
                     )
                 })?;
@@ -96,7 +97,8 @@ impl Outcomes {
             let term = *command.term.get_or_insert(after.term);
             Invariant::OutcomeTold.require(term >= self.told, || {
                 format!(
-                    "{after} has not said what became of a command of {term}, and was told entries of {}",
+                    "node ({after}) has not reported the outcome of a command from term {term}, although it \
+                     has committed entries from the later term {}",
                     self.told
                 )
             })?;

@@ -119,7 +119,7 @@ impl Clients {
             return Ok(self.session_ended(client));
         }
         Err(Invariant::OnceOnly.violation(format!(
-            "client {client} has one command under way, and its session refuses it: {refusal}"
+            "the session of client {client} rejected the client's only in-flight command: {refusal}"
         )))
     }
 

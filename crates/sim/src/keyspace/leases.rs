@@ -42,7 +42,8 @@ impl Member {
             let cost = remaining(self.now) - remaining(self.now + LONG_OUTAGE);
             KeyLeases.require(cost <= MAX_COST_OF_OUTAGE, || {
                 format!(
-                    "{} would count {cost:?} of an outage against the lease {id}",
+                    "{} would deduct {cost:?} from the TTL of lease {id} during an outage, which exceeds \
+                     the limit",
                     self.node
                 )
             })?;
@@ -74,10 +75,13 @@ impl Member {
         for (id, epoch) in self.leases.expired_batch(&self.keyspace, self.now) {
             let deadline = model.deadlines[&epoch];
             KeyLeases.require(self.now >= deadline, || {
-                format!("{node} ends the lease {id}, which lasts until {deadline:?}")
+                format!("{node} expired lease {id} before its deadline {deadline:?}")
             })?;
             KeyLeases.require(self.applied_at >= deadline, || {
-                format!("{node} ends the lease {id}, but has applied nothing since its deadline {deadline:?}")
+                format!(
+                    "{node} expired lease {id} without having applied an entry since the lease deadline \
+                     {deadline:?}"
+                )
             })?;
             proposals.push(Proposal {
                 caller: Caller::Member,

@@ -170,16 +170,26 @@ impl Member {
         let (state, keyspace) = (model.at(index), &self.keyspace);
         let found = (keyspace.revision(), keyspace.compacted());
         let expected = (state.revision, state.compacted);
-        self.same(EqualByRevision, &"revision and compaction", &found, &expected)?;
+        self.same(
+            EqualByRevision,
+            &"current and compacted revisions",
+            &found,
+            &expected,
+        )?;
         let auth = keyspace.auth().status();
         let expected = (state.rights.is_on, state.rights.revision());
         let found = (auth.switch == AuthSwitch::On, auth.revision);
-        self.same(Permissions, &"authentication", &found, &expected)?;
+        self.same(Permissions, &"authentication status", &found, &expected)?;
         let leases = keyspace
             .leases()
             .map(|(id, lease)| (id, (lease.ttl_secs, lease.epoch)));
         self.same(KeyLeases, &"leases", &leases.collect(), &state.leases)?;
-        self.same(KeyLeases, &"deadlines", &self.leases.count(), &state.leases.len())?;
+        self.same(
+            KeyLeases,
+            &"number of lease deadlines",
+            &self.leases.count(),
+            &state.leases.len(),
+        )?;
         if self.is_restored || index.0.is_multiple_of(ENTRIES_PER_CHECK) {
             quorate_kv::invariants::check(&self.keyspace);
         }
@@ -233,7 +243,7 @@ impl Member {
     pub(super) fn check_unreadable(&self, error: &Error) -> Result<(), Violation> {
         RecordsReadable.require(self.peers.has_missed(), || {
             format!(
-                "{} fails to read, and has asked no member in vain: {error}",
+                "a read failed on {} although no attempt to fetch a record from a peer has failed: {error}",
                 self.node
             )
         })
@@ -260,7 +270,7 @@ impl Member {
         let [found, expected] =
             [found, expected].map(|text| text.chars().skip(equal.saturating_sub(80)).collect::<String>());
         format!(
-            "{} after {}, for {what:.200}: has {found:.300} instead of {expected:.300}",
+            "unexpected result on {} at index {} for {what:.200}: got {found:.300}, expected {expected:.300}",
             self.node, self.index
         )
     }

@@ -83,7 +83,7 @@ impl Member {
                 _ if !is_due() => self.reads.push(read),
                 Read::Hash(hashing, expected) => match finish_hash(&self.keyspace.reader(), hashing) {
                     Ok(HashStep::Replaced) => {}
-                    found => self.check_answer(&"a checksum in steps", &found, &Ok(expected))?,
+                    found => self.check_answer(&"incremental hash", &found, &Ok(expected))?,
                 },
                 Read::Response {
                     index,
@@ -92,7 +92,7 @@ impl Member {
                     expected,
                 } => {
                     let found = deferred.complete(response);
-                    self.check_answer(&("the command at", index), &found, &Ok(expected))?;
+                    self.check_answer(&("command at index", index), &found, &Ok(expected))?;
                 }
                 Read::Range(reader, index, range) => {
                     let state = model.at(index);
@@ -130,7 +130,12 @@ impl Member {
         older.retain(|kv| kv.mod_revision < state.compacted);
         let expected = older.len() + model.events(state.compacted, state.revision).len();
         let found = self.keyspace.size().versions;
-        self.same(Invariant::Reclaimed, &"versions", &found, &expected)
+        self.same(
+            Invariant::Reclaimed,
+            &"number of stored key versions",
+            &found,
+            &expected,
+        )
     }
 
     /// Compares every stored version with the model. Returns the hash by which members compare their states.
@@ -150,7 +155,7 @@ impl Member {
         let events =
             history.and_then(|batch| batch.changes.iter().map(|change| change.read_event()).collect());
         let expected = Ok(model.events(from.next(), state.revision).to_vec());
-        self.same(Invariant::EqualByRevision, &"history", &events, &expected)?;
+        self.same(Invariant::EqualByRevision, &"event history", &events, &expected)?;
         Ok(self.keyspace.state_hash())
     }
 }

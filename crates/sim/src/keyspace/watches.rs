@@ -169,13 +169,15 @@ impl WatchClient {
                     let is_true = next < compacted && is_gone;
                     Invariant::WatchResumable.require(is_true, || {
                         format!(
-                            "watcher {id} needs revision {next}, and is canceled for a compaction at {compacted}"
+                            "watcher {id} was incorrectly canceled as compacted (next revision {next}, \
+                             reported compaction revision {compacted})"
                         )
                     })?;
                 }
             }
             WatchOutput::Refused { reason, .. } => {
-                return Err(Invariant::WatchResumable.violation(format!("a watcher is refused: {reason}")));
+                return Err(Invariant::WatchResumable
+                    .violation(format!("a valid watch request was rejected: {reason}")));
             }
         }
         Ok(())
@@ -183,7 +185,8 @@ impl WatchClient {
 
     fn watcher(&mut self, id: WatchId) -> Result<&mut Watcher, Violation> {
         self.watchers.get_mut(&id).ok_or_else(|| {
-            Invariant::WatchOrdered.violation(format!("watcher {id} gets a response after its end"))
+            Invariant::WatchOrdered
+                .violation(format!("watcher {id} received a response after it was canceled"))
         })
     }
 }
@@ -215,7 +218,10 @@ impl Watcher {
         let is_alone = revisions().all(|revision| revision == header);
         Invariant::WatchAtomic.require(!is_live || is_alone, || {
             let revisions = Vec::from_iter(revisions());
-            format!("a live response at revision {header} has events of {revisions:?}")
+            format!(
+                "a watch response for new revision {header} must contain only that revision, but contains \
+                 events from revisions {revisions:?}"
+            )
         })
     }
 
@@ -262,7 +268,10 @@ impl Watcher {
 
     fn check_progress(&mut self, model: &Model, revision: Revision) -> Result<(), Violation> {
         Invariant::WatchOrdered.require(revision.next() >= self.next(), || {
-            format!("progress goes back to {revision} for {:?}", self.spec)
+            format!(
+                "a progress notification moved backward to revision {revision} for watch {:?}",
+                self.spec
+            )
         })?;
         self.check_has_all(model, revision, Invariant::WatchBookmarkable)?;
         self.spec.start = WatchStart::At(revision.next());
@@ -273,7 +282,8 @@ impl Watcher {
         self.owed(model, through).next().map_or(Ok(()), |event| {
             let (key, revision) = (event.key(), event.revision());
             let detail = format!(
-                "at revision {through}, {key:?} of {revision} has not come for {:?}",
+                "a watch reached revision {through} without receiving the event for key {key:?} at revision \
+                 {revision}: {:?}",
                 self.spec
             );
             Err(Violation { invariant, detail })

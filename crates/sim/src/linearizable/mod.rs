@@ -318,12 +318,21 @@ impl fmt::Display for NotLinearizable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoOrder { key, stuck } => {
-                write!(f, "no order explains key {}; where it is stuck:", key.0)?;
+                write!(
+                    f,
+                    "the history of key {} is not linearizable; the checker could not order these \
+                     operations:",
+                    key.0
+                )?;
                 stuck
                     .iter()
                     .try_for_each(|operation| write!(f, "\n  {operation}"))
             }
-            Self::TooHard { key } => write!(f, "key {} has too much concurrency to be judged", key.0),
+            Self::TooHard { key } => write!(
+                f,
+                "cannot check key {} for linearizability: too many concurrent operations",
+                key.0
+            ),
         }
     }
 }

@@ -113,7 +113,7 @@ fn keys_are_checked_apart_and_the_failure_names_the_key() {
     history.answer(bad, Answer::Found(Some(Value(1))));
     let error = check(&history).unwrap_err();
     assert!(error.to_string().contains("key 2"), "{error}");
-    assert!(error.to_string().contains("found 1"), "{error}");
+    assert!(error.to_string().contains("returned 1"), "{error}");
 }
 
 #[test]

@@ -18,7 +18,7 @@ impl Liveness {
         let must_hand_over =
             conditions.of(leader) == Condition::DiskFull && conditions.reaches_healthy_majority(leader);
         ServiceRule::FullLeaderHandsOver.require(!must_hand_over || seen.now <= deadline, || {
-            format!("{leader} still leads, and {self}")
+            format!("leader {leader} has a full disk but did not transfer leadership in time; {self}")
         })?;
 
         let can_store =
@@ -26,7 +26,7 @@ impl Liveness {
         let has_quorum = conditions.nodes.keys().filter(can_store).count() > conditions.nodes.len() / 2;
         let has_written = self.members.values().any(|service| service.written > deadline);
         ServiceRule::ReserveIsKept.require(has_quorum || !has_written, || {
-            format!("a write was accepted although no quorum has disk space, and {self}")
+            format!("a write was accepted although fewer than a quorum of nodes have free disk space; {self}")
         })
     }
 }

@@ -121,8 +121,8 @@ impl Liveness {
             let Service { written, read, .. } = service;
             rule.require(seen.now.since(since.max(service.served())) <= limit, || {
                 format!(
-                    "{node} has not served for {limit:?}: its last answers are to a write of {written} and a read of \
-                     {read}, and {self}"
+                    "{node} has not served writes or has not served reads for {limit:?} (last completed \
+                     write sent at {written}, last completed read sent at {read}); {self}"
                 )
             })?;
         }
@@ -153,7 +153,10 @@ impl Liveness {
         let is_outranked = seen.priorities.get(&node) < seen.priorities.values().max();
         let is_safe = is_healthy && !is_outranked && seen.conditions.reaches_healthy_majority(node);
         ServiceRule::StableLeader.require(!is_safe || seen.now.since(since) < SETTLED, || {
-            format!("{node} no longer leads term {term}, and {self}")
+            format!(
+                "{node} lost leadership in term {term} although it was healthy and connected to a healthy \
+                 quorum; {self}"
+            )
         })
     }
 
@@ -166,12 +169,12 @@ impl Liveness {
 
 impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "since {} the conditions are:", self.changed)?;
+        write!(f, "simulated conditions since {}:", self.changed)?;
         for (node, (_, condition)) in &self.conditions.nodes {
             write!(f, " {node}={condition:?}")?;
         }
         for (from, to) in &self.conditions.cuts {
-            write!(f, " cut={from}->{to}")?;
+            write!(f, " partitioned={from}->{to}")?;
         }
         if let Some(bandwidth) = self.conditions.bandwidth {
             write!(f, " bandwidth={bandwidth}")?;

@@ -38,8 +38,12 @@ impl Liveness {
         let service = self.members.entry(node).or_default();
         service.verdicts.add(now, verdict);
         let (written, Run { well, serving, .. }) = (service.written, service.verdicts);
-        let shown =
-            || format!("{node} says \"{verdict}\", its last answer is to a write of {written}, and {self}");
+        let shown = || {
+            format!(
+                "{node} incorrectly reported health status \"{verdict}\" (last completed write sent at \
+                 {written}); {self}"
+            )
+        };
         // One trouble after another may each be too short to be named, but never allows "well".
         let claims = well
             .into_iter()
@@ -54,7 +58,10 @@ impl Liveness {
                 .keys()
                 .find(|other| !self.is_named(**other, verdict));
             ServiceRule::TroubleNamed.require(unnamed.is_none(), || {
-                format!("{unnamed:?} is not named: {}", shown())
+                format!(
+                    "no health finding reports the fault on node {unnamed:?}: {}",
+                    shown()
+                )
             })?;
         }
         let is_due = self.conditions.are_sound() && unchanged >= WELL_WITHIN;

@@ -39,7 +39,7 @@ pub(super) fn check_promise(
         Promise::Match(index) => {
             let durable = sender.durable.len() as u64;
             Invariant::DurablePromise.require(index.0 <= durable, || {
-                format!("{from} acknowledges {index}, its disk ends at {durable}")
+                format!("{from} acknowledged index {index}, but its durable log ends at index {durable}")
             })?;
             // An acknowledgment from an earlier term refers to the log as it was then.
             let up_to = usize::try_from(index.0).expect("a handful of entries");
@@ -48,20 +48,27 @@ pub(super) fn check_promise(
             let is_kept = !is_current || written.eq(sender.durable.iter().take(up_to));
             Invariant::DurablePromise.require(is_kept, || {
                 let (log, durable) = (&sender.log, &sender.durable);
-                format!("{from} acknowledges {index} of {log:?}, its disk holds {durable:?}")
+                format!(
+                    "{from} acknowledged index {index} of log {log:?}, but its durable log is {durable:?}"
+                )
             })
         }
         Promise::Vote => {
             let state = sender.durable_state;
             let keeps = state.term > term || (state.term == term && state.vote == Some(to));
             Invariant::DurablePromise.require(keeps, || {
-                format!("{from} votes for {to} in term {term}, its disk holds {state:?}")
+                format!(
+                    "{from} sent a vote for {to} in term {term} before persisting it; durable state: \
+                     {state:?}"
+                )
             })?;
             let mut others = others
                 .filter(|other| other.promise == Promise::Vote && other.from == from && other.term == term);
             let contrary = others.find(|other| other.to != to);
             Invariant::Monotone.require(contrary.is_none(), || {
-                format!("{from} votes for {to} in term {term}, and voted: {contrary:?}")
+                format!(
+                    "{from} voted for {to} in term {term} after voting for another candidate: {contrary:?}"
+                )
             })
         }
     }
@@ -79,7 +86,10 @@ fn check_leader(node: &Facts, past: &mut CommittedHistory) -> Result<(), Violati
         return Ok(());
     };
     Invariant::ElectionSafety.require(*leader == node.id, || {
-        format!("{leader} and {} both lead term {}", node.id, node.term)
+        format!(
+            "{leader} and {} were both elected leader in term {}",
+            node.id, node.term
+        )
     })
 }
 
@@ -91,7 +101,8 @@ fn check_logs(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
         let up_to = agree.map_or(0, |place| place + 1);
         Invariant::LogMatching.require(node.log[..up_to] == other.log[..up_to], || {
             format!(
-                "{} holds {:?}, {} holds {:?}",
+                "two logs differ at or before an entry with the same index and term: {} has {:?}, {} has \
+                 {:?}",
                 node.id, node.log, other.id, other.log
             )
         })?;
@@ -111,7 +122,8 @@ fn check_matches(all: &[&Facts], leader: &Facts) -> Result<(), Violation> {
         let (ours, theirs) = (held(&leader.log, *index), held(&follower.log, *index));
         Invariant::MatchIsDurable.require(ours == theirs, || {
             format!(
-                "{} takes {peer} to have {ours:?}, which has {theirs:?} there",
+                "leader {} counts entry {ours:?} as replicated on {peer}, but {peer} has {theirs:?} at that \
+                 index",
                 leader.id
             )
         })?;
@@ -137,7 +149,7 @@ fn check_commit(all: &[&Facts], node: &Facts, past: &mut CommittedHistory) -> Re
         let held = held(&node.log, committed.index);
         Invariant::StateMachineSafety.require(held == Some(*committed), || {
             format!(
-                "{} commits {held:?} as {}, committed is {committed}",
+                "{} committed entry {held:?} at index {}, but entry {committed} was already committed there",
                 node.id, committed.index
             )
         })?;
@@ -150,7 +162,8 @@ fn check_first_commit(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
     let is_own = node.role == RoleKind::Leader && id.is_some_and(|id| id.term == node.term);
     Invariant::OwnTermCommit.require(is_own, || {
         format!(
-            "{} commits {id:?} first, {:?} in term {}",
+            "{} was the first node to commit entry {id:?}, but is not the leader of that entry's term (role \
+             {:?}, term {})",
             node.id, node.role, node.term
         )
     })?;
@@ -160,7 +173,7 @@ fn check_first_commit(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
     let count = holders.count();
     Invariant::DurableOnQuorum.require(2 * count > all.len(), || {
         format!(
-            "{} commits {id:?}, which is on {count} of {} disks",
+            "{} committed entry {id:?}, which is durable on only {count} of {} nodes",
             node.id,
             all.len()
         )
@@ -177,7 +190,8 @@ fn check_completeness(leader: &Facts, past: &CommittedHistory) -> Result<(), Vio
         let held = held(&leader.log, committed.index);
         Invariant::LeaderCompleteness.require(held == Some(*committed), || {
             format!(
-                "{} leads term {} without committed {committed}: {held:?}",
+                "{} is leader in term {} but is missing committed entry {committed}; its log has {held:?} \
+                 at that index",
                 leader.id, leader.term
             )
         })?;

@@ -346,15 +346,15 @@ impl fmt::Display for NodeEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Deliver(envelope) => write!(f, "receives {envelope}"),
-            Self::Lose(envelope) => write!(f, "never receives {envelope}"),
-            Self::Timeout => write!(f, "hears of no leader for too long"),
-            Self::Heartbeat => write!(f, "ticks"),
-            Self::Propose(number) => write!(f, "is asked for command {number}"),
-            Self::Persist => write!(f, "ends a sync"),
-            Self::Crash(0) => write!(f, "dies, loses what it was writing, and starts again"),
+            Self::Lose(envelope) => write!(f, "does not receive the dropped message {envelope}"),
+            Self::Timeout => write!(f, "reaches its election timeout"),
+            Self::Heartbeat => write!(f, "reaches its heartbeat interval"),
+            Self::Propose(number) => write!(f, "receives a proposal for command {number}"),
+            Self::Persist => write!(f, "completes a disk sync"),
+            Self::Crash(0) => write!(f, "crashes and restarts, losing all pending writes"),
             Self::Crash(kept) => write!(
                 f,
-                "dies when {kept} of its unfinished writes reached the disk, and starts again"
+                "crashes and restarts after {kept} of its pending writes reached the disk"
             ),
         }
     }

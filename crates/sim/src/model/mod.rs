@@ -229,7 +229,8 @@ impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} nodes, {} terms, {} timeouts, {} heartbeats, {} proposals, {} crashes, {} losses, {} repeats, {}",
+            "{} nodes, {} terms, {} election timeouts, {} heartbeats, {} proposals, {} crashes, {} dropped \
+             messages, {} duplicated messages, {}",
             self.nodes,
             self.terms,
             self.timeouts,
@@ -239,8 +240,8 @@ impl fmt::Display for Bounds {
             self.losses,
             self.repeats,
             match self.order {
-                Order::Streams => "in streams",
-                Order::Any => "in any order",
+                Order::Streams => "in-order delivery",
+                Order::Any => "unordered delivery",
             }
         )
     }
@@ -249,12 +250,13 @@ impl fmt::Display for Bounds {
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let how_far = match self.coverage {
-            Coverage::Whole => "all of them",
-            Coverage::Part => "not all",
+            Coverage::Whole => "exhaustive search",
+            Coverage::Part => "incomplete search",
         };
         write!(
             f,
-            "{} states ({how_far}), {} transitions, depth {}; {} states of a node, {} messages, commit index up to {}",
+            "{} states ({how_far}), {} transitions, depth {}; {} distinct node states, {} messages, highest \
+             commit index {}",
             self.states, self.transitions, self.depth, self.machines, self.messages, self.committed
         )
     }

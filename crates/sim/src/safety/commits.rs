@@ -30,7 +30,10 @@ impl Safety {
         let committed = self.committed_at(id.index);
         let is_committed = committed.is_some_and(|committed| committed.id == id);
         Invariant::QuorumLog.require(is_committed, || {
-            format!("{id} is acknowledged, committed is {committed:?}")
+            format!(
+                "entry {id} was acknowledged to a client, but the committed entry at that index is \
+                 {committed:?}"
+            )
         })?;
         // Later members were committed by a quorum of their own, whose logs hold everything before.
         let later = self.committed_configuration(self.commit_index());
@@ -40,7 +43,8 @@ impl Safety {
         let lacking = counted.find(|members| !self.is_on_disks(id, members));
         Invariant::QuorumLog.require(lacking.is_none(), || {
             format!(
-                "{id} is acknowledged, and on the disks of {:?} only, no quorum of {lacking:?}",
+                "entry {id} was acknowledged to a client, but is durable only on {:?}, which is not a \
+                 quorum of {lacking:?}",
                 self.holders(id)
             )
         })
@@ -51,7 +55,7 @@ impl Safety {
         let watched = self.watched(node);
         let before = std::mem::replace(&mut watched.commit, index);
         Invariant::Monotone.require(before <= index, || {
-            format!("{node} goes back from commit index {before} to {index}")
+            format!("the commit index of {node} decreased from {before} to {index}")
         })?;
         if index > self.commit_index() {
             self.committed_first(node, before, index)?;
@@ -59,7 +63,10 @@ impl Safety {
         let written = &self.nodes[&node].written;
         let committed = self.committed_id(index);
         Invariant::StateMachineSafety.require(committed.is_none_or(|id| written.holds(id)), || {
-            format!("{node} commits up to {index}, which is {committed:?}, and holds {written:?}")
+            format!(
+                "{node} advanced its commit index to {index}, but its log does not contain committed entry \
+                 {committed:?}; log: {written:?}"
+            )
         })
     }
 
@@ -68,7 +75,10 @@ impl Safety {
         let watched = &self.nodes[&node];
         let (term, leads) = (watched.written.term_at(index), watched.leads);
         Invariant::OwnTermCommit.require(leads.is_some() && leads == term, || {
-            format!("{node} commits {index} of term {term:?} first, and leads {leads:?}")
+            format!(
+                "{node} was the first node to commit index {index}, but is not the leader of that entry's \
+                 term (entry term {term:?}, leader term {leads:?})"
+            )
         })?;
         let by = term.expect("a leader's term, as checked above");
         let id = EntryId::new(index, by);
@@ -102,7 +112,8 @@ impl Safety {
             .find(|members| self.is_on_disks(id, members));
         Invariant::DurableOnQuorum.require(counted_by.is_some(), || {
             format!(
-                "{node} commits {id}, which is on the disks of {:?}, members {before}, then {now}",
+                "{node} committed entry {id}, which is durable only on {:?} and not on a quorum \
+                 (configuration before the step: {before}; after the step: {now})",
                 self.holders(id)
             )
         })?;
@@ -115,7 +126,8 @@ impl Safety {
         let has_data = holders.any(|node| is_voter(node) && !self.witnesses.contains(&node));
         Invariant::DurableOnQuorum.require(has_data, || {
             format!(
-                "{node} commits {id}, of which only witnesses among {counted_by} have anything: {:?}",
+                "{node} committed entry {id}, but the only voters that persisted it are witnesses, which \
+                 store no data (configuration: {counted_by}; persisted on: {:?})",
                 self.holders(id)
             )
         })?;
@@ -128,7 +140,7 @@ impl Safety {
             let lacks = watched.leads.is_some_and(|term| term > id.term) && !watched.written.holds(id);
             Invariant::LeaderCompleteness.require(!lacks, || {
                 format!(
-                    "{id} is committed, and {node} leads {:?} without it",
+                    "{node} is leader in term {:?} but is missing committed entry {id}",
                     watched.leads
                 )
             })?;

@@ -13,7 +13,11 @@ impl Safety {
     pub(crate) fn seen(&self, view: &View) -> Result<(), Violation> {
         let written = self.nodes[&view.id].written.hard_state();
         let agrees = written.term == view.term && written.vote == view.vote;
-        Invariant::Monotone.require(agrees, || format!("{view} has written {written:?}"))?;
+        Invariant::Monotone.require(agrees, || {
+            format!(
+                "the term or vote of node ({view}) differs from the state written to its log: {written:?}"
+            )
+        })?;
         self.check_promises()
     }
 
@@ -21,7 +25,7 @@ impl Safety {
     pub(super) fn elected(&mut self, node: NodeId, term: Term, log: OwnLog) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(node);
         Invariant::ElectionSafety.require(leader == node, || {
-            format!("{leader} and {node} both lead term {term}")
+            format!("{leader} and {node} were both elected leader in term {term}")
         })?;
         self.watched(node).leads = Some(term);
         if log == OwnLog::Kept {
@@ -59,7 +63,7 @@ impl Safety {
         let term = terms.into_iter().max().unwrap_or_default();
         Invariant::TermsByCampaign.require(term <= self.campaigned, || {
             format!(
-                "{node} is in term {term}, nobody has stood in a term after {}",
+                "{node} is in term {term}, but no node has started an election after term {}",
                 self.campaigned
             )
         })
@@ -71,7 +75,9 @@ impl Safety {
         let last = self.last_committed_before(term);
         let log = &self.nodes[&node].written;
         Invariant::LeaderCompleteness.require(last.is_none_or(|id| log.holds(id)), || {
-            format!("{node} leads term {term} without committed {last:?}: {log:?}")
+            format!(
+                "{node} became leader in term {term} but is missing committed entry {last:?}; log: {log:?}"
+            )
         })
     }
 
@@ -89,7 +95,8 @@ impl Safety {
         Invariant::VotersOnly.require(is_quorum(members, votes), || {
             let voters = members.members().into_iter().filter(|voter| votes(*voter));
             format!(
-                "{node} leads term {term} by the votes of {:?}, members by entry {index}: {members}",
+                "{node} became leader in term {term} without a quorum of votes (votes: {:?}; configuration \
+                 at index {index}: {members})",
                 voters.collect::<Vec<_>>()
             )
         })
@@ -100,11 +107,13 @@ impl Safety {
         let (node, term, to) = (envelope.from, envelope.term, envelope.to);
         let first = *self.votes.entry((node, term)).or_insert(to);
         Invariant::Monotone.require(first == to, || {
-            format!("{node} votes for {first} and for {to} in term {term}")
+            format!("{node} voted for both {first} and {to} in term {term}")
         })?;
         let durable = self.nodes[&node].durable.hard_state();
         Invariant::DurablePromise.require(keeps_vote(durable, term, to), || {
-            format!("{node} votes for {to} in term {term}, its disk holds {durable:?}")
+            format!(
+                "{node} sent a vote for {to} in term {term} before persisting it; durable state: {durable:?}"
+            )
         })
     }
 
@@ -126,7 +135,10 @@ impl Safety {
             RoleChange::Follower | RoleChange::Leader(_) | RoleChange::SteppedDown(_) => None,
         };
         Invariant::StateTransitions.require(is_possible, || {
-            format!("{node} {event}, while it stands for {stands:?} and leads {leads:?}")
+            format!(
+                "invalid role transition \"{event}\" on {node} (candidate in term {stands:?}, leader in \
+                 term {leads:?})"
+            )
         })
     }
 }

@@ -89,7 +89,11 @@ impl Safety {
         let binds = |(to, ends): Promised| to != Some(candidate) && ends > leases.now + ROUNDING && !is_free;
         let broken = leases.bound.filter(|promised| binds(*promised));
         Invariant::PromiseKept.require(broken.is_none(), || {
-            format!("{node} {event} at {}, and has promised {broken:?}", leases.now)
+            format!(
+                "{node} took part in an election (\"{event}\") at {} while still bound by a leader lease \
+                 (leader and expiry: {broken:?})",
+                leases.now
+            )
         })
     }
 
@@ -108,14 +112,18 @@ impl Safety {
             };
             Invariant::LeaseIsPromised.require(!is_quorum(members, is_free), || {
                 format!(
-                    "{holder} serves reads by a lease until {until}; promised is {:?}",
+                    "{holder} holds a leader lease until {until}, but a quorum could elect another leader \
+                     before then; lease grants by node: {:?}",
                     self.leases.promised
                 )
             })?;
             let called = self.leases.called.get(holder);
             let has_called = called.is_some() && called.copied() == watched.leads;
             Invariant::LeaseIsPromised.require(!has_called, || {
-                format!("{holder} serves reads by a lease and has told a successor to campaign")
+                format!(
+                    "{holder} still holds its leader lease after asking a leadership transfer target to \
+                     start an election"
+                )
             })?;
         }
         Ok(())
@@ -132,7 +140,8 @@ impl Safety {
             let known = self.nodes[holder].commit;
             Invariant::LeaseExcludes.require(index <= known, || {
                 format!(
-                    "{node} commits {index}, and {holder} serves reads at {known} by a lease until {until}"
+                    "{node} committed index {index} while {holder} can serve stale reads at index {known} \
+                     under a leader lease that lasts until {until}"
                 )
             })?;
         }

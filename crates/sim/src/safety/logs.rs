@@ -43,12 +43,15 @@ impl Safety {
         };
         let before = self.nodes[&node].written.hard_state();
         Invariant::Monotone.require(before.term <= after.term, || {
-            format!("{node} goes back from term {} to {}", before.term, after.term)
+            format!(
+                "the term of {node} decreased from {} to {}",
+                before.term, after.term
+            )
         })?;
         let keeps = before.term < after.term || before.vote.is_none() || before.vote == after.vote;
         Invariant::Monotone.require(keeps, || {
             format!(
-                "{node} changes its vote in term {} from {:?} to {:?}",
+                "{node} changed its vote in term {} from {:?} to {:?}",
                 after.term, before.vote, after.vote
             )
         })
@@ -61,7 +64,8 @@ impl Safety {
         let last = self.nodes[&node].written.last();
         Invariant::LeaderAppendOnly.require(first.id.index > last.index, || {
             format!(
-                "{node} leads term {term} and replaces {last} from {} on",
+                "{node} overwrote its own log while leader in term {term}: the log ended at entry {last}, \
+                 but the write starts at entry {}",
                 first.id
             )
         })
@@ -74,7 +78,8 @@ impl Safety {
             let committed = self.committed_id(meta.id.index);
             Invariant::PermittedLogChanges.require(committed == Some(meta.id), || {
                 format!(
-                    "{node} replaces its log by snapshot {}, committed is {committed:?}",
+                    "{node} replaced its log with snapshot {}, but the committed entry at that index is \
+                     {committed:?}",
                     meta.id
                 )
             })?;
@@ -82,13 +87,15 @@ impl Safety {
             let is_of_then = members.is_some_and(|(_, members)| *members == meta.configuration);
             Invariant::ConfigurationOfLog.require(is_of_then, || {
                 format!(
-                    "{node} takes snapshot {} of {}, committed was {members:?}",
+                    "{node} installed snapshot {} with configuration {}, but the committed configuration at \
+                     that index is {members:?}",
                     meta.id, meta.configuration
                 )
             })?;
             return Invariant::PermittedLogChanges.require(meta.id.index > log.base().index, || {
                 format!(
-                    "{node} goes back from base {} to snapshot {}",
+                    "{node} had already compacted its log up to entry {}, but installed snapshot {}, which \
+                     is not newer",
                     log.base(),
                     meta.id
                 )
@@ -102,7 +109,10 @@ impl Safety {
             .committed_id(index)
             .is_some_and(|id| log.term_at(index) == Some(id.term));
         Invariant::PermittedLogChanges.require(!loses, || {
-            format!("{node} replaces committed entry {index} by {}", first.id)
+            format!(
+                "{node} overwrote the committed entry at index {index} with entry {}",
+                first.id
+            )
         })
     }
 
@@ -119,7 +129,10 @@ impl Safety {
             let is_bare = is_stripped(entry) && self.witnesses.contains(&node);
             let is_same = known == found || (is_bare && known.0 == found.0);
             Invariant::LogMatching.require(is_same && prev.is_some(), || {
-                format!("{node} writes {id} after term {prev:?}: {found:?}, another wrote {known:?}")
+                format!(
+                    "entry {id}, written by {node} after an entry from term {prev:?}, conflicts with an \
+                     earlier copy (preceding term and payload hash: got {found:?}, expected {known:?})"
+                )
             })?;
             if let Payload::Configuration(configuration) = &entry.payload {
                 self.configurations
@@ -146,7 +159,8 @@ impl Safety {
         let expected: Vec<_> = expected.collect();
         Invariant::ConfigurationOfLog.require(expected == stored.configurations, || {
             format!(
-                "{node} finds the configurations {:?} after snapshot {snapshot}, its log has {expected:?}",
+                "{node} recovered the configurations {:?} after snapshot {snapshot}, but its log contains \
+                 {expected:?}",
                 stored.configurations
             )
         })?;
@@ -154,7 +168,12 @@ impl Safety {
         let in_snapshot = &stored.snapshot.configuration;
         Invariant::ConfigurationOfLog.require(
             in_snapshot.is_unknown() || before.is_none_or(|(_, members)| members == in_snapshot),
-            || format!("{node} finds snapshot {snapshot} of {in_snapshot}, committed was {before:?}"),
+            || {
+                format!(
+                    "{node} recovered snapshot {snapshot} with configuration {in_snapshot}, but the \
+                     committed configuration at that index is {before:?}"
+                )
+            },
         )
     }
 }

@@ -23,20 +23,22 @@ impl Safety {
         let watched = &self.nodes[&node];
         Invariant::DurablePromise.require(watched.has_on_disk(status.durable_index), || {
             format!(
-                "{node} takes {} for durable, its disk holds {:?}",
+                "{node} reports index {} as durable, but its durable log is {:?}",
                 status.durable_index, watched.durable
             )
         })?;
         let (index, members) = watched.members.latest();
         Invariant::ConfigurationOfLog.require(status.configuration == *members, || {
             format!(
-                "{node} goes by {}, its log says {members} at {index}",
+                "{node} uses configuration {}, but the latest configuration in its log is {members} at \
+                 index {index}",
                 status.configuration
             )
         })?;
         Invariant::StateTransitions.require(watched.leads == leads(status), || {
             format!(
-                "{node} is {:?} in term {}, it was seen to lead {:?}",
+                "{node} reports role {:?} in term {}, which contradicts the events that it emitted (leader \
+                 in term {:?})",
                 status.role, status.term, watched.leads
             )
         })?;
@@ -60,7 +62,8 @@ impl Safety {
             && load.pending_reads <= limits.max_pending_reads;
         Invariant::Bounded.require(within, || {
             format!(
-                "{} holds {load:?} with {unevictable} bytes that may not be on its disk, its limits are {limits:?}",
+                "{} exceeded its memory limits (usage: {load:?}; bytes that may not be durable yet: \
+                 {unevictable}; limits: {limits:?})",
                 status.id
             )
         })
@@ -81,7 +84,8 @@ impl Safety {
                 && !self.is_settled(leader, index);
             Invariant::MatchIsDurable.require(is_on_disk || has_moved_on, || {
                 format!(
-                    "{} leads term {} and counts {peer} up to {index}, whose disk holds {:?}",
+                    "leader {} in term {} has match index {index} for {peer}, but that follower's durable \
+                     log is {:?}",
                     status.id,
                     status.term,
                     follower.map(|follower| &follower.durable)
@@ -108,7 +112,8 @@ impl Safety {
             });
             Invariant::MonotonicMatch.require(shrunk.is_none(), || {
                 format!(
-                    "{node} leads term {term} and counts {shrunk:?} after {:?}",
+                    "a follower's match index on leader {node} decreased in term {term}: now {shrunk:?}, \
+                     previously {:?}",
                     earlier.indexes
                 )
             })?;

@@ -13,17 +13,17 @@ impl Safety {
         let id = entry.id;
         let committed = self.committed_id(id.index);
         Invariant::StateMachineSafety.require(committed == Some(id), || {
-            format!("{node} applies {id}, committed is {committed:?}")
+            format!("{node} applied entry {id}, but the committed entry at that index is {committed:?}")
         })?;
         let known = self.entries.get(&place_of(id)).map(|(_, digest)| *digest);
         Invariant::StateMachineSafety.require(
             known == Some(digest_of(entry)) || (is_stripped(entry) && self.witnesses.contains(&node)),
-            || format!("{node} applies another {id} than was written"),
+            || format!("{node} applied entry {id} with a different payload than was written to the log"),
         )?;
         let watched = self.watched(node);
         let applied = watched.applied;
         Invariant::Monotone.require(id.index == applied.next(), || {
-            format!("{node} applies {id} after {applied}")
+            format!("{node} applied entry {id} out of order; its applied index was {applied}")
         })?;
         watched.applied = id.index;
         Ok(())
@@ -33,12 +33,12 @@ impl Safety {
     pub(crate) fn restoring(&mut self, node: NodeId, id: EntryId) -> Result<(), Violation> {
         let committed = self.committed_id(id.index);
         Invariant::StateMachineSafety.require(committed == Some(id), || {
-            format!("{node} installs snapshot {id}, committed is {committed:?}")
+            format!("{node} installed snapshot {id}, but the committed entry at that index is {committed:?}")
         })?;
         let watched = self.watched(node);
         let applied = watched.applied;
         Invariant::Monotone.require(id.index >= applied, || {
-            format!("{node} installs snapshot {id} after it applied {applied}")
+            format!("{node} installed snapshot {id}, which is older than its applied index {applied}")
         })?;
         watched.applied = id.index;
         Ok(())
@@ -51,7 +51,7 @@ impl Safety {
         }
         let first = *self.states.entry(index).or_insert(state);
         Invariant::EqualState.require(first == state, || {
-            format!("{node} is in state {state} after {index}, another node was in {first}")
+            format!("{node} has state hash {state} at index {index}, but another node had {first}")
         })
     }
 
@@ -62,7 +62,9 @@ impl Safety {
         }
         let first = *self.contents.entry(index).or_insert(content);
         Invariant::EqualState.require(first == content, || {
-            format!("{node} holds {content} at snapshot {index}, another node held {first}")
+            format!(
+                "the snapshot of {node} at index {index} has hash {content}, but another node's has {first}"
+            )
         })
     }
 }

@@ -133,7 +133,10 @@ impl Safety {
     pub(super) fn check_changes(&self, node: NodeId, changes: &[(Named, Named)]) -> Result<(), Violation> {
         changes.iter().try_for_each(|((before, old), (index, new))| {
             Invariant::QuorumsIntersect.require(quorums_meet(old, new), || {
-                format!("{node} writes configuration {index} ({new}) after {before} ({old}): both could decide alone")
+                format!(
+                    "{node} wrote a configuration at index {index} ({new}) that allows a quorum disjoint \
+                     from a quorum of the previous configuration at index {before} ({old})"
+                )
             })
         })
     }
@@ -160,7 +163,10 @@ impl Safety {
             };
             let lagging = new.voters().iter().filter(is_new).find(lags);
             Invariant::CaughtUp.require(lagging.is_none(), || {
-                format!("{node} lets {lagging:?} vote by entry {index} ({new}), which lacks {to_reach}")
+                format!(
+                    "{node} promoted {lagging:?} to voter at index {index} ({new}) before that node had \
+                     persisted entry {to_reach}"
+                )
             })?;
             // A change begins here: before its learners vote, they must have what is committed by now.
             if matches!(new.stage(), Stage::CatchingUp(_)) {
@@ -186,7 +192,8 @@ impl Safety {
         let is_fine = watched.leads.is_none() || unsettled.len() <= 1;
         Invariant::OneChange.require(is_fine, || {
             format!(
-                "{node} leads with uncommitted changes of the voters at {unsettled:?}, commit {}",
+                "leader {node} has more than one uncommitted change to the voter set, at indexes \
+                 {unsettled:?} (commit index {})",
                 watched.commit
             )
         })

@@ -124,7 +124,10 @@ impl Safety {
             possible.any(|expected_log| expected_log.agrees_with(&found))
         });
         Invariant::Recovery.require(is_possible, || {
-            format!("{node} found {found:?} and snapshot {snapshot}; synced {known:?}")
+            format!(
+                "{node} recovered log {found:?} and snapshot {snapshot}, which do not match what it wrote \
+                 before the restart: {known:?}"
+            )
         })?;
         let members_found = &stored.snapshot.configuration;
         if snapshot == EntryId::ZERO && !members_found.is_unknown() {
@@ -160,7 +163,9 @@ impl Safety {
         let mut durable = self.nodes[&node].durable.clone();
         durable.settle_on(stored.snapshot.id);
         Invariant::Recovery.require(durable.agrees_with(&found), || {
-            format!("{node} synced {durable:?}, its disk holds {found:?}")
+            format!(
+                "{node} synced log {durable:?}, but its disk would contain {found:?} after a power failure"
+            )
         })
     }
 
@@ -256,7 +261,7 @@ impl Safety {
             *match_index <= durable.last().index
         };
         Invariant::DurablePromise.require(is_on_disk, || {
-            format!("{node} acknowledges {match_index}, its disk holds {durable:?}")
+            format!("{node} acknowledged index {match_index} before persisting it; durable log: {durable:?}")
         })
     }
 

@@ -68,7 +68,7 @@ impl Clients {
                 format!("the command {}", self.proposed[bytes])
             }
             Payload::Command(_) => OWN_ENTRY.to_owned(),
-            Payload::Noop | Payload::Configuration(_) | Payload::Stripped => "an election".to_owned(),
+            Payload::Noop | Payload::Configuration(_) | Payload::Stripped => "a leader election".to_owned(),
         }
     }
 }
@@ -84,14 +84,14 @@ impl Cluster<'_> {
         let line = self.tell(&format!("{} proposes {text}", self.name(node)));
         match bytes {
             Ok(bytes) => self.call(line, node, text, Request::Command(bytes, None)),
-            Err(error) => Kind::CommandEncoding.found(format!("`propose` refuses {text}: {error}.")),
+            Err(error) => Kind::CommandEncoding.found(format!("`propose` rejected {text}: {error}.")),
         }
     }
 
     /// Generates a query, and asks a member of the new release.
     pub(super) fn call_query(&mut self, node: NodeId, rng: Rng) -> Result<(), Problem> {
         let text = self.setup.new.query(rng.clone());
-        let line = self.tell(&format!("{} is asked {text}", self.name(node)));
+        let line = self.tell(&format!("{} receives the query {text}", self.name(node)));
         let answers = [(self.reference.index(), self.reference.answer(rng.clone())?)];
         self.call(line, node, text, Request::Query(rng, answers.into()))
     }
@@ -120,7 +120,7 @@ impl Cluster<'_> {
         let mut able =
             in_turn.filter(|(_, member)| member.running.is_some() && member.release == call.release);
         let Some((&node, _)) = able.next().filter(|_| now < call.deadline) else {
-            self.end_call(line, "no answer");
+            self.end_call(line, "no response");
             return Ok(());
         };
         (call.member, call.is_under_way) = (node, true);
@@ -240,7 +240,7 @@ impl Cluster<'_> {
         let (member, name) = (&self.members[&node], self.name(node));
         let running = member.running.as_ref().expect("the caller has just seen it run");
         if let Some(trouble) = running.process.notices().troubles().pop() {
-            return Kind::Trouble.found(format!("The health report says that {name} {trouble}"));
+            return Kind::Trouble.found(format!("A health check failed: {name} {trouble}"));
         }
         let compared = self.reference.compare(member.release, &*running.process, &name);
         compared.or_else(|(index, difference)| {
@@ -254,7 +254,7 @@ impl Cluster<'_> {
                 advice(running.is_restored)
             };
             Kind::States.found(format!(
-                "The members' states differ {when}: {difference}.\n{advice}"
+                "The state machine replicas diverged {when}: {difference}.\n{advice}"
             ))
         })
     }
@@ -283,7 +283,8 @@ impl Cluster<'_> {
         };
         if index < earliest {
             return Kind::Quorate.found(format!(
-                "The answer of {name} to {} is from entry {index}, but entry {} was applied before the call began.",
+                "Stale result: {name} responded to {} at log index {index}, but index {} had already been \
+                 applied before the request started.",
                 call.text, call.floor
             ));
         }
@@ -292,12 +293,13 @@ impl Cluster<'_> {
             return Ok(());
         }
         *count += 1;
-        let expected = expected.map_or("nothing", String::as_str);
+        let expected = expected.map_or("no result", String::as_str);
         match text::are_alike(given, expected) {
             true => Ok(()),
             false => Kind::Answers.found(format!(
-                "The answers are not linearizable: {name} answers {} with {given}, but another copy that has applied \
-                 the same commands answers {expected}.\n{}",
+                "The results are not linearizable: {name} responded to {} with {given}, but a reference \
+                 replica that applied the same commands returned {expected}.\n\
+                 {}",
                 call.text,
                 advice(running.is_restored)
             )),
@@ -321,18 +323,20 @@ impl Cluster<'_> {
 fn advice(is_restored: bool) -> &'static str {
     match is_restored {
         true => {
-            "That member has restored its state from a snapshot. Look for something that a snapshot does not keep: a \
-                 field with `#[serde(skip)]`, a static, or the order of a `HashMap` or `HashSet`."
+            "The affected member restored its state from a snapshot. Check for state that a snapshot does \
+             not preserve: a field with `#[serde(skip)]`, a static variable, or the iteration order of a \
+             `HashMap` or `HashSet`."
         }
         false => {
-            "Your machine is not deterministic. Look for the order of a `HashMap` or `HashSet` (use `BTreeMap` or \
-                  `BTreeSet`), a clock (use `context.now()`), a random number (use `context.seed()`) or a static."
+            "Your state machine is not deterministic. Check whether it depends on the iteration order of a \
+             `HashMap` or `HashSet` (use `BTreeMap` or `BTreeSet`), the system clock (use `context.now()`), \
+             random numbers (use `context.seed()`) or a static variable."
         }
     }
 }
 
-const FIRST_STATE: &str =
-    "`Default` must give the same state on every member. Bring in whatever differs by a command.";
+const FIRST_STATE: &str = "`Default` must return the same initial state on every member. Use a command to \
+                           set any value that could differ between members.";
 /// The time for which a client goes on trying.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_millis(80);

@@ -95,7 +95,8 @@ pub(super) fn run(setup: &Setup, run: &Run, summary: &mut Summary) -> Result<(),
     let mut record = Record::default();
     summary.runs += 1;
     let ran = panics::catch(|| Cluster::new(setup, run.seed, &steps, &mut record, summary)?.run(steps));
-    let ran = ran.unwrap_or_else(|panic| Kind::Panic.found(format!("A panic ends the run: {panic}")));
+    let ran = ran
+        .unwrap_or_else(|panic| Kind::Panic.found(format!("The simulation was aborted by a panic: {panic}")));
     ran.map_err(|problem| Failed { problem, record })
 }
 

@@ -130,8 +130,10 @@ impl Cluster<'_> {
             .start(&disk, opened, settings, &mut member.store)
         {
             Ok(running) => member.running = Some(running),
-            Err(StartFailure::State(error)) => return self.stopped_by_itself(node, "does not start", &error),
-            Err(error) => return Kind::Quorate.found(format!("Member {} does not start: {error}", node.0)),
+            Err(StartFailure::State(error)) => {
+                return self.stopped_by_itself(node, "failed to start", &error);
+            }
+            Err(error) => return Kind::Quorate.found(format!("Member {} failed to start: {error}", node.0)),
         }
         self.soon(node, profile.tick, Work::Tick);
         self.check_state(node).map(drop)
@@ -210,7 +212,9 @@ impl Cluster<'_> {
     pub(super) fn arrive(&mut self, packet: &Packet) -> Result<(), Problem> {
         match frame::decode(&mut BytesMut::from(&packet.bytes[..]), frame::MAX_BODY_BYTES) {
             Ok(Some(Frame::Message(envelope))) => self.give(packet.to, DriverInput::Receive(envelope)),
-            other => Kind::Quorate.found(format!("A message comes out of the codec as {other:?}.")),
+            other => Kind::Quorate.found(format!(
+                "Failed to decode a peer message: the decoder returned {other:?}."
+            )),
         }
     }
 
@@ -336,9 +340,12 @@ impl Cluster<'_> {
         }
         match running.clock.time(node, &status.configuration, now) {
             // A slow clock may hold the time back while another is unknown.
-            Some(time) if time > latest || time < FIRST_DAY && running.heard.len() == peers => {
-                Kind::Quorate.found(format!("The time of member {} follows one wrong clock.", node.0))
-            }
+            Some(time) if time > latest || time < FIRST_DAY && running.heard.len() == peers => Kind::Quorate
+                .found(format!(
+                    "The cluster time on member {} follows one wrong clock instead of the correct clocks of \
+                     the other members.",
+                    node.0
+                )),
             time => Ok(time),
         }
     }
@@ -376,7 +383,7 @@ impl Cluster<'_> {
             running.is_restored |= part.restore.is_some();
             let progress = match running.process.process(part) {
                 Ok(progress) => progress,
-                Err(error) => return self.stopped_by_itself(node, "stops", &error),
+                Err(error) => return self.stopped_by_itself(node, "stopped", &error),
             };
             (restored, applied) = (restored.or(progress.restored), progress.applied);
             let outcomes = running.process.take_outcomes();

@@ -41,18 +41,24 @@ pub use random::Random;
 
 use program::{Around, Closures, Outcome, Program, Queries, Release};
 
-/// Tests your state machine `S` in a simulated cluster: under crashes, partitions, power cuts, snapshots and restarts,
-/// and through an upgrade from its previous version `Old`.
+/// Tests the state machine `S` in a simulated cluster.
 ///
-/// The members run Quorate's production code in one thread, on virtual time. A seed decides the whole run. After each
-/// entry of the log the simulation checks that
+/// The simulation exercises crashes, network partitions, power failures, snapshots and restarts. With
+/// [`Self::upgrade_from`], it also tests an upgrade from `Old`, the state machine of your previous release.
 ///
-/// - every member has the state of a single copy that has applied the same commands,
-/// - every response and every answer is that copy's, and is not out of date,
-/// - the state is read back from a snapshot as it was written, and
-/// - your invariants hold.
+/// All members run Quorate's production code in a single thread, using simulated time. A seed determines every
+/// event in a run. The members are compared with a *reference replica*: an additional instance of your state
+/// machine that applies the same log and never restarts. After each log entry, the simulation checks that:
 ///
-/// A run that fails is shrunk to a few steps, which are printed together with the command that repeats them.
+/// - Every member has the same state as the reference replica had at the same log index.
+/// - Every command response and query result matches the reference replica's and is not stale.
+/// - The state is unchanged after it is serialized for a snapshot and deserialized again.
+/// - The invariants that you added with [`Self::invariant`] hold.
+///
+/// When a run fails, the simulator shrinks it by removing steps that are not needed to trigger the failure. The
+/// failure report lists the remaining steps and a shell command that reproduces them.
+///
+/// # Examples
 ///
 /// ```
 /// # use quorate_node::StateMachine;
@@ -87,8 +93,14 @@ use program::{Around, Closures, Outcome, Program, Queries, Release};
 ///     .run();
 /// ```
 ///
-/// Two variables of the environment change every simulation of a test run. `QUORATE_SEEDS=1000` tries that many seeds,
-/// and `QUORATE_REPLAY` does what [`Self::replay`] does.
+/// # Environment variables
+///
+/// These variables apply to every simulation in the test process:
+///
+/// - `QUORATE_SEEDS` overrides the number of seeds. For example, `QUORATE_SEEDS=1000` runs 1,000 seeds, beginning
+///   at the start of the range set by [`Self::seeds`].
+/// - `QUORATE_REPLAY` replays a single run. It accepts the same string as [`Self::replay`], which takes precedence
+///   if both are set.
 #[derive(derive_more::Debug)]
 #[must_use = "a simulation does nothing until `run` is called"]
 #[debug("Simulation({settings:?})")]
@@ -106,42 +118,48 @@ struct Settings {
     replay: Option<String>,
 }
 
-/// What the runs of a simulation have done. It shows whether the generators reach what they are meant to.
+/// Statistics for a successful simulation, summed over all runs.
+///
+/// Use these counts to verify that your command and query generators exercise the cases that you intend to test.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
-    /// The number of runs.
+    /// The number of simulation runs, one per seed.
     pub runs: u64,
-    /// The commands whose response was checked.
+    /// The number of commands whose response was verified.
     pub commands: u64,
-    /// The queries whose answer was checked.
+    /// The number of queries whose result was verified.
     pub queries: u64,
-    /// The commands that were refused because not all members knew them yet.
+    /// The number of commands that were rejected because not all members supported them yet.
     pub refused_as_too_new: u64,
-    /// The number of times that a member was stopped, was killed or lost its power.
+    /// The number of times that a member was shut down, was killed or lost power.
     pub restarts: u64,
-    /// The number of times that a member lost its power, and with it all that it had not synced.
+    /// The number of times that a member lost power, which discards writes that were not synced to disk.
     pub power_cuts: u64,
-    /// The snapshots that one member has sent to another.
+    /// The number of snapshots transferred between members.
     pub snapshots_sent: u64,
-    /// The number of times that a member went back to the previous release.
+    /// The number of times that a member was rolled back to the previous release.
     pub rollbacks: u64,
 }
 
-/// What an invariant may return: a `bool`, a `Result` with a message, or nothing if it uses `assert!`.
+/// The return type of a closure passed to [`Simulation::invariant`].
+///
+/// The closure can report a violation by returning `false`, or by returning an `Err` whose message is included in
+/// the failure report. A closure that uses `assert!` can return `()`.
 pub trait InvariantResult {
-    /// Converts the value.
+    /// Converts the closure's return value to a `Result` that is `Ok` if the invariant holds.
     ///
     /// # Errors
-    /// If the invariant does not hold.
+    /// Returns a description of the violation if the invariant does not hold.
     fn into_result(self) -> Result<(), String>;
 }
 
 impl<S: StateMachine> Simulation<S> {
-    /// A simulation whose clients propose what `commands` returns.
+    /// Creates a simulation whose clients propose the commands generated by the `commands` closure.
     ///
-    /// The generator also gets a recent state, for commands that name something in it. Few different keys make commands
-    /// collide, which finds more.
+    /// The closure receives a random number generator and a recent state of the state machine, so it can generate
+    /// commands that refer to existing data. Use a small set of keys: commands then conflict more often, which
+    /// exposes more bugs.
     pub fn new(commands: impl Fn(&mut Random, &S) -> S::Command + 'static) -> Self {
         Self {
             new: Closures::new(commands),
@@ -155,11 +173,19 @@ impl<S: StateMachine> Simulation<S> {
         }
     }
 
-    /// Begins each run with members of the previous release `Old`, whose clients propose what `commands` returns.
+    /// Tests an upgrade to `S` from `Old`, the state machine of your previous release.
     ///
-    /// The seeds take turns: a rolling upgrade, one that is rolled back halfway and begun again, and a stop of all
-    /// members with a start of the new release. Until the new version is in effect, both releases must apply every
-    /// command alike, and must read each other's states.
+    /// Each run starts with all members on the previous release. The `commands` closure generates the commands that
+    /// clients propose to members running that release.
+    ///
+    /// Consecutive seeds rotate through three scenarios:
+    ///
+    /// - A rolling upgrade.
+    /// - A rolling upgrade that is rolled back halfway and then started again.
+    /// - A shutdown of all members, followed by a restart with the new release.
+    ///
+    /// Until the new state machine version takes effect, both releases must apply every command identically, and
+    /// each release must be able to deserialize the other's state.
     pub fn upgrade_from<Old: StateMachine>(
         self,
         commands: impl Fn(&mut Random, &Old) -> Old::Command + 'static,
@@ -173,7 +199,8 @@ impl<S: StateMachine> Simulation<S> {
 }
 
 impl<S: StateMachine, Old: StateMachine> Simulation<S, Old> {
-    /// Lets the clients also ask the queries that `queries` returns.
+    /// Makes the simulated clients also send read-only queries, which the `queries` closure generates. By default,
+    /// the clients send only commands.
     pub fn queries(mut self, queries: impl Fn(&mut Random) -> S::Query + 'static) -> Self
     where
         S::Query: Debug,
@@ -187,8 +214,11 @@ impl<S: StateMachine, Old: StateMachine> Simulation<S, Old> {
         self
     }
 
-    /// Adds a condition that must hold after every command and every timer. In an upgrade it must hold from the
-    /// migration on.
+    /// Adds an invariant that the state must satisfy after every command and every timer. Call this method
+    /// repeatedly to add several invariants.
+    ///
+    /// In an upgrade test, invariants are checked only once the state has been migrated to the new version. See
+    /// [`InvariantResult`] for the supported return types.
     #[track_caller]
     pub fn invariant<R: InvariantResult>(mut self, invariant: impl Fn(&S) -> R + 'static) -> Self {
         let invariant = Box::new(move |state: &S| invariant(state).into_result());
@@ -196,26 +226,30 @@ impl<S: StateMachine, Old: StateMachine> Simulation<S, Old> {
         self
     }
 
-    /// Sets the seeds that are tried. The default is `0..24`.
+    /// Sets the range of random seeds to test. Each seed produces one run. The default is `0..24`.
     pub fn seeds(mut self, seeds: Range<u64>) -> Self {
         self.settings.seeds = seeds;
         self
     }
 
-    /// Sets the number of members, from 1 to 9. The default is 3.
+    /// Sets the number of cluster members, from 1 to 9. The default is 3.
     pub fn members(mut self, members: u64) -> Self {
         self.settings.members = members;
         self
     }
 
-    /// Sets the number of steps in a run. Most steps are commands. The default is 100.
+    /// Sets the number of steps in each run. A step is an action such as a client request or an injected fault.
+    /// Most steps propose a command. The default is 100.
     pub fn steps(mut self, steps: u64) -> Self {
         self.settings.steps = steps;
         self
     }
 
-    /// Makes only the run that a failure has printed, such as `"7:3,12"`. It stays the same run as long as the
-    /// generators, the settings and the release of Quorate do.
+    /// Replays a single run instead of testing a range of seeds.
+    ///
+    /// `run` is the replay string from a failure report. For example, `"7:3,12"` selects steps 3 and 12 of seed 7.
+    /// The string reproduces the same run as long as the command and query generators, the simulation settings and
+    /// the Quorate release are unchanged.
     pub fn replay(mut self, run: &str) -> Self {
         self.settings.replay = Some(run.to_owned());
         self
@@ -233,19 +267,23 @@ impl<S: StateMachine, Old: StateMachine> Simulation<S, Old> {
 }
 
 impl<S: StateMachine<Response: Debug>, Old: StateMachine<Response: Debug>> Simulation<S, Old> {
-    /// Runs the simulation.
+    /// Runs the simulation and returns its statistics.
     ///
     /// # Panics
-    /// With the report, if a run fails. Also if a setting is wrong.
+    /// Panics with the failure report if a run fails. Also panics if a setting is invalid, such as an empty seed
+    /// range.
     #[track_caller]
     pub fn run(self) -> Summary {
         passed(self.try_run())
     }
 
-    /// As [`Self::run`], but returns a run that fails.
+    /// Runs the simulation like [`Self::run`], but returns a failed run as an error instead of panicking.
     ///
     /// # Errors
-    /// If a run fails.
+    /// Returns a [`Counterexample`] for the first run that fails.
+    ///
+    /// # Panics
+    /// Panics if a setting is invalid, such as an empty seed range.
     pub fn try_run(self) -> Result<Summary, Counterexample> {
         self.try_in::<Typed<S>, Typed<Old>>(false)
     }
@@ -256,19 +294,25 @@ where
     S: StateMachine<Response: Debug + Serialize + DeserializeOwned>,
     Old: StateMachine<Response: Debug + Serialize + DeserializeOwned>,
 {
-    /// As [`Self::run`], for a program that uses sessions. Clients repeat a command whose outcome is unknown.
+    /// Runs the simulation like [`Self::run`], for an application that uses client sessions to deduplicate
+    /// commands. The simulated clients retry commands whose outcome is unknown.
     ///
     /// # Panics
-    /// With the report, if a run fails. Also if a setting is wrong.
+    /// Panics with the failure report if a run fails. Also panics if a setting is invalid, such as an empty seed
+    /// range.
     #[track_caller]
     pub fn run_with_sessions(self) -> Summary {
         passed(self.try_run_with_sessions())
     }
 
-    /// As [`Self::run_with_sessions`], but returns a run that fails.
+    /// Runs the simulation like [`Self::run_with_sessions`], but returns a failed run as an error instead of
+    /// panicking.
     ///
     /// # Errors
-    /// If a run fails.
+    /// Returns a [`Counterexample`] for the first run that fails.
+    ///
+    /// # Panics
+    /// Panics if a setting is invalid, such as an empty seed range.
     pub fn try_run_with_sessions(self) -> Result<Summary, Counterexample> {
         self.try_in::<Sessions<Typed<S>>, Sessions<Typed<Old>>>(true)
     }
@@ -312,12 +356,13 @@ impl Setup {
         let Settings { seeds, members, .. } = self.settings.clone();
         assert!(
             (1..=9).contains(&members),
-            "`members` is {members}: choose 1 to 9"
+            "`members` must be between 1 and 9, but is {members}"
         );
         let (from, to) = (self.program(Release::Old).version(), self.new.version());
         assert!(
             from <= to,
-            "`upgrade_from` has version {from} and the new release {to}: exchange the two types"
+            "the state machine passed to `upgrade_from` has version {from}, which is higher than version \
+             {to} of the new release; swap the two types"
         );
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let replay = self.settings.replay.clone();
@@ -326,11 +371,13 @@ impl Setup {
         }
         let seeds = variable("QUORATE_SEEDS").map_or(seeds.clone(), |count| match count.parse() {
             Ok(count) => seeds.start..seeds.start.saturating_add(count),
-            Err(_) => panic!("QUORATE_SEEDS is {count:?}: write the number of seeds to try, such as 1000"),
+            Err(_) => panic!(
+                "invalid QUORATE_SEEDS value {count:?}: expected the number of seeds to run, such as 1000"
+            ),
         });
         assert!(
             !seeds.is_empty(),
-            "the seeds {seeds:?} are none, so nothing would be tested"
+            "the seed range {seeds:?} is empty; specify at least one seed"
         );
         search::search(self, seeds)
     }
@@ -344,7 +391,8 @@ impl InvariantResult for () {
 
 impl InvariantResult for bool {
     fn into_result(self) -> Result<(), String> {
-        self.then_some(()).ok_or_else(|| "it returns false".to_owned())
+        self.then_some(())
+            .ok_or_else(|| "the invariant function returned false".to_owned())
     }
 }
 

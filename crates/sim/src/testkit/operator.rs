@@ -44,14 +44,11 @@ impl Cluster<'_> {
         let (name, rng) = (self.name(node), Rng::new(self.seed, Stream::Client(number)));
         let (runs, release) = (self.running(node).is_some(), self.members[&node].release);
         match step.action {
-            Action::LossyNetwork => _ = self.tell("the network loses, repeats and delays some messages"),
+            Action::LossyNetwork => _ = self.tell("the network drops, duplicates and delays some messages"),
             Action::Query if runs && release == Release::New => self.call_query(node, rng)?,
             Action::Propose | Action::Query if runs => self.call_command(node, rng)?,
             Action::Restart(death) if runs => {
-                self.tell(&format!(
-                    "{name} {}, and starts again {lasts:?} later",
-                    ends(death)
-                ));
+                self.tell(&format!("{name} {} and restarts {lasts:?} later", ends(death)));
                 self.restart(node, death, lasts)?;
             }
             Action::Snapshot if runs => {
@@ -63,20 +60,20 @@ impl Cluster<'_> {
             }
             Action::Propose | Action::Query | Action::Restart(_) | Action::Snapshot => {}
             Action::PowerCut => {
-                self.tell(&format!("all members lose their power for {lasts:?}"));
+                self.tell(&format!("all members lose power for {lasts:?}"));
                 self.nodes()
                     .into_iter()
                     .try_for_each(|node| self.restart(node, Death::PowerLost, lasts))?;
             }
             Action::Partition(cut) => self.partition(cut, lasts),
             Action::SkipTime(time) => {
-                self.tell(&format!("{time:?} pass"));
+                self.tell(&format!("the clocks jump forward by {time:?}"));
                 self.skipped += time;
             }
             Action::WrongClock(time) => {
                 let node = NodeId(1 + self.seed % self.setup.settings.members);
                 self.tell(&format!(
-                    "the clock of member {} is decades off for {lasts:?}",
+                    "the clock of member {} is wrong by decades for {lasts:?}",
                     node.0
                 ));
                 self.member(node).wrong_clock = Some((time, self.now() + lasts));
@@ -84,7 +81,7 @@ impl Cluster<'_> {
             Action::Deploy(release, death) => self.deploy(node, release, death, lasts)?,
             Action::UpgradeAll if self.reference.version().is_none() => {}
             Action::UpgradeAll => {
-                self.tell("all members stop in good order, and start as the new release");
+                self.tell("all members shut down cleanly and restart with the new release");
                 self.nodes()
                     .into_iter()
                     .try_for_each(|node| self.restart(node, Death::Stopped, lasts))?;
@@ -109,11 +106,13 @@ impl Cluster<'_> {
             && self.have_all_run_new()
             && self.reference.has_old_ended()
         {
-            self.tell(&format!("{name} {how}, because the upgrade has taken effect"));
+            self.tell(&format!(
+                "{name} {how} because the upgrade has already taken effect"
+            ));
             return self.deploy(node, Release::New, Death::Killed, LOOK_EVERY);
         }
         let panic = panics::take()
-            .map(|panic| format!("\nThe panic was: {panic}"))
+            .map(|panic| format!("\nPanic message: {panic}"))
             .unwrap_or_default();
         Kind::Stopped.found(format!("M{} {how}: {error}{panic}", &name[1..]))
     }
@@ -129,7 +128,7 @@ impl Cluster<'_> {
             None => self.ending.is_over = true,
             Some(reason) if now > since + TIMEOUT => {
                 return Kind::Stuck.found(format!(
-                    "The faults have been over for {TIMEOUT:?}, but {reason}."
+                    "The cluster did not recover within {TIMEOUT:?} after fault injection ended: {reason}."
                 ));
             }
             Some(_) => {}
@@ -140,10 +139,10 @@ impl Cluster<'_> {
     /// The reason why the run cannot end yet. Begins whatever removes that reason.
     fn unfinished(&mut self) -> Result<Option<String>, Problem> {
         if let Some((node, _)) = self.members.iter().find(|(_, member)| member.running.is_none()) {
-            return Ok(Some(format!("{} does not run", self.name(*node))));
+            return Ok(Some(format!("{} is not running", self.name(*node))));
         }
         if self.clients.are_waiting(self.now()) {
-            return Ok(Some("the cluster serves no command".to_owned()));
+            return Ok(Some("client requests are not completing".to_owned()));
         }
         if let Some((&node, _)) = self
             .members
@@ -151,11 +150,11 @@ impl Cluster<'_> {
             .find(|(_, member)| member.release == Release::Old)
         {
             self.deploy(node, Release::New, Death::Stopped, Duration::ZERO)?;
-            return Ok(Some("the upgrade is under way".to_owned()));
+            return Ok(Some("the upgrade is still in progress".to_owned()));
         }
         if !self.reference.is_upgraded() {
             return Ok(Some(format!(
-                "version {} has not taken effect",
+                "state machine version {} has not taken effect",
                 self.setup.new.version()
             )));
         }
@@ -164,17 +163,19 @@ impl Cluster<'_> {
         let node = follower.map_or(NodeId(1), |(node, _)| *node);
         if *self.ending.answered.get_or_insert(self.clients.answered) == self.clients.answered {
             self.call_command(node, Rng::new(self.seed, Stream::Workload))?;
-            return Ok(Some("the cluster serves no command".to_owned()));
+            return Ok(Some("client requests are not completing".to_owned()));
         }
         if !std::mem::replace(&mut self.ending.is_restarted, true) {
             self.restart_and_ask(node)?;
-            return Ok(Some("the cluster serves no command".to_owned()));
+            return Ok(Some("client requests are not completing".to_owned()));
         }
         // Only the members' own comparison looks into a store.
         let now = self.now();
         let has_store = self.reference.process(Release::New).store_synced().is_some();
         if has_store && now < *self.ending.compared_at.get_or_insert(now + COMPARISON) {
-            return Ok(Some("the stores are not compared yet".to_owned()));
+            return Ok(Some(
+                "the consistency check of the members' stores has not finished".to_owned(),
+            ));
         }
         let goal = *self.ending.goal.get_or_insert(self.reference.index());
         let is_behind = |node: &NodeId| {
@@ -182,15 +183,12 @@ impl Cluster<'_> {
             running.is_none_or(|running| running.process.applied().index < goal)
         };
         let behind = self.nodes().into_iter().find(is_behind);
-        Ok(behind.map(|node| format!("{} does not catch up", self.name(node))))
+        Ok(behind.map(|node| format!("{} has not caught up with the log", self.name(node))))
     }
 
     /// Makes a member serve from a snapshot. With that in every run, a mistake in snapshots shrinks to few steps.
     fn restart_and_ask(&mut self, node: NodeId) -> Result<(), Problem> {
-        self.tell(&format!(
-            "{} stops in good order, and starts again",
-            self.name(node)
-        ));
+        self.tell(&format!("{} shuts down cleanly and restarts", self.name(node)));
         self.stop(node, Death::Stopped)?;
         self.start(node)?;
         let rng = Rng::new(self.seed, Stream::Probes);
@@ -224,7 +222,7 @@ impl Cluster<'_> {
             Release::New => "upgraded",
             Release::Old => "rolled back",
         };
-        self.tell(&format!("member {} {}, and is {what}", node.0, ends(death)));
+        self.tell(&format!("member {} {} and is {what}", node.0, ends(death)));
         self.summary.rollbacks += u64::from(release == Release::Old);
         self.restart(node, death, down)?;
         self.member(node).release = release;
@@ -241,13 +239,13 @@ impl Cluster<'_> {
             .iter()
             .flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
         let shown = links.filter_map(|(from, to)| match (cut.blocks(from, to), cut.blocks(to, from)) {
-            (true, true) if from < to => Some(format!("between {} and {}", from.0, to.0)),
-            (true, false) => Some(format!("from {} to {}", from.0, to.0)),
+            (true, true) if from < to => Some(format!("between members {} and {}", from.0, to.0)),
+            (true, false) => Some(format!("from member {} to member {}", from.0, to.0)),
             _ => None,
         });
         self.tell(&format!(
-            "for {lasts:?} no message gets {}",
-            Vec::from_iter(shown).join(", or ")
+            "a network partition lasting {lasts:?} blocks messages {}",
+            Vec::from_iter(shown).join(", and ")
         ));
         let cut = self.network.cut(cut);
         self.schedule.after(lasts, Event::Mend(cut));
@@ -256,9 +254,9 @@ impl Cluster<'_> {
 
 fn ends(death: Death) -> &'static str {
     match death {
-        Death::Stopped => "stops in good order",
+        Death::Stopped => "shuts down cleanly",
         Death::Killed => "is killed",
-        Death::PowerLost => "loses its power",
+        Death::PowerLost => "loses power",
     }
 }
 

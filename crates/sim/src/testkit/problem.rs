@@ -45,22 +45,25 @@ impl From<StorageError> for Problem {
     fn from(error: StorageError) -> Self {
         Self {
             kind: Kind::Quorate,
-            text: format!("A disk that works is reported as failed: {error}"),
+            text: format!("A storage error occurred although no disk fault was injected: {error}"),
         }
     }
 }
 
-/// A run that fails, made as small as the simulator could. It prints as a report for people.
+/// A failed simulation run, reduced to the fewest steps that the simulator found to reproduce the failure.
+///
+/// Both `Display` and `Debug` format the counterexample as a human-readable failure report.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Counterexample {
-    /// The seed.
+    /// The seed of the failed run.
     pub seed: u64,
-    /// What is wrong, and what to do about it.
+    /// A description of the failure, with advice on how to fix it where available.
     pub problem: String,
-    /// What happened up to then, a sentence for each step.
+    /// The steps that led to the failure, in order, each described in one sentence.
     pub steps: Vec<String>,
-    /// The text that repeats this run, in [`Simulation::replay`](super::Simulation::replay) or `QUORATE_REPLAY`.
+    /// The string that reproduces this run. Pass it to [`Simulation::replay`](super::Simulation::replay), or set
+    /// the `QUORATE_REPLAY` environment variable to it.
     pub replay: String,
 }
 
@@ -68,11 +71,11 @@ impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "The simulation fails with seed {}.\n\n{}\n",
+            "The simulation failed with seed {}.\n\n{}\n",
             self.seed, self.problem
         )?;
         if !self.steps.is_empty() {
-            writeln!(f, "These steps lead to it:")?;
+            writeln!(f, "Steps that led to the failure:")?;
             (1..)
                 .zip(&self.steps)
                 .try_for_each(|(number, step)| writeln!(f, "{number:>3}. {step}"))?;
@@ -83,10 +86,14 @@ impl fmt::Display for Counterexample {
         let test = thread.name().filter(|name| *name != "main").unwrap_or_default();
         writeln!(
             f,
-            "To run them again: QUORATE_REPLAY={} cargo test {test}",
+            "To reproduce the failure, run: QUORATE_REPLAY={} cargo test {test}",
             self.replay
         )?;
-        write!(f, "To keep them as a test, add `.replay({:?})`.", self.replay)
+        write!(
+            f,
+            "To keep this run as a regression test, add `.replay({:?})` to the simulation.",
+            self.replay
+        )
     }
 }
 

@@ -204,7 +204,8 @@ impl<S: StateMachine, M: Around<S>> Program for TypedProgram<S, M> {
             encode(&command).map_or_else(|_| "a command".to_owned(), |bytes| encoding::describe(&bytes));
         let bytes = match needs > S::VERSION {
             true => Err(format!(
-                "`introduced_in` returns {needs}, but `VERSION` is {}. Raise `VERSION`",
+                "`introduced_in` returned version {needs} for this command, but `VERSION` is only {}. \
+                 Increase `VERSION`",
                 S::VERSION
             )),
             false => Typed::<S>::encode(command).map_err(|error| error.0),

@@ -4,29 +4,33 @@ use std::ops::{Bound, RangeBounds};
 
 use crate::rng::Rng;
 
-/// The source of a generator's choices. Take all of them from here, so that a seed gives the same commands each time.
+/// A seeded random number generator for generating commands and queries.
+///
+/// Use it as the only source of randomness in your generator closures, so that a seed always produces the same
+/// commands and queries.
 #[derive(Debug)]
 pub struct Random(pub(super) Rng);
 
 impl Random {
-    /// Any number. It can also be the seed of another library's generator.
+    /// Returns a random `u64`. You can use the value to seed another library's random number generator.
     pub fn number(&mut self) -> u64 {
         self.0.number()
     }
 
-    /// A number from 0 to `bound - 1`.
+    /// Returns a random integer from 0 to `bound - 1`, inclusive.
     ///
     /// # Panics
-    /// If `bound` is 0.
+    /// Panics if `bound` is 0.
     #[track_caller]
     pub fn below(&mut self, bound: u64) -> u64 {
         self.range(0..bound)
     }
 
-    /// A number of the range, in the range's type: `random.range(1..=6)`.
+    /// Returns a random integer in `range`, of the same type as the range's bounds. For example,
+    /// `random.range(1..=6)` simulates a die roll.
     ///
     /// # Panics
-    /// If the range is empty, or has no start or no end.
+    /// Panics if the range is empty or is unbounded at either end.
     #[track_caller]
     pub fn range<T: Copy + TryInto<i128> + TryFrom<i128>>(&mut self, range: impl RangeBounds<T>) -> T {
         let bound = |bound: Bound<&T>, inward: i128| match bound {
@@ -39,18 +43,18 @@ impl Random {
             let count = high.saturating_sub(low).saturating_add(1);
             T::try_from(low + i128::from(self.number()) % count).ok()
         });
-        drawn.expect("`Random` needs a range that has a start and an end, and is not empty")
+        drawn.expect("`Random` requires a range that is bounded at both ends and not empty")
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns `true` with the given probability, expressed as a percentage.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.0.below(100) < percent
     }
 
-    /// One of `items`.
+    /// Returns a clone of a randomly chosen element of `items`.
     ///
     /// # Panics
-    /// If there are none.
+    /// Panics if `items` is empty.
     #[track_caller]
     pub fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         assert!(!items.is_empty(), "`Random::pick` needs at least one item");

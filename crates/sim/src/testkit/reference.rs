@@ -90,7 +90,7 @@ impl<'a> Reference<'a> {
         let (query, panic) = (self.setup.new.query(query), panics::take().unwrap_or_default());
         let state = text::show(&self.new.state().bytes);
         Kind::Panic.found(format!(
-            "`query` panics at {query}: {panic}\nThe state is {state}."
+            "`query` panicked on the query {query}: {panic}\nThe state is {state}."
         ))
     }
 
@@ -99,7 +99,9 @@ impl<'a> Reference<'a> {
         if let Some(known) = self.log.get(place(entry.id.index) - 1) {
             return match known == entry {
                 true => Ok(false),
-                false => Kind::Quorate.found(format!("Members apply both {known:?} and {entry:?}.")),
+                false => Kind::Quorate.found(format!(
+                    "Members applied different entries at the same log index: {known:?} and {entry:?}."
+                )),
             };
         }
         let (what, version) = (what(), self.version());
@@ -116,7 +118,7 @@ impl<'a> Reference<'a> {
         }
         self.new
             .apply(entry)
-            .or_else(|error| cannot_apply("Your machine", &what, &error))?;
+            .or_else(|error| cannot_apply("Your state machine", &what, &error))?;
         let is_users_command = matches!(
             self.response(Release::New, entry.id.index),
             Some(Outcome::Text(_))
@@ -142,14 +144,16 @@ impl<'a> Reference<'a> {
         let difference = text::difference(
             (
                 &migrated.bytes,
-                "if the previous release has applied the earlier commands",
+                "if the previous release applied the earlier commands",
             ),
-            (&self.new.state().bytes, "if the new release has"),
+            (&self.new.state().bytes, "if the new release applied them"),
         );
         Kind::Migration.found(format!(
-            "The state after the upgrade depends on who has applied the commands before it: {difference}.\n\
-             Each member replays from its own snapshot, so the members would differ. Change that field only if \
-             `context.version() >= {}`, or set it in `migrate`. Also check that `migrate` is deterministic.",
+            "The state after the upgrade depends on which release applied the earlier commands: \
+             {difference}.\n\
+             Each member replays the log from its own snapshot, so the members would diverge. Change that \
+             field only if `context.version() >= {}`, or set it in `migrate`. Also check that `migrate` is \
+             deterministic.",
             self.setup.new.version()
         ))
     }
@@ -178,7 +182,7 @@ impl<'a> Reference<'a> {
         {
             return Ok(false);
         }
-        let other = "in another copy that has applied the same commands";
+        let other = "on a reference replica that applied the same commands";
         Err((
             index,
             text::difference((&bytes, &format!("on {name}")), (&expected.bytes, other)),
@@ -203,8 +207,9 @@ impl<'a> Reference<'a> {
             && let Err(error) = self.new.process.read_back()
         {
             return Kind::StateEncoding.found(format!(
-                "The state {when} is not read back as it was written: {error}.\nThe state is {}.\n\
-                 No snapshot of it can be kept, so the log would grow for ever.",
+                "The state {when} does not survive a serialization round trip: {error}.\n\
+                 The state is {}.\n\
+                 This state cannot be saved in a snapshot, so the Raft log would grow without limit.",
                 state()
             ));
         }
@@ -212,7 +217,7 @@ impl<'a> Reference<'a> {
         // The invariants of a version need not hold before its migration.
         match self.is_upgraded().then(|| self.new.process.check_invariants()) {
             Some(Err((place, message))) => Kind::Invariant.found(format!(
-                "The invariant at {place} does not hold {when}: {message}\nThe state is {}.",
+                "The invariant defined at {place} was violated {when}: {message}\nThe state is {}.",
                 state()
             )),
             Some(Ok(())) | None => Ok(()),
@@ -232,7 +237,9 @@ impl<'a> Reference<'a> {
         if before != now {
             return self.releases_differ(
                 when,
-                &format!("the previous release has published {before} changes, and the new one {now}"),
+                &format!(
+                    "the previous release published {before} changes, but the new release published {now}"
+                ),
             );
         }
         if !(old.has_changed() || self.new.has_changed()) {
@@ -240,16 +247,17 @@ impl<'a> Reference<'a> {
         }
         let old_as_new = self.setup.new.read(&old.state().bytes).or_else(|error| {
             Kind::StateEncoding.found(format!(
-                "The new release cannot read the state that the previous one has {when}: {error}\n\
-                 An upgraded member would not start. Give a new field `#[serde(default)]`, and keep the names and \
-                 types of the others."
+                "The new release cannot deserialize the previous release's state {when}: {error}\n\
+                 An upgraded member would fail to start. Add `#[serde(default)]` to each new field, and \
+                 keep the names and types of the existing fields."
             ))
         })?;
         let new_as_old = program.read(&self.new.state().bytes).or_else(|error| {
             Kind::StateEncoding.found(format!(
-                "The previous release cannot read the state that the new one has {when}: {error}\n\
-                 A member that is rolled back, or that gets a snapshot from an upgraded one, would stop. Keep the old \
-                 fields and their types until the release after this one."
+                "The previous release cannot deserialize the new release's state {when}: {error}\n\
+                 A member would stop if it were rolled back, or if it received a snapshot from an upgraded \
+                 member while running the previous release. Keep the old fields and their types for one \
+                 more release."
             ))
         })?;
         let (previous, new) = match self.setup.new.version() > program.version() {
@@ -262,7 +270,7 @@ impl<'a> Reference<'a> {
         }
         let difference = text::difference(
             (&previous.bytes, "in the previous release"),
-            (&new.bytes, "in the new one"),
+            (&new.bytes, "in the new release"),
         );
         self.releases_differ(when, &difference)
     }
@@ -271,16 +279,18 @@ impl<'a> Reference<'a> {
         let version = self.setup.program(Release::Old).version();
         let next = self.setup.new.version();
         let advice = match next > version {
-            true => format!("Apply the new rule only if `context.version() >= {next}`."),
+            true => format!("Enable the new behavior only if `context.version() >= {next}`."),
             false => format!(
-                "Set `VERSION` to {next}, and apply the new rule only if `context.version() >= {next}`.",
+                "Set `VERSION` to {next}, and enable the new behavior only if `context.version() >= {next}`.",
                 next = version + 1
             ),
         };
         Kind::Rules.found(format!(
-            "The two releases differ {when}, under version {version}: {difference}.\n\
-             Either release may apply that entry, during the upgrade or when a member replays its log. {advice} \
-             If the cause is a new field of the command, let `introduced_in` return that version for it."
+            "The previous and new releases diverged {when}, while version {version} was in effect: \
+             {difference}.\n\
+             Either release may apply that log entry, during the upgrade or when a member replays its log. \
+             {advice} If the cause is a new command field, return the new version from `introduced_in` for \
+             commands that use the field."
         ))
     }
 }
@@ -293,8 +303,8 @@ impl Model {
         let started = setup
             .program(release)
             .restore(snapshots.clone(), first, &mut store);
-        let process =
-            started.or_else(|error| Kind::Stopped.found(format!("Your machine does not start: {error}")))?;
+        let process = started
+            .or_else(|error| Kind::Stopped.found(format!("Your state machine failed to start: {error}")))?;
         Ok(Self {
             records: vec![(state_of(&*process), None)],
             process,
@@ -360,14 +370,16 @@ fn cannot_apply<T>(who: &str, what: &str, error: &ApplyFailure) -> Result<T, Pro
     let is_panic = matches!(error, ApplyFailure::Panicked(_) | ApplyFailure::PanickedIn { .. });
     match panics::take().filter(|_| is_panic) {
         Some(panic) => Kind::Panic.found(format!(
-            "{who} panics at {what}: {panic}\nThat would stop every member, and again at each start. Report what cannot \
-             be done in the response."
+            "{who} panicked while running {what}: {panic}\n\
+             In production, this panic would stop every member and recur on every restart. Return an error \
+             in the response instead of panicking."
         )),
         None if what == OWN_ENTRY => Kind::Stopped.found(format!(
-            "{who} stops: {error}.\nThe names and times of timers count as state, and so does the number of \
-             published changes."
+            "{who} stopped: {error}.\n\
+             Timer names, timer deadlines and the number of published changes are also part of the \
+             replicated state."
         )),
-        None => Kind::Stopped.found(format!("{who} cannot apply {what}: {error}")),
+        None => Kind::Stopped.found(format!("{who} failed to apply {what}: {error}")),
     }
 }
 

@@ -82,7 +82,7 @@ fn leave_out(
 fn report(seed: u64, failed: Failed) -> Counterexample {
     let mut problem = failed.problem.text;
     if failed.problem.kind == Kind::Quorate {
-        problem += "\nThis looks like a bug of Quorate, not of your machine. Please report it.";
+        problem += "\nThis is probably a bug in Quorate rather than in your state machine. Please report it.";
     }
     let steps = Some(failed.record.taken.into_iter().collect());
     Counterexample {
@@ -112,7 +112,8 @@ impl FromStr for Run {
         let number = |part: &str| {
             let wrong = |_| {
                 format!(
-                    "{text:?} names no run: write a seed such as 7, or what a failure has printed, such as 7:3,12"
+                    "invalid replay string {text:?}: expected a seed such as 7, or a value from a failure \
+                     report such as 7:3,12"
                 )
             };
             part.trim().parse().map_err(wrong)
@@ -150,7 +151,7 @@ mod tests {
                     assert_eq!(run.to_string().parse(), Ok(run));
                     accepted += 1;
                 }
-                Err(error) => assert!(error.contains("names no run"), "{error}"),
+                Err(error) => assert!(error.contains("invalid replay string"), "{error}"),
             }
         }
         assert!(accepted > 100);

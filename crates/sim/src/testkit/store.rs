@@ -62,4 +62,4 @@ impl StoreFolder {
 
 const IN_USE: &str = "in-use";
 const SYNCED: &str = "synced";
-const USABLE: &str = "the folder for temporary files can be written";
+const USABLE: &str = "the temporary directory must be writable";

@@ -49,11 +49,11 @@ pub(super) fn difference((one, here): (&[u8], &str), (other, there): (&[u8], &st
         let (left, right) = (only(left, right), only(right, left));
         if !left.is_empty() || !right.is_empty() {
             let [left, right] = [left, right].map(|items| shortened(Some(&Value::List(items))));
-            return format!("`{path}` has {left} only {here}, and {right} only {there}");
+            return format!("`{path}` contains {left} only {here}, and {right} only {there}");
         }
     }
     let (one, other) = (shortened(one), shortened(other));
-    format!("`{path}` is {one} {here}, and {other} {there}")
+    format!("`{path}` is {one} {here}, but {other} {there}")
 }
 
 /// True if two `Debug` texts are equal but for the order within braces and square brackets. An answer may list the
@@ -200,9 +200,9 @@ mod tests {
             rmp_serde::to_vec_named(&state).unwrap()
         };
         let text = difference((&state([1, 2], 0), "here"), (&state([2, 1], 1), "there"));
-        assert_eq!(text, "`state.b[8]` is [0, 9] here, and [1, 9] there");
+        assert_eq!(text, "`state.b[8]` is [0, 9] here, but [1, 9] there");
         let text = difference((&state([1, 2], 0), "here"), (&state([2, 1], 0), "there"));
-        assert_eq!(text, "`state.a[7]` is [1, 2] here, and [2, 1] there");
+        assert_eq!(text, "`state.a[7]` is [1, 2] here, but [2, 1] there");
     }
 
     #[test]

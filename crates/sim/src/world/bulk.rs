@@ -272,7 +272,7 @@ impl World {
             Ok(Received::Waiting) => {}
             Ok(Received::Ask(frame)) => self.send_frame(id, End::Sender, &frame),
             Ok(Received::Complete(announcement)) => {
-                self.note(format!("{node} received the snapshot of {announcement}"));
+                self.note(format!("{node} finished receiving a snapshot: {announcement}"));
                 let mark = if offers_data {
                     Some(Mark::SnapshotBusy)
                 } else {
@@ -283,7 +283,7 @@ impl World {
                 return self.give(node, life, DriverInput::Receive(announcement));
             }
             Ok(Received::Refuse(refusal)) => {
-                self.note(format!("{node} refuses a snapshot of {from}: {refusal}"));
+                self.note(format!("{node} rejected a snapshot from {from}: {refusal}"));
                 let is_full = self.servers[&node].is_full;
                 self.marks.reach(if is_full {
                     Mark::SnapshotFull
@@ -390,9 +390,9 @@ impl World {
         let is_too_new = cause.kind() == io::ErrorKind::Unsupported;
         assert!(
             self.may_have_damage(node) || is_pruned(cause) || is_too_new,
-            "{node} cannot send its snapshot, and its disk does not rot: {error}"
+            "{node} failed to send its snapshot although no corruption was injected: {error}"
         );
-        self.note(format!("{node} cannot send its snapshot: {error}"));
+        self.note(format!("{node} failed to send its snapshot: {error}"));
         if matches!(error, TransferError::Damaged(_)) {
             self.snapshot_damaged(node, id)?;
         }

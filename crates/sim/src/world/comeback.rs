@@ -61,7 +61,7 @@ impl World {
             self.look_later(comeback);
             return;
         }
-        self.note(format!("{leader} is reached again"));
+        self.note(format!("network partition around {leader} healed"));
         self.network.mend(cut);
         if is_due
             && matches!(comeback.when, ReturnCondition::Succeeded)

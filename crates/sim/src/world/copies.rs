@@ -83,7 +83,9 @@ impl World {
         let Some(copy) = copy.filter(|_| !self.are_faults_over() && self.may_forget(node)) else {
             return;
         };
-        self.note(format!("an older copy of the directory of {node} is put back"));
+        self.note(format!(
+            "replaced the data directory of {node} with an older copy"
+        ));
         self.die(node, Death::Killed);
         self.server(node).disk = copy;
         self.schedule.after(Duration::ZERO, ScheduledEvent::Restart(node));
@@ -100,7 +102,7 @@ impl World {
         if !self.may_forget(node) {
             return;
         }
-        self.note(format!("the log of {node} loses its end"));
+        self.note(format!("discarding the tail of the WAL on {node}"));
         let death = *rng.pick(&[Death::Killed, Death::Stopped]);
         let server = &self.servers[&node];
         let is_orderly = death == Death::Stopped && !server.is_full && !server.is_armed;
@@ -166,7 +168,10 @@ impl World {
         }
         let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !state.changed.contains(&node);
         Invariant::SilentLoss.require(!(is_replaced && state.disputes.contains_key(&node)), || {
-            format!("{node} {event}, and a leader has lacked its committed entries")
+            format!(
+                "{node} replaced its log with a snapshot (\"{event}\") after it had rejected a leader that \
+                 was missing committed entries"
+            )
         })
     }
 
@@ -216,7 +221,10 @@ impl World {
             return Ok(());
         };
         Invariant::SilentLoss.require(had <= last, || {
-            format!("{node} opens a log that ends at {last}, and had {had} when it stopped in good order")
+            format!(
+                "{node} opened a log that ends at index {last}, but had committed index {had} before its \
+                 clean shutdown"
+            )
         })
     }
 
@@ -225,9 +233,9 @@ impl World {
     pub(super) fn noticed_own_loss(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         let has_forgotten = self.forgetting.changed.contains(&node) || self.forgetting.unnoticed;
         Invariant::Recovery.require(has_forgotten, || {
-            format!("{node} {event}, and no disk has lost anything")
+            format!("{node} reported data loss (\"{event}\") although no data loss was injected")
         })?;
-        self.retire(node, &format!("it {event}"));
+        self.retire(node, &format!("detected local data loss (\"{event}\")"));
         Ok(())
     }
 
@@ -241,7 +249,7 @@ impl World {
         }
         let goes_on = self.servers[&node].process.is_some();
         if goes_on && self.forgetting.changed.remove(&node) {
-            self.note(format!("nobody notices what {node} has forgotten"));
+            self.note(format!("no node detected the data loss on {node}"));
             self.marks.reach(Mark::ForgottenUnnoticed);
             self.forgetting.unnoticed = true;
         }
@@ -266,9 +274,11 @@ impl World {
             if let Err(found) = process.admission.starts.meet(peer, &start) {
                 let was_changed = self.forgetting.changed.contains(&peer) || self.forgetting.unnoticed;
                 Invariant::Recovery.require(was_changed, || {
-                    format!("{node} takes the whole directory of {peer} for an older copy: {found}")
+                    format!(
+                        "{node} mistook the intact data directory of {peer} for an outdated copy: {found}"
+                    )
                 })?;
-                self.retire(peer, &format!("{node} says: {found}"));
+                self.retire(peer, &format!("rejected by {node}: {found}"));
                 return Ok(false);
             }
             if let Some(unsaved) = process.admission.starts.unsaved() {
@@ -287,7 +297,10 @@ impl World {
         let before = self.forgetting.admitted.insert(key, start).unwrap_or(start);
         let is_same = (before.number, before.name()) == (start.number, start.name());
         Invariant::SilentLoss.require(is_same || before.number < start.number, || {
-            format!("{node} admits {start:?} of {peer} after {before:?}")
+            format!(
+                "{node} accepted {peer} although the peer's start counter did not increase: {start:?} after \
+                 {before:?}"
+            )
         })
     }
 
@@ -301,7 +314,7 @@ impl World {
 
     /// Ends a node for good, for the reason `why`.
     fn retire(&mut self, node: NodeId, why: &str) {
-        self.note(format!("{node} refuses to go on: {why}"));
+        self.note(format!("{node} stopped permanently: {why}"));
         self.marks.reach(Mark::ForgottenNoticed);
         self.forgetting.named = true;
         self.forgetting.changed.remove(&node);

@@ -66,13 +66,15 @@ impl World {
         };
         if rng.below(3) == 0 {
             let room = rng.log_between(1, 8_000);
-            self.note(format!("{node} has {room} bytes left for {step:?}"));
+            self.note(format!(
+                "limited free disk space on {node} to {room} bytes before storage step {step:?}"
+            ));
             self.server(node).leave_room(room);
             self.schedule.after(lasts, ScheduledEvent::Room(node));
         } else {
             let (op, nth) = (*rng.pick(&BREAKING), rng.between(1, 3));
             self.note(format!(
-                "{node} will fail at call {nth} of {op:?}, from {step:?} on"
+                "scheduled a disk error on {node} for {op:?} call {nth}, counting from storage step {step:?}"
             ));
             // A failed sync loses data that can still be read. Only a power failure ends that state.
             let death = if op != DiskOp::Sync && rng.coin() {
@@ -110,7 +112,9 @@ impl World {
             self.rot_segments(node, rng);
         }
         if is_snapshot || rng.below(6) > 0 {
-            self.note(format!("{node}: byte {offset} of {length} rots in {shown}"));
+            self.note(format!(
+                "flipped a bit in {shown} on {node} (byte {offset} of {length})"
+            ));
             disk.flip(&path, offset, 1 << rng.below(8))
                 .expect("the file has that byte");
             return;
@@ -122,15 +126,15 @@ impl World {
             .ok()
             .filter(|_| struck != node);
         let (what, done) = match (rng.below(3), other) {
-            (0, _) => ("removed", disk.remove(&path)),
+            (0, _) => ("deleted", disk.remove(&path)),
             (1, Some(other)) => (
-                "replaced by another member's",
+                "replaced with another member's copy",
                 replace_end(&disk, &path, 0, &other),
             ),
-            _ => ("cut", replace_end(&disk, &path, offset, &[])),
+            _ => ("truncated", replace_end(&disk, &path, offset, &[])),
         };
         // A full disk may refuse the new content, which leaves the file cut.
-        self.note(format!("{node}: {shown} is {what}: {done:?}"));
+        self.note(format!("file {shown} on {node} was {what} (result: {done:?})"));
     }
 
     /// Flips several bits, because one seldom hits a value that is needed soon.
@@ -182,7 +186,9 @@ impl World {
     /// Checks that a receiver finds fault only with what a sender has read from a disk that rots.
     pub(super) fn check_not_wrong(&self, sender: NodeId, error: &TransferError) -> Result<(), Violation> {
         let is_excused = !matches!(error, TransferError::Wrong(_)) || self.may_have_damage(sender);
-        Invariant::RecordsReadable.require(is_excused, || format!("{sender} sends a wrong snapshot: {error}"))
+        Invariant::RecordsReadable.require(is_excused, || {
+            format!("{sender} sent an invalid snapshot although no corruption was injected: {error}")
+        })
     }
 
     pub(super) fn has_rotten_snapshot(&self, node: NodeId) -> bool {
@@ -201,7 +207,7 @@ impl World {
         Invariant::RecordsReadable.require(is_sound, || {
             let (damages, notices) = (records.segments().damages(), records.store().notices());
             format!(
-                "{node} finds damage, and its disk does not rot: {:?} {notices:?}",
+                "{node} detected corruption although none was injected: {:?} {notices:?}",
                 damages.first()
             )
         })
@@ -218,7 +224,7 @@ impl World {
         error: &ApplyFailure,
         has_asked: bool,
     ) -> Result<(), Violation> {
-        let detail = format!("{node} cannot apply: {error}");
+        let detail = format!("{node} failed to apply committed entries: {error}");
         let has_missed = self
             .keyspace_of(node)
             .is_some_and(|(member, ..)| member.peers.has_missed());
@@ -234,7 +240,7 @@ impl World {
             ApplyFailure::Apply(_) if has_missed && self.may_have_damage(node) => {
                 // All others have compacted the value away, so each further start would end here too.
                 ServiceRule::DamageHeals.require(has_asked || !reaches_all, || {
-                    format!("{detail}; it asks for no snapshot")
+                    format!("{detail}; the node did not request a snapshot to repair its data")
                 })?;
                 self.restart_later(node, detail);
             }

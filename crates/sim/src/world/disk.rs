@@ -116,7 +116,7 @@ impl World {
             return Ok(());
         };
         let entries = process.reader.read(&request).map_err(|error| {
-            Invariant::Recovery.violation(format!("{node} cannot read its log for {request:?}: {error}"))
+            Invariant::Recovery.violation(format!("{node} failed to read its log for {request:?}: {error}"))
         })?;
         let mark = if entries.is_ok() {
             Mark::LogRead

@@ -133,7 +133,7 @@ impl World {
             ScheduledEvent::SecondOperator(strike) => self.ask_once_more(strike)?,
             ScheduledEvent::Mend(damage) => {
                 if self.network.is_cut_by(damage) {
-                    self.note("the network is whole".to_owned());
+                    self.note("network partition healed".to_owned());
                 }
                 self.network.mend(damage);
             }
@@ -145,7 +145,7 @@ impl World {
             ScheduledEvent::PutBack(node, behind) => self.put_back(node, behind),
             ScheduledEvent::Restart(node) => self.start(node)?,
             ScheduledEvent::Room(node) => {
-                self.note(format!("the disk of {node} has room"));
+                self.note(format!("restored free disk space on {node}"));
                 self.server(node).make_room();
             }
             ScheduledEvent::Managed(event) => self.on_managed(event)?,

@@ -45,7 +45,7 @@ impl fmt::Display for Strike {
                 Fault::Comeback | Fault::PowerLoss | Fault::Rot | Fault::BrokenStep
             )
         {
-            write!(f, " of {node}")?;
+            write!(f, " on {node}")?;
         }
         if is_cut || LASTING.contains(fault) {
             write!(f, " for {lasts:?}")?;
@@ -99,7 +99,7 @@ impl World {
             lasts: self.lasts(rng),
         };
         let number = self.strikes;
-        self.note(format!("strike {number}: {strike}"));
+        self.note(format!("injected fault s{number}: {strike}"));
         self.disturb_files(fault, strike.node)?;
         self.befall(strike, rng)
     }
@@ -212,7 +212,7 @@ impl World {
             return;
         }
         if is_behind || self.now() >= latest {
-            self.note(format!("{node} is reached again"));
+            self.note(format!("network partition around {node} healed"));
             self.network.mend(cut);
         } else {
             self.schedule
@@ -255,7 +255,7 @@ impl World {
 
     /// Stops a process whose storage has failed, as production does, and starts it again later.
     pub(super) fn stop_failed(&mut self, node: NodeId, error: &dyn fmt::Display) -> Result<(), Violation> {
-        self.note(format!("{node} stops, its disk has failed"));
+        self.note(format!("{node} is stopping because of a disk error"));
         self.marks.reach(Mark::DiskFailed);
         let server = self.server(node);
         server.noticed_failure(error)?;
@@ -294,7 +294,7 @@ impl World {
 
     /// Ends the node of a machine. A managed process may go on without it.
     pub(super) fn stop_node(&mut self, node: NodeId, death: Death) {
-        self.note(format!("{node} dies: {death:?}"));
+        self.note(format!("{node} went down (cause: {death:?})"));
         self.end_backup(node, death);
         self.server(node).die(death);
         self.drop_unsent(node);

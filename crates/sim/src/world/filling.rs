@@ -36,7 +36,7 @@ impl World {
         match self.filling {
             Some(Filling::Writing) if least < nearly_full || self.are_faults_over() => {
                 self.note(format!(
-                    "an operator deletes everything: {fullest} has {least} bytes free"
+                    "operator is deleting all keys to free disk space: {fullest} has {least} bytes free"
                 ));
                 self.filling = Some(Filling::Emptying { since: self.now() });
                 if least < nearly_full {
@@ -47,7 +47,9 @@ impl World {
             Some(Filling::Emptying { since }) => {
                 let step = self.keyspace.as_ref().and_then(|run| run.model.step_to_empty());
                 if step.is_none() && least >= CAPACITY / 2 {
-                    self.note(format!("there is room again: {fullest} has {least} bytes free"));
+                    self.note(format!(
+                        "disk space was reclaimed: {fullest} has {least} bytes free"
+                    ));
                     self.filling = Some(if self.are_faults_over() {
                         Filling::Over
                     } else {
@@ -58,7 +60,10 @@ impl World {
                 let waited = self.now().since(since.max(self.faults_end));
                 ServiceRule::SpaceComesBack.require(waited < LIMIT, || {
                     let files = self.servers[&fullest].files();
-                    format!("{fullest} has {least} of {CAPACITY} bytes free, and keeps {files:?}; still to do: {step:?}")
+                    format!(
+                        "disk space was not reclaimed in time: {fullest} has {least} of {CAPACITY} bytes \
+                         free (files: {files:?}; pending cleanup step: {step:?})"
+                    )
                 })?;
                 if let Some(proposal) = step.filter(|_| rng.below(8) == 0) {
                     return self.propose(node, &proposal);
@@ -89,7 +94,10 @@ impl World {
         let mut causes = verdict.findings.iter().map(|finding| finding.cause);
         let warns = causes.any(|cause| matches!(cause, Cause::DiskLow | Cause::DiskFull));
         ServiceRule::TroubleNamed.require(warns, || {
-            format!("the disk of {node} is nearly full, and it says \"{verdict}\"")
+            format!(
+                "the disk of {node} is nearly full, but its health status has no disk space warning: \
+                 \"{verdict}\""
+            )
         })
     }
 

@@ -34,10 +34,10 @@ impl World {
         // Healing would hide that a crash has cost a node its data.
         let is_excused = healing.is_empty() || self.has_rotten_snapshot(node) || self.has_forgotten(node);
         Invariant::Recovery.require(is_excused, || {
-            format!("{node} finds damage at its start, and its disk does not rot: {healing:?}")
+            format!("{node} detected corruption at startup although none was injected: {healing:?}")
         })?;
         for step in &healing {
-            self.note(format!("{node} reports: {step}"));
+            self.note(format!("{node} reported a startup repair step: {step}"));
             if matches!(step, Healing::Replaced(_)) {
                 self.marks.reach(Mark::SnapshotRepaired);
             }
@@ -49,7 +49,9 @@ impl World {
         };
         let is_rotten = self.has_rotten_snapshot(node) && Snapshots::of(disk).check_newest().is_err();
         if is_rotten && (error.is_full() || !healing.is_empty() && error.damage().is_some()) {
-            self.note(format!("{node} gets no other snapshot"));
+            self.note(format!(
+                "{node} could not obtain a replacement for its corrupt snapshot"
+            ));
             self.schedule
                 .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
         } else if let Some(damage) = error.damage().filter(|_| self.is_managed()) {
@@ -75,14 +77,18 @@ impl World {
             return Ok(false);
         };
         self.marks.reach(Mark::RecordLost);
-        self.note(format!("{node} lacks a record"));
+        self.note(format!(
+            "{node} is missing a stored record and needs a snapshot from a peer"
+        ));
         self.were_asked(node, &answers).map(|()| true)
     }
 
     /// Tells the appliers of the members that `node` has asked what their senders have found.
     fn were_asked(&mut self, node: NodeId, answers: &[(NodeId, Fetched)]) -> Result<(), Violation> {
         for &(peer, fetched) in answers {
-            self.note(format!("{node} asks {peer} for a snapshot: {fetched:?}"));
+            self.note(format!(
+                "{node} requested a snapshot from {peer} (result: {fetched:?})"
+            ));
             match (fetched, &mut self.server(peer).process) {
                 (Fetched::NotYet, Some(process)) => process.apply.applier.request_snapshot(),
                 (Fetched::Damaged(id), Some(_)) => self.snapshot_damaged(peer, id)?,

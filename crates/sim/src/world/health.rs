@@ -86,7 +86,9 @@ impl World {
             self.schedule.after(after, ScheduledEvent::DiskProbed(node, life));
         }
         let digest = Digest::EMPTY.number(node.0).bytes(&report);
-        self.trace.add(time, digest, || format!("{node} is {verdict}"));
+        self.trace.add(time, digest, || {
+            format!("{node} reported health status \"{verdict}\"")
+        });
         for peer in self.everyone().into_iter().filter(|peer| *peer != node) {
             self.transmit(node, peer, Cargo::Report(report.clone()));
         }

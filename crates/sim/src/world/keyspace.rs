@@ -204,7 +204,7 @@ impl World {
         let request = self.clients.nobody_asks(node);
         let line = || {
             let command = format!("{content:?}");
-            format!("{node} takes {request:?}: {command:.120}")
+            format!("{node} received proposal {request:?}: {command:.120}")
         };
         self.trace.add(self.now(), Digest::EMPTY.number(request.0), line);
         let command = encode(request.0);

@@ -75,7 +75,9 @@ impl World {
     pub(super) fn narrow_links(&mut self, node: NodeId, until: Time, rng: &mut Rng) {
         let bandwidth = (self.profile.nodes.max(2) - 1) * rng.log_between(125_000, 750_000);
         let nodes = if rng.coin() { vec![node] } else { self.everyone() };
-        self.note(format!("{nodes:?} send {bandwidth} bytes a second until {until}"));
+        self.note(format!(
+            "limited the outbound bandwidth of {nodes:?} to {bandwidth} bytes/s until {until}"
+        ));
         for node in nodes {
             self.links.narrow.insert(node, (bandwidth, until));
         }

@@ -85,7 +85,9 @@ impl World {
             return Ok(());
         };
         let outbox = process.outbox.clone();
-        self.note(format!("{node} is asked for the members {target}"));
+        self.note(format!(
+            "{node} received a request to change membership to {target}"
+        ));
         let request = self.clients.operator_asks(node, OperatorRequest::Members);
         let input = DriverInput::Reconfigure {
             target,
@@ -202,7 +204,7 @@ impl World {
         if is_too_much {
             return;
         }
-        self.note(format!("{node} loses its directory"));
+        self.note(format!("{node} lost its data directory"));
         self.marks.reach(Mark::DirectoryLost);
         self.kill(node);
         self.server(node).is_lost = true;
@@ -269,7 +271,12 @@ impl World {
             }
         }
         let is_settled = matches!(members.stage(), Stage::Settled) && lost.is_empty();
-        Ok((!is_settled).then(|| format!("the members are {members}, of which {lost:?} are lost")))
+        Ok((!is_settled).then(|| {
+            format!(
+                "a membership change is still pending (configuration: {members}; permanently lost members: \
+                 {lost:?})"
+            )
+        }))
     }
 }
 

@@ -68,7 +68,7 @@ impl World {
                 .delete_files(rng)
                 .expect("this disk has no fault");
             self.note(format!(
-                "another program deletes or replaces {deleted:?} of {node}"
+                "an external program deleted or replaced the files {deleted:?} on {node}"
             ));
         }
         Ok(())
@@ -88,12 +88,15 @@ impl World {
         let found = read_files(&server.disk);
         for (path, bytes) in &expected {
             Invariant::Recovery.require(found.get(path) == Some(bytes), || {
-                format!("{node} has not rewritten {}", path.display())
+                format!(
+                    "{node} did not rewrite {} after an external program deleted or replaced the file",
+                    path.display()
+                )
             })?;
         }
         for path in FOREIGN {
             Invariant::Recovery.require(found.contains_key(Path::new(path)), || {
-                format!("{node} has removed the foreign file {path}")
+                format!("{node} deleted {path}, which belongs to another program")
             })?;
         }
         Ok(())
@@ -174,7 +177,8 @@ fn check_overlay(archive: &MemDisk, disk: &MemDisk, options: &Options) -> Result
     let archived = last_entry(archive, options).ok();
     Invariant::Recovery.require(archived == Some(found), || {
         format!(
-            "{} starts at {found} after a copy at {archived:?} was restored over it",
+            "a node started from {} with last entry {found} after a copy with last entry {archived:?} was \
+             restored over its data directory",
             options.directory
         )
     })
@@ -190,7 +194,7 @@ fn check_partial_copies(disk: &MemDisk, options: &Options) -> Result<(), Violati
             .expect("this disk has no fault");
         Invariant::Recovery.require(last_entry(&partial, options).is_err(), || {
             format!(
-                "{} starts with only a copy of {}",
+                "a node started from an incomplete copy of {} that contains only {}",
                 options.directory,
                 path.display()
             )
@@ -207,12 +211,12 @@ fn check_first_start(options: &Options) -> Result<(), Violation> {
     }
     let started = last_entry(&disk, options);
     Invariant::Recovery.require(started.is_ok(), || {
-        format!("unrelated files prevent a first start: {started:?}")
+        format!("unrelated files in the data directory prevented the first start: {started:?}")
     })?;
     write_file(&disk, Path::new("PG_VERSION"), b"17").expect("this disk has no fault");
     let is_refused = matches!(last_entry(&disk, options), Err(StorageError::NotEmpty { .. }));
     Invariant::Recovery.require(is_refused, || {
-        "a node starts in the directory of another data store".to_owned()
+        "a node did not reject a data directory that belongs to another data store".to_owned()
     })
 }
 
@@ -222,7 +226,7 @@ fn check_other_directory(disk: &MemDisk, options: &Options) -> Result<(), Violat
     Storage::open(Arc::new(other.clone()), options.clone()).expect("an empty disk can be set up");
     Invariant::Recovery.require(last_entry(&overlay(disk, &other), options).is_err(), || {
         format!(
-            "{} starts although it is mixed with another directory",
+            "a node started from a mix of files from {} and from another data directory",
             options.directory
         )
     })

@@ -36,11 +36,12 @@ impl World {
         }
         let usage = records.segments().usage();
         let digest = Digest::EMPTY.number(node.0).number(usage.disk_bytes);
-        self.trace
-            .add(self.schedule.now(), digest, || format!("{node} has {usage:?}"));
+        self.trace.add(self.schedule.now(), digest, || {
+            format!("{node} reported segment file usage: {usage:?}")
+        });
         self.check_undamaged(node)?;
         for notice in records.store().notices() {
-            self.note(format!("{node} reports: {notice}"));
+            self.note(format!("{node} reported a storage event: {notice}"));
         }
         self.poll_snapshot(node, self.servers[&node].life)
     }
@@ -101,7 +102,10 @@ impl World {
             Snapshots::of(Arc::new(disk)).ids().ok()?.pop()
         });
         Invariant::Recovery.require(seen == durable, || {
-            format!("{node} starts from the snapshot {seen:?}, and a power failure would leave {durable:?}")
+            format!(
+                "{node} started from snapshot {seen:?}, which is not durable; a power failure would leave \
+                 snapshot {durable:?}"
+            )
         })
     }
 
@@ -133,7 +137,7 @@ impl World {
             let (member, run, _) = self.keyspace_of(node).expect("a node with a sound disk goes on");
             let hash = member.audit(&run.model)?;
             let first = first.get_or_insert(hash);
-            member.same(Invariant::EqualByRevision, &"the hash of the state", &hash, first)?;
+            member.same(Invariant::EqualByRevision, &"state hash", &hash, first)?;
             self.check_undamaged(node)?;
         }
         Ok(())
@@ -142,8 +146,9 @@ impl World {
     /// Lets the background work come to its end. Then a snapshot must survive a power failure with all its records and
     /// without help, and the directory must hold no other segments.
     fn audit_files(&mut self, node: NodeId, versions: usize) -> Result<(), Violation> {
-        let failed =
-            |error: Box<dyn Error>| Invariant::RecordsReadable.violation(format!("{node} at rest: {error}"));
+        let failed = |error: Box<dyn Error>| {
+            Invariant::RecordsReadable.violation(format!("the final storage check failed on {node}: {error}"))
+        };
         let records = self.records_of(node).expect("a keyspace has records");
         let abandoned = self.running(node).receiver.lock().abandon();
         abandoned.map_err(|error| failed(error.into()))?;
@@ -160,7 +165,12 @@ impl World {
         let (usage, files) = self.read_back(node, &records).map_err(failed)?;
         Invariant::Reclaimed.require(
             (usage.live_records, usage.segments) == (versions, files.len()),
-            || format!("{node} needs {versions} versions, lists {usage:?}, and keeps {files:?}"),
+            || {
+                format!(
+                    "the storage of {node} does not match its {versions} live key versions (snapshot usage: \
+                     {usage:?}; segment files on disk: {files:?})"
+                )
+            },
         )
     }
 
@@ -182,7 +192,7 @@ impl World {
         files.retain(|name| name.ends_with(".segment"));
         disk.lose_unsynced();
         let listed = Snapshots::of(Arc::new(disk)).segments(id)?;
-        let listed = listed.ok_or("its snapshot has no list")?;
+        let listed = listed.ok_or("the snapshot has no segment list")?;
         for (_, record) in listed.from(Position::START)? {
             record?;
         }
@@ -228,7 +238,7 @@ fn come_to_rest(records: &RecordStore) -> Result<(), Box<dyn Error>> {
         }
     }
     let usage = records.segments().usage();
-    Err(format!("the background work does not end: {usage:?}").into())
+    Err(format!("background repair and space reclamation did not finish: {usage:?}").into())
 }
 
 const MOST_STEPS: usize = 5_000;

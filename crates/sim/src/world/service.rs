@@ -104,9 +104,9 @@ impl World {
         });
         let replies = outbox.take();
         let [Reply::Read(_, found)] = replies[..] else {
-            return Err(
-                Invariant::AnsweredOnce.violation(format!("{node} answers a local read with {replies:?}"))
-            );
+            return Err(Invariant::AnsweredOnce.violation(format!(
+                "expected exactly one result for a local read on {node}, got {replies:?}"
+            )));
         };
         match self.have_guarantees_ended() {
             true => Ok(()),
@@ -126,7 +126,7 @@ impl World {
     fn reply(&mut self, node: NodeId, reply: Reply) -> Result<(), Violation> {
         let digest = Digest::EMPTY.display(&format_args!("{reply:?}"));
         self.trace.add(self.schedule.now(), digest, || {
-            format!("{node} answers {reply:?}")
+            format!("{node} sent client response {reply:?}")
         });
         self.mark_reply(node, reply);
         self.note_answer(node, reply);

@@ -56,7 +56,7 @@ impl World {
 
     /// Ends every fault. From now on clients begin nothing new.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.note("the faults end".to_owned());
+        self.note("fault injection ended".to_owned());
         self.phase = Phase::Healing { since: self.now() };
         if self.is_managed() {
             self.undo_mistakes()?;
@@ -120,7 +120,7 @@ impl World {
     fn check_progress(&mut self, since: Time, what: &str) -> Result<(), Violation> {
         let has_losses = self.servers.values().any(|server| server.is_lost);
         if has_losses && !self.could_settle && !self.can_elect() {
-            self.note("too much is lost: nobody can be elected".to_owned());
+            self.note("permanent quorum loss: the remaining nodes cannot elect a leader".to_owned());
             self.phase = Phase::Halting { since: self.now() };
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl World {
         self.could_settle |= is_still && self.safety.can_bear(|node| self.is_left(node));
         let is_overdue = self.now().since(since) >= TIMEOUT;
         Invariant::Progress.require(!is_overdue, || {
-            format!("the cluster is not at rest {TIMEOUT:?} after the faults ended: {what}")
+            format!("the cluster did not converge within {TIMEOUT:?} after fault injection ended: {what}")
         })
     }
 
@@ -174,11 +174,11 @@ impl World {
         };
         let leader = self.leader().filter(can_commit);
         Invariant::FalseProgress.require(leader.is_none(), || {
-            format!("too much is lost to elect anyone, and {leader:?} leads")
+            format!("the cluster has a leader despite permanent quorum loss: {leader:?}")
         })?;
         let now_done = self.done();
         Invariant::FalseProgress.require(done == now_done, || {
-            format!("too much is lost to decide anything: {done:?} became {now_done:?}")
+            format!("the cluster made progress despite permanent quorum loss: from {done:?} to {now_done:?}")
         })?;
         if self.now().since(since) >= SILENCE {
             self.marks.reach(Mark::LossTooGreat);
@@ -191,21 +191,25 @@ impl World {
     fn progress(&self) -> String {
         let statuses = self.processes().map(|process| process.driver.status());
         let leaders = statuses.filter(|status| status.role == RoleKind::Leader);
-        let shown =
-            leaders.map(|status| format!("{} since {}: {:?}", status.id, status.base, status.progress));
+        let shown = leaders.map(|status| {
+            format!(
+                "replication progress on leader {} (log compacted up to {}): {:?}",
+                status.id, status.base, status.progress
+            )
+        });
         shown.collect::<Vec<_>>().join("; ")
     }
 
     /// The reason why the cluster is not at rest; none if it is.
     fn unsettled_reason(&self) -> Option<String> {
         if self.filling.is_some_and(|filling| filling != Filling::Over) {
-            return Some("the operator waits for room".to_owned());
+            return Some("disk space has not been reclaimed yet".to_owned());
         }
         if self.probes.is_some() {
-            return Some("the probes go on".to_owned());
+            return Some("availability probes are still running".to_owned());
         }
         let Some(leader) = self.leader() else {
-            return Some("nobody leads".to_owned());
+            return Some("there is no leader".to_owned());
         };
         // Nodes that are not members receive nothing, and must not hinder the others.
         let members = leader.configuration.members();
@@ -225,7 +229,10 @@ impl World {
                 .flat_map(|node| &self.servers[&node].process);
             let statuses = waiting.map(|process| process.driver.status());
             let nodes: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
-            format!("{unanswered} requests have no answer, at {}", nodes.join("; "))
+            format!(
+                "{unanswered} requests have not received a response; node status: {}",
+                nodes.join("; ")
+            )
         })
     }
 
@@ -243,17 +250,17 @@ impl World {
             looks.push(Look::new(&process.driver.status(), state));
         }
         let Some(first) = looks.iter().find(|look| look.state.is_some()) else {
-            return Some(format!("nobody of {members:?} keeps data"));
+            return Some(format!("none of the members {members:?} stores data"));
         };
         if first.leader.is_none() || looks.iter().any(|look| !look.agrees(first)) {
             return Some(format!(
-                "the nodes differ, or have no leader: {looks:?}; {}",
+                "the nodes have different states or no leader: {looks:?}; {}",
                 self.progress()
             ));
         }
         if first.commit != first.last || first.applied != first.last {
             return Some(format!(
-                "the nodes have not committed and applied their whole logs: {first:?}"
+                "the nodes have not committed and applied all log entries: {first:?}"
             ));
         }
         None

@@ -72,7 +72,7 @@ impl World {
             return Ok(());
         };
         self.note(format!(
-            "{node} proposes that the space alarm of {member} is {state:?}"
+            "{node} proposed setting the space alarm of {member} to {state:?}"
         ));
         let request = self.clients.nobody_asks(node);
         let command = Proposal::Plain(Command {

@@ -120,7 +120,7 @@ impl World {
         let (life, drawn) = (server.life, server.rng.span(Duration::ZERO, profile.tick));
         let first_tick = self.first_tick(drawn);
         self.note(format!(
-            "{node} starts from {} after {}",
+            "{node} started with last log entry {} and snapshot {}",
             stored.last, stored.snapshot.id
         ));
         self.check_safety(node, |safety, node| safety.started(node, &stored))?;

@@ -43,7 +43,10 @@ impl World {
         let Some(envelope) = decode(&packet)? else {
             self.marks.reach(Mark::FrameRefused);
             self.network.close(packet.from, packet.to);
-            self.note(format!("{} refuses a frame of {}", packet.to, packet.from));
+            self.note(format!(
+                "{} rejected a corrupt message from {}",
+                packet.to, packet.from
+            ));
             return Ok(());
         };
         if self.is_managed() {
@@ -214,14 +217,14 @@ fn decode(packet: &Packet) -> Result<Option<Envelope>, Violation> {
         (Ok(Some(frame::Frame::Message(envelope))), State::Whole) => Ok(Some(envelope)),
         // If the altered byte made the length larger, the decoder waits for more bytes.
         (Ok(None) | Err(_), State::Altered) => Ok(None),
-        (other, _) => {
-            Err(Invariant::Assertion.violation(format!("a message came out of the codec as {other:?}")))
-        }
+        (other, _) => Err(Invariant::Assertion.violation(format!(
+            "unexpected result from decoding a peer message: {other:?}"
+        ))),
     }
 }
 
 fn shown_write(node: NodeId, write: &quorate_raft::Write) -> String {
-    let mut line = format!("{node} writes {}", write.seq);
+    let mut line = format!("{node} submitted WAL write {}", write.seq);
     if let Some(reset) = &write.reset {
         line += &format!(" reset={}", reset.id);
     }

@@ -217,7 +217,7 @@ fn a_timer_of_a_quarter_of_an_hour_fires() {
     let result = Simulation::<Alarm>::new(|_, _| false)
         .invariant(|alarm| !alarm.has_rung)
         .try_run();
-    super::check_found(result, 4, &["after a timer", "s pass"]);
+    super::check_found(result, 4, &["after a timer", "clocks jump forward by"]);
 }
 
 #[test]

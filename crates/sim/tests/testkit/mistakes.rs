@@ -40,7 +40,7 @@ fn taking_from_a_hash_set_is_found() {
         false => PoolCommand::TakeAny,
     });
     let parts = [
-        "states differ after the command",
+        "replicas diverged after the command",
         "TakeAny",
         "`state.free`",
         "`HashSet`",
@@ -96,7 +96,7 @@ fn the_members_themselves_notice_that_they_differ() {
     check_found(
         result,
         8,
-        &["stops", "differs in `(the timers)` from the one that"],
+        &["stopped", "differs in `(the timers)` from the one that"],
     );
 }
 
@@ -151,7 +151,7 @@ fn a_command_that_is_not_read_back_as_written_is_found() {
             "Some(None)",
         ),
     ] {
-        check_found(result, 1, &["`propose` refuses", value]);
+        check_found(result, 1, &["`propose` rejected", value]);
     }
 }
 
@@ -161,7 +161,7 @@ fn a_state_that_is_not_read_back_as_written_is_found() {
         (Simulation::<RuleInState>::new(|_, _| 1).try_run(), "Ban"),
         (Simulation::<Nested>::new(|_, _| None).try_run(), "Some(None)"),
     ] {
-        check_found(result, 1, &["is not read back", value]);
+        check_found(result, 1, &["does not survive a serialization round trip", value]);
     }
 }
 
@@ -197,7 +197,11 @@ fn tags() -> Simulation<Tags> {
 #[ignore = "too slow for every change; `.ci/run long-tests` and `.ci/run full` run it"]
 fn a_field_that_snapshots_skip_is_found_by_a_query_after_a_restart() {
     let result = tags().queries(|_| 1).steps(12).try_run();
-    check_found(result, 5, &["not linearizable", "#[serde(skip)]", "is asked 1"]);
+    check_found(
+        result,
+        5,
+        &["not linearizable", "#[serde(skip)]", "receives the query 1"],
+    );
 }
 
 #[test]
@@ -206,12 +210,16 @@ fn a_panic_is_reported_with_its_place_and_its_cause() {
     check_found(
         result,
         1,
-        &["panics at the command 13", "unlucky tag", "mistakes.rs"],
+        &[
+            "panicked while running the command 13",
+            "unlucky tag",
+            "mistakes.rs",
+        ],
     );
     check_found(
         tags().queries(|_| 0).try_run(),
         1,
-        &["`query` panics at 0", "divide by zero"],
+        &["`query` panicked on the query 0", "divide by zero"],
     );
     let result = Simulation::<Tags>::new(|random, _| random.range(1..1)).try_run();
     check_found(result, 0, &["not empty", "mistakes.rs"]);

@@ -294,7 +294,7 @@ fn a_new_rule_that_would_undo_an_old_sale_is_found() {
             result,
             3,
             &[
-                "in the previous release, and missing in the new one",
+                "in the previous release, but missing in the new release",
                 "Sell",
                 advice,
             ],
@@ -303,7 +303,7 @@ fn a_new_rule_that_would_undo_an_old_sale_is_found() {
     found(upgrade::<NewRule<1>>(commands).try_run(), "Set `VERSION` to 2");
     found(
         upgrade::<NewRule<2>>(commands).try_run(),
-        "Apply the new rule only if `context.version() >= 2`",
+        "Enable the new behavior only if `context.version() >= 2`",
     );
 }
 
@@ -356,7 +356,7 @@ machine! { for NewChanges: Command => bool;
 #[test]
 fn changes_that_only_the_new_release_publishes_are_found() {
     let parts = [
-        "has published 0 changes, and the new one 1",
+        "published 0 changes, but the new release published 1",
         "context.version() >= 2",
     ];
     check_found(upgrade::<NewChanges>(commands).try_run(), 1, &parts);
@@ -378,7 +378,7 @@ fn a_command_of_a_version_that_never_comes_is_found() {
     check_found(
         Simulation::<VersionForgotten>::new(|_, _| 0).try_run(),
         1,
-        &["Raise `VERSION`"],
+        &["Increase `VERSION`"],
     );
 }
 

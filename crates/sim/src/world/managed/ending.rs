@@ -71,14 +71,15 @@ impl World {
                 intact: self.managed.ending.intact,
                 ..Ending::default()
             };
-            return ServiceRule::MembersHeal
-                .require(deeds <= MOST_DEEDS, || "the person's deeds do not help".into());
+            return ServiceRule::MembersHeal.require(deeds <= MOST_DEEDS, || {
+                "the cluster did not recover despite repeated operator intervention".into()
+            });
         }
         let (has_leader, ending) = (self.subject_leader().is_some(), &mut self.managed.ending);
         ending.led = ending.led.filter(|_| !has_leader).or(has_leader.then_some(now));
         let without = ending.led.map_or(Duration::ZERO, |led| now.since(led));
         ServiceRule::RepairsStopNobody.require(without <= ELECTION || intact.is_none(), || {
-            format!("nobody has led for {without:?}")
+            format!("the cluster has had no leader for {without:?}")
         })?;
         let lack = match self.wanted_members() {
             Ok(index) => {
@@ -88,17 +89,20 @@ impl World {
                 if now.since(since) >= STEADY {
                     self.on_steady(since)?;
                 }
-                return ServiceRule::NoTurns
-                    .require(waited <= LIMIT + STEADY, || "the members keep changing".into());
+                return ServiceRule::NoTurns.require(waited <= LIMIT + STEADY, || {
+                    "cluster membership did not stabilize in time".into()
+                });
             }
             Err(lack) => lack,
         };
         self.managed.ending.healed = None;
-        self.note(format!("the cluster lacks something: {lack}"));
+        self.note(format!("cluster has not recovered yet: {lack}"));
         if self.managed.ending.intact.is_none() && waited >= LIMIT / 2 && self.needs_backup(subject)? {
             self.end(HealingMark::Waiting);
         } else {
-            ServiceRule::MembersHeal.require(waited < LIMIT, || format!("after {waited:?}, {lack}"))?;
+            ServiceRule::MembersHeal.require(waited < LIMIT, || {
+                format!("the cluster did not recover within {waited:?}: {lack}")
+            })?;
         }
         Ok(())
     }
@@ -321,7 +325,7 @@ impl World {
     }
 
     fn empty(&mut self, host: usize) {
-        self.tell(host, || "is emptied, because its data is of another cluster");
+        self.tell(host, || "was wiped because its data belongs to another cluster");
         self.crash(host, Duration::ZERO);
         self.swap_disk(host, Default::default());
     }
@@ -397,7 +401,9 @@ impl World {
         let is_settled =
             matches!(members.stage(), Stage::Settled) && status.configuration_index <= status.commit_index;
         if !is_settled || names != self.managed.person.listed || members.members().len() != names.len() {
-            return Err(format!("the members are {members}"));
+            return Err(format!(
+                "membership is still changing or does not match the members file: {members}"
+            ));
         }
         // The last write may still be on its way.
         let acknowledged = &ledger.of(cluster).acknowledged;
@@ -405,7 +411,9 @@ impl World {
         for node in members.voters() {
             let context = MemberContext::of(&members.info(*node));
             if !is_true_context(&context) {
-                return Err(format!("{node} is recorded as {context:?}"));
+                return Err(format!(
+                    "{node} is registered with an incorrect name or address: {context:?}"
+                ));
             }
             let host = ledger.drawn_by[node];
             let is_whole = self.node(host).is_some_and(|it| {
@@ -414,7 +422,7 @@ impl World {
             });
             if !is_whole {
                 return Err(format!(
-                    "{} ({node}) does not follow, or lacks acknowledged writes",
+                    "{} (member ID {node}) is not following the leader or is missing acknowledged writes",
                     machine(host)
                 ));
             }
@@ -430,7 +438,10 @@ impl World {
                 data.cluster == cluster && (data.condition != Condition::Nameless || has_met_member(data))
             };
             if self.host(host).volume.aside().any(is_spare) {
-                return Err(format!("{} still keeps old data", machine(host)));
+                return Err(format!(
+                    "{} has not deleted the old data in its set-aside directory",
+                    machine(host)
+                ));
             }
         }
         Ok(ledger.of(cluster).changed)

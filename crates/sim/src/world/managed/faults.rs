@@ -313,7 +313,7 @@ impl World {
         let is_needed = cluster.is_some_and(|cluster| !self.can_go_on(cluster, |other| other != host));
         let may = self.profile.losses == Losses::Any || !is_needed;
         if may {
-            self.tell(host, || "loses its directory");
+            self.tell(host, || "lost its data directory");
             self.crash(host, lasts);
         }
         may
@@ -413,7 +413,9 @@ impl World {
         let twin = known.unwrap_or_else(|| self.add_host(name));
         self.managed.person.twins.insert(name, (twin, askers));
         self.switch_on(twin, Duration::ZERO);
-        self.tell(twin, || format!("is found by {askers:x?}"));
+        self.tell(twin, || {
+            format!("is running under a duplicate member name (reachable from hosts: {askers:x?})")
+        });
     }
 
     fn resize(&mut self, rng: &mut Rng, spread: Duration) {
@@ -434,7 +436,7 @@ impl World {
             .extend((0..person.names).filter(|name| !person.listed.contains(name)));
         person.edition += 1;
         let (list, text, edition) = (person.list(), person.text(), person.edition);
-        self.note(format!("the list is now: {text}"));
+        self.note(format!("operator updated the members file: {text}"));
         for host in Vec::from_iter(self.hosts()) {
             let delay = self.managed.rng.span(Duration::ZERO, spread);
             self.later(delay, Event::List(host, edition, Arc::clone(&list)));
@@ -452,7 +454,7 @@ impl World {
             self.switch_on(host, Duration::ZERO);
         }
         if is_new {
-            self.tell(host, || "has the new list");
+            self.tell(host, || "received the updated members file");
             self.note_list(host);
         }
     }

@@ -155,7 +155,7 @@ impl World {
         }
         self.host_mut(host).volume.0.push(data);
         ServiceRule::IdsAreUsedOnce.require_of(host, self.managed.ledger.placed.insert(node), || {
-            format!("starts in an empty directory as {node}, which has had one before")
+            format!("reused member ID {node} with an empty data directory")
         })
     }
 
@@ -212,14 +212,21 @@ impl World {
             }
             Next::Restore => {
                 let is_allowed = self.managed.bucket.with_data == Backup::Restorable;
-                ServiceRule::OneCluster.require_of(host, is_allowed, || "restores without permission")?;
+                ServiceRule::OneCluster.require_of(
+                    host,
+                    is_allowed,
+                    || "restored the backup although automatic restore is disabled",
+                )?;
                 self.judge_unjoined(host, &self.agreed_with(host).collect(), list)?
             }
             Next::Join(place) => {
                 let is_admitted = ledger.of(place.cluster).admitted.contains_key(&place.node);
                 let (node, is_empty) = (place.node, self.data(host).is_none());
                 ServiceRule::LastCopyStays.require_of(host, is_admitted || is_empty, || {
-                    format!("moves its data aside, and no committed entry names {node}")
+                    format!(
+                        "moved its data to the set-aside directory before its new member ID {node} was \
+                         committed"
+                    )
                 })?;
                 self.reach(HealingMark::Joined);
                 self.note_join(host, place);
@@ -246,7 +253,7 @@ impl World {
         ServiceRule::NeverEmpty.require_of(
             host,
             !is_expected,
-            || "begins a cluster, while a member of another one dials it",
+            || "bootstrapped a new cluster while a member of an existing cluster was connecting to it",
         )?;
         for (at, other) in self.hosts().map(|at| (at, self.host(at))) {
             let mut founding = founders.iter().filter_map(|node| ledger.drawn_by.get(node));
@@ -269,7 +276,8 @@ impl World {
                 let write = ledger.last_write_in(data).filter(|_| is_asked && !is_later);
                 ServiceRule::NeverEmpty.require_of(host, write.is_none(), || {
                     format!(
-                        "begins a new cluster, and {} has the acknowledged write {write:?}",
+                        "bootstrapped a new cluster although {} still stores the acknowledged write \
+                         {write:?}",
                         machine(at)
                     )
                 })?;
@@ -280,7 +288,7 @@ impl World {
 
     /// `data` is no longer on its disk.
     pub(super) fn judge_deletion(&mut self, host: usize, data: &Data) -> Checked {
-        self.tell(host, || format!("deletes the data of {}", data.node));
+        self.tell(host, || format!("deleted the data of member {}", data.node));
         self.reach(if data.last == EntryId::ZERO {
             HealingMark::Abandoned
         } else {
@@ -288,7 +296,11 @@ impl World {
         });
         let in_use = self.data(host).map(|it| it.cluster);
         let is_other = data.last != EntryId::ZERO && in_use.is_some_and(|cluster| cluster != data.cluster);
-        ServiceRule::LastCopyStays.require_of(host, !is_other, || "deletes the data of another cluster")?;
+        ServiceRule::LastCopyStays.require_of(
+            host,
+            !is_other,
+            || "deleted data that belongs to another cluster",
+        )?;
         if self.is_superseded(host, data) {
             self.reach(HealingMark::AttemptDeleted);
             return Ok(());
@@ -325,7 +337,10 @@ impl World {
         self.reach(HealingMark::RoomMade);
         let relies_on_others = self.servers[&machine(host)].is_full || is_witness;
         ServiceRule::LastCopyStays.require_of(host, relies_on_others && copies >= 2, || {
-            format!("deletes old data with the acknowledged write {write}, which its directory lacks")
+            format!(
+                "deleted old data containing the acknowledged write {write}, which is missing from its \
+                 current data directory"
+            )
         })
     }
 
@@ -361,7 +376,7 @@ impl World {
         let history = ledger.of(cluster);
         if let Some(known) = history.committed.get(&id.index) {
             return ServiceRule::WritesAreKept.require(*known == id, || {
-                format!("{node} applies {id}, and {known} was committed")
+                format!("{node} applied entry {id}, but the committed entry at that index is {known}")
             });
         }
         if let Some(other) = ledger
@@ -374,7 +389,10 @@ impl World {
                 .is_some_and(|line| line.cluster == other);
             let is_successor = history.committed.is_empty() && (is_named || !self.can_go_on(other, |_| true));
             ServiceRule::OneCluster.require(is_successor, || {
-                format!("{node} commits {id} in the cluster {cluster}, beside the cluster {other}")
+                format!(
+                    "split brain: {node} committed entry {id} in cluster {cluster}, which conflicts with \
+                     cluster {other}"
+                )
             })?;
         }
         self.managed.ledger.current = Some(cluster);
@@ -402,11 +420,10 @@ impl World {
             return Ok(());
         }
         let knows_recovery = own.peers.as_ref().is_some_and(|it| it.was_led == Some(false));
-        ServiceRule::OneCluster.require_of(
-            host,
-            !(knows_recovery && status.leader.is_some()),
-            || "has met the survivor of its cluster, and then gets a leader",
-        )?;
+        ServiceRule::OneCluster.require_of(host, !(knows_recovery && status.leader.is_some()), || {
+            "accepted a leader in its old cluster after contacting a member that had recovered that cluster \
+             from quorum loss"
+        })?;
         let is_old = self.now().since(own.edition.1.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));
@@ -415,7 +432,10 @@ impl World {
         let has = |cause| actions.findings.iter().any(|finding| finding.cause == cause);
         let is_named = actions.stop.is_some() || has(Cause::ListDiffers);
         ServiceRule::MistakesAreNamed.require_of(host, !must_name || is_named, || {
-            format!("has a wrong list, and reports {:?}", actions.findings)
+            format!(
+                "did not report its incorrect members file in time; health findings: {:?}",
+                actions.findings
+            )
         })?;
         if let Some(peers) = &mut self.host_mut(host).peers {
             peers.reports_other_cluster = has(Cause::OtherCluster);
@@ -424,12 +444,12 @@ impl World {
         let Some(target) = &actions.change else {
             return Ok(());
         };
-        self.tell(host, || format!("asks for the members {target}"));
+        self.tell(host, || format!("proposed a membership change to {target}"));
         let undoes = self.managed.ledger.has_manual_change;
         ServiceRule::ManualChangesLast.require_of(
             host,
             !undoes,
-            || "undoes a manual change that was accepted",
+            || "reverted a manual membership change that had been accepted",
         )?;
         self.judge_evidence(host, status, target)?;
         self.judge_remainder(host, status, list, target)?;
@@ -445,14 +465,18 @@ impl World {
             let context = MemberContext::of(info);
             let is_there = matches!(&context.addresses[..], [address] if is_true(&context.name, address));
             ServiceRule::MistakesChangeNothing.require(is_there || *info == members.info(*node), || {
-                format!("{leader} gives {node} the description {context:?}")
+                format!("leader {leader} proposed an incorrect name or address for {node}: {context:?}")
             })?;
             names.push(name_in(&context.name));
         }
         for name in members.voters().iter().map(|node| name_of(members, *node)) {
             let is_right = names.contains(&name) || self.managed.person.ever_unlisted.contains(&name);
             ServiceRule::MistakesChangeNothing.require(is_right, || {
-                format!("{leader} removes {}, which every correct list has", letter(name))
+                format!(
+                    "leader {leader} proposed removing member \"{}\", which is listed in every correct \
+                     version of the members file",
+                    letter(name)
+                )
             })?;
         }
         Ok(())
@@ -473,14 +497,22 @@ impl World {
             members.is_voter(**node) && !self.runs(**node) && has_died_before
         };
         let dead = target.voters().iter().filter(is_dead).count();
-        ServiceRule::RemovalsKeepEnough
-            .require(removed.is_empty() || 2 * dead < target.voters().len(), || {
-                format!("{leader} removes a voter, and {dead} of those that remain are down: {target}")
-            })?;
+        ServiceRule::RemovalsKeepEnough.require(
+            removed.is_empty() || 2 * dead < target.voters().len(),
+            || {
+                format!(
+                    "leader {leader} proposed removing a voting member although {dead} of the remaining \
+                     voting members are down, which would cause quorum loss: {target}"
+                )
+            },
+        )?;
         let works = |node: &&NodeId| **node == status.id || self.is_heard(host, **node);
         let is_short = target.voters().len() < list.members().len();
         ServiceRule::RemovalsKeepEnough.require(!(is_short && removed.iter().any(works)), || {
-            format!("{leader} removes a voter that works, and fewer remain than it lists: {target}")
+            format!(
+                "leader {leader} proposed removing a healthy voting member, leaving fewer voting members \
+                 than the members file lists: {target}"
+            )
         })
     }
 
@@ -505,10 +537,13 @@ impl World {
                 .iter()
                 .filter_map(|new| self.managed.ledger.drawn_by.get(new));
             ServiceRule::SilenceRemovesNobody.require(drawn.any(|by| self.host(*by).name == name), || {
-                format!("{leader} leaves out {node}, which it lists, and nobody takes its place")
+                format!(
+                    "leader {leader} proposed removing {node} without a replacement, although that member \
+                     is listed in the members file"
+                )
             })?;
             ServiceRule::NoTurns.require(!self.is_heard(host, node), || {
-                format!("{leader} replaces {node}, which answers its heartbeats")
+                format!("leader {leader} proposed replacing {node}, which is still responding to heartbeats")
             })?;
             if self.runs(node) {
                 HealingMark::TwinChosen

@@ -168,7 +168,10 @@ impl World {
         let starts = &self.running(machine(peer)).admission.starts;
         let is_believed = hello.start.is_some_and(|start| starts.knows(hello.from, &start));
         ServiceRule::MistakesChangeNothing.require(!(is_believed && self.host(host).is_copy), || {
-            format!("{to} records the start of a copy of {}", hello.from)
+            format!(
+                "{to} accepted a process running on a copied data directory as member {}",
+                hello.from
+            )
         })?;
         if self.admit(host, to, |it, _, _| it.on_welcome(to, &welcome))? == Some(Ok(())) {
             let turn = self.host(peer).turn;
@@ -234,7 +237,11 @@ impl World {
                     .zip(self.managed.hosts[host].peers.as_ref())
                     .filter(|_| refusal.removed);
                 if own.is_some_and(|(node, peers)| node.admission.on_removed(to, &peers.roster)) {
-                    return self.leave(host, "most voters say that it was removed", Stop::Removed);
+                    return self.leave(
+                        host,
+                        "a majority of voting members report that this member was removed",
+                        Stop::Removed,
+                    );
                 }
             }
             Objection::Misdirected(refusal) if refusal.recovered => {
@@ -247,7 +254,11 @@ impl World {
                 if must_stop {
                     let stop = Stop::Recovered(peers.roster.contacts()[&to].address.clone());
                     self.reach(HealingMark::SurvivorMet);
-                    return self.leave(host, "a survivor has begun a new cluster", stop);
+                    return self.leave(
+                        host,
+                        "a surviving member has recovered the cluster under a new cluster ID",
+                        stop,
+                    );
                 }
             }
             Objection::Unproven(_) if self.host(host).is_copy => self.reach(HealingMark::CopyRefused),
@@ -256,7 +267,7 @@ impl World {
                 let condition = data.map(Data::refuse);
                 ServiceRule::MistakesChangeNothing.require(condition != Some(Condition::Sound), || {
                     format!(
-                        "{to} takes the directory of {} for an old copy: {proof}",
+                        "{to} mistook the intact data directory of {} for an outdated copy: {proof}",
                         machine(host)
                     )
                 })?;
@@ -265,7 +276,7 @@ impl World {
                 let _ = self.running(machine(host)).progress.retire(&proof.to_string());
                 return self.leave(
                     host,
-                    "a peer knows that its directory is an old copy",
+                    "a peer detected that this member's data directory is an outdated copy",
                     Stop::Failed,
                 );
             }

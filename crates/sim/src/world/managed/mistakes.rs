@@ -47,7 +47,7 @@ impl World {
         let Some(real) = self.host_mut(host).unmounted.take() else {
             return Ok(());
         };
-        self.tell(host, || "gets its disk mounted");
+        self.tell(host, || "had its data volume mounted again");
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
         let (disk, volume) = self.swap_disk(host, real);
@@ -99,7 +99,9 @@ impl World {
         };
         self.reach(HealingMark::ListMistyped);
         for at in Vec::from_iter(self.hosts().filter(|at| is_everywhere || *at == host)) {
-            self.tell(at, || format!("gets a wrong list for {lasts:?}: {text}"));
+            self.tell(at, || {
+                format!("received an incorrect members file for {lasts:?}: {text}")
+            });
             self.on_list(at, edition, Arc::clone(&wrong));
             self.later(lasts, Event::List(at, edition, self.managed.person.list()));
         }
@@ -112,7 +114,12 @@ impl World {
         }
         let disk = self.servers[&machine(host)].disk.fork();
         let copy = self.add_host(self.host(host).name);
-        self.tell(copy, || format!("starts on a copy of {}", machine(host)));
+        self.tell(copy, || {
+            format!(
+                "is starting with a copy of the data directory of {}",
+                machine(host)
+            )
+        });
         disk.clear_faults();
         self.server(machine(copy)).disk = disk;
         let for_tests = self.managed.person.text().replace(":2380", ":9380").parse();
@@ -129,7 +136,9 @@ impl World {
     fn mount_late(&mut self, host: usize, lasts: Duration) {
         if self.host(host).unmounted.is_none() && self.data(host).is_some() {
             self.reach(HealingMark::MountedLate);
-            self.tell(host, || format!("starts without its disk, for {lasts:?}"));
+            self.tell(host, || {
+                format!("is restarting with its data volume unmounted for {lasts:?}")
+            });
             self.crash(host, Duration::ZERO);
             let beneath = std::mem::take(&mut self.host_mut(host).beneath);
             self.host_mut(host).unmounted = Some(self.swap_disk(host, beneath));
@@ -147,7 +156,10 @@ impl World {
         }
         self.reach(HealingMark::StartedOnCopy);
         self.tell(host, || {
-            format!("starts on a copy of {}, for {lasts:?}", machine(source))
+            format!(
+                "is restarting with a copy of the data directory of {} for {lasts:?}",
+                machine(source)
+            )
         });
         self.crash(host, Duration::ZERO);
         self.managed.ledger.has_put_back = true;

@@ -247,7 +247,10 @@ impl World {
     /// Ends the run without a failure.
     fn end(&mut self, mark: HealingMark) {
         self.reach(mark);
-        self.note(format!("the run ends: {}", HealingMark::NAMES[mark as usize]));
+        self.note(format!(
+            "simulation finished with outcome \"{}\"",
+            HealingMark::NAMES[mark as usize]
+        ));
         self.phase = Phase::Settled;
     }
 }

@@ -60,14 +60,17 @@ impl World {
     /// The node of a machine has refused its directory.
     pub(in crate::world) fn on_damage(&mut self, node: NodeId, damage: &Damage) -> Checked {
         let host = host_of(node);
-        self.tell(host, || format!("finds damage: {}", damage.problem));
+        self.tell(host, || format!("detected data corruption: {}", damage.problem));
         let own = self.host_mut(host);
         // The leader may have made a node a voter that its own log does not name yet. That voter is lost.
         let is_unnamed = own.volume.data().is_some_and(|it| !it.members.is_member(it.node));
         let condition = own.volume.data_mut().map(Data::refuse);
         let is_excused = own.is_copy || is_unnamed || condition.is_some_and(|it| it != Condition::Sound);
         ServiceRule::LastCopyStays.require(is_excused, || {
-            format!("{node} has damaged its own data: {}", damage.problem)
+            format!(
+                "{node} detected corruption in its data directory although none was injected: {}",
+                damage.problem
+            )
         })?;
         let lifecycle = own.lifecycle.as_mut();
         match lifecycle.is_some_and(|it| it.on_damage(damage, &own.list)) {
@@ -84,7 +87,7 @@ impl World {
 
     /// Stops a node by its own decision.
     pub(super) fn leave(&mut self, host: usize, reason: &str, stop: Stop) -> Checked {
-        self.tell(host, || format!("stops: {reason}"));
+        self.tell(host, || format!("is stopping: {reason}"));
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
         let own = self.host_mut(host);
@@ -192,7 +195,9 @@ impl World {
         let cluster = self.servers[&node].owner.0;
         let timeout = self.profile.node.election_timeout();
         let least_free = Allowance::of(self.profile.node.segment_bytes).scarce_below;
-        self.tell(host, || format!("runs as {} of {cluster}", status.id));
+        self.tell(host, || {
+            format!("is running as member {} of cluster {cluster}", status.id)
+        });
         let own = self.host_mut(host);
         own.peers = Some(Peers::new(&status, told));
         if let Some(data) = own.volume.data_mut() {
@@ -264,7 +269,7 @@ impl World {
             self.managed.ledger.drawn_by.insert(unjoined.candidate, host);
             self.tell(host, || {
                 format!(
-                    "applies as {}, with the past {:?}",
+                    "is waiting to join a cluster with member ID {} (previous data: {:?})",
                     unjoined.candidate, unjoined.prior_data
                 )
             });
@@ -344,9 +349,14 @@ impl World {
         }
         if let Some(next) = next {
             self.tell(host, || match &next {
-                Next::Begin(place) => format!("begins {} with {}", place.cluster, place.members),
-                Next::Join(place) => format!("joins {} with {}", place.cluster, place.members),
-                Next::Open | Next::Recover(_) | Next::Restore | Next::Retry => format!("decides: {next:?}"),
+                Next::Begin(place) => format!(
+                    "is bootstrapping cluster {} with {}",
+                    place.cluster, place.members
+                ),
+                Next::Join(place) => format!("is joining cluster {} with {}", place.cluster, place.members),
+                Next::Open | Next::Recover(_) | Next::Restore | Next::Retry => {
+                    format!("selected startup action {next:?}")
+                }
             });
             self.judge_next(host, &next, &list)?;
             self.plan(host, next);
@@ -355,7 +365,7 @@ impl World {
         if let Some(wait) = self.wait_of(host).cloned()
             && Some(&wait) != before.as_ref()
         {
-            self.tell(host, || format!("waits: {wait:?}"));
+            self.tell(host, || format!("is waiting to start (reason: {wait:?})"));
             HealingMark::of_wait(&wait)
                 .into_iter()
                 .for_each(|mark| self.reach(mark));
@@ -392,7 +402,7 @@ impl World {
             .is_some_and(|since| now.since(since) >= FAREWELL);
         if actions.halted.is_some() && peers.halted_at.replace(status.last) != Some(status.last) {
             self.reach(HealingMark::Halted);
-            self.tell(host, || "reports that the cluster has stopped");
+            self.tell(host, || "reported that the cluster cannot make progress");
         }
         if self.host(host).volume.aside().next().is_some() {
             self.survey(host)?;
@@ -413,7 +423,7 @@ impl World {
         }
         if let Some(reason) = actions
             .stop
-            .or(has_left.then_some("its log says that it was removed"))
+            .or(has_left.then_some("the Raft log shows that this member was removed"))
         {
             self.reach(HealingMark::GivenUp);
             return self.leave(host, reason, Stop::Removed);

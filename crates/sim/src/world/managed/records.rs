@@ -48,6 +48,10 @@ impl World {
         if self.may_have_damage(machine(host)) {
             self.reach(HealingMark::RepairedFromOldData);
         }
-        ServiceRule::LastCopyStays.require_of(host, is_safe, || "deletes old data with records that it lacks")
+        ServiceRule::LastCopyStays.require_of(
+            host,
+            is_safe,
+            || "deleted old data although some records in its current data directory are unreadable",
+        )
     }
 }

@@ -162,7 +162,10 @@ impl World {
         let is_alive =
             *earlier == status.id || term == Some(&status.term) || self.respondents(host).contains(earlier);
         ServiceRule::ReplacementKeepsId.require_of(host, is_alive, || {
-            format!("drops the new member {newcomer} for {earlier}, which has not responded in this term")
+            format!(
+                "proposed dropping replacement member {newcomer} in favor of previous member ID {earlier}, \
+                 which has not responded in this term"
+            )
         })
     }
 
@@ -179,7 +182,7 @@ impl World {
         ServiceRule::ReplacementKeepsId.require_of(
             host,
             has_evidence,
-            || "gives up its id because of a lagging peer",
+            || "abandoned its member ID because a lagging peer did not list it as a member",
         )
     }
 
@@ -222,7 +225,7 @@ impl World {
                 self.reach(HealingMark::DownloadKept);
                 ServiceRule::ReplacementKeepsProgress.require_of(host, !begins, || {
                     format!(
-                        "discards the snapshot of term {} for that of term {}",
+                        "discarded a snapshot download from term {} to download a snapshot from term {}",
                         earlier.term, offer.term
                     )
                 })?;
@@ -302,7 +305,9 @@ impl World {
             .filter(|data| !data.is_in_use());
         let attempts = newest_first.take_while(is_attempt).count();
         ServiceRule::SetAsideIsBounded.require_of(host, attempts <= 2, || {
-            format!("keeps the directories of {attempts} unfinished replacements")
+            format!(
+                "kept the set-aside directories of {attempts} unfinished member replacements; the limit is 2"
+            )
         })
     }
 }

@@ -69,7 +69,7 @@ impl World {
             founder.candidate == Some(*node) && founder.look.began > since
         };
         let is_known = founders.iter().any(is_informed) || self.now().since(since) > OLDEST_LOOK;
-        let deed = || "begins an empty cluster, and the backup has data";
+        let deed = || "bootstrapped an empty cluster although the backup contains data";
         ServiceRule::NeverEmpty.require_of(host, !is_known, deed)?;
         Ok(true)
     }
@@ -93,7 +93,11 @@ impl World {
         );
         let made = self.write_cluster(host, chunks, predecessor, &mut new);
         self.tell(host, || {
-            format!("makes {} after {predecessor:?}: {made:?}", new.cluster)
+            format!(
+                "attempted to create cluster {} from recovered data (previous cluster: {predecessor:?}; \
+                 result: {made:?})",
+                new.cluster
+            )
         });
         self.note_heir(new.cluster, is_restore);
         if made.is_ok() && !is_copy {
@@ -106,7 +110,7 @@ impl World {
 
     /// The state after all entries in a host's directory.
     fn replay_own(&mut self, host: usize) -> Result<(Vec<Bytes>, Option<Predecessor>), Box<dyn Error>> {
-        let mut old = self.data(host).cloned().ok_or("it has no data")?;
+        let mut old = self.data(host).cloned().ok_or("the member has no data")?;
         let (storage, opened) = self.read(host, &self.servers[&machine(host)].disk.clone(), &mut old)?;
         let mut replay = Replay::of_snapshot(self.machine(), storage.snapshots(), &opened.stored.snapshot)?;
         while replay.last().index < old.last.index {
@@ -134,7 +138,11 @@ impl World {
         new: &mut Data,
     ) -> Result<(), Box<dyn Error>> {
         let own = &self.managed.hosts[host];
-        let info = own.list.named(letter(own.name)).ok_or("it is not listed")?.info();
+        let info = own
+            .list
+            .named(letter(own.name))
+            .ok_or("the member is not listed in the members file")?
+            .info();
         let mut options = self.storage_options(host, new);
         options.configuration = Configuration::new([new.node], [])?.with_info([(new.node, info)])?;
         (new.last, new.members) = (RESTORED, Arc::new(options.configuration.clone()));

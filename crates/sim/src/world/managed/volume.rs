@@ -117,10 +117,15 @@ impl World {
                 Some(path) if has_moved && path.ends_with(char::is_numeric) => {
                     self.reach(HealingMark::SetAside);
                     let read = self.read(host, &disk, &mut data);
-                    ServiceRule::LastCopyStays
-                        .require(read.is_ok() || data.condition != Condition::Sound, || {
-                            format!("the data of {} is not whole in {path}: {read:?}", data.node)
-                        })?;
+                    ServiceRule::LastCopyStays.require(
+                        read.is_ok() || data.condition != Condition::Sound,
+                        || {
+                            format!(
+                                "the data of member {} is unreadable after being moved to {path}: {read:?}",
+                                data.node
+                            )
+                        },
+                    )?;
                 }
                 Some(_) | None => {}
             }

@@ -26,7 +26,7 @@ impl World {
         let is_drawn = Rng::new(self.seed ^ kind << 48, Stream::Bucket).chance(Chance::percent(40));
         match kind {
             0 => {
-                self.note(format!("the bucket fails for {:?}", 2 * lasts));
+                self.note(format!("backup bucket is unavailable for {:?}", 2 * lasts));
                 shared.lock().outage.0 = now + 2 * lasts;
             }
             _ if self.scenario != Scenario::Backup => {}
@@ -99,7 +99,9 @@ impl World {
             [Direction::Back, Direction::Forward],
         ]);
         self.reach(HealingMark::ClockSet);
-        self.tell(host, || format!("has its clock set {first:?} by {by:?}"));
+        self.tell(host, || {
+            format!("had its clock shifted by {by:?} (direction: {first:?})")
+        });
         self.server(machine(host)).clock.set(by, first);
         self.later(lasts, Event::SetClock(host, by, second));
     }
@@ -108,7 +110,9 @@ impl World {
     fn start_staging(&mut self, host: usize, lasts: Duration, place: usize) {
         let name = self.host(host).name;
         let (staging, list) = (self.add_host(name), format!("{0}={0}:9380", letter(name)).parse());
-        self.tell(staging, || format!("starts for tests at the place {place}"));
+        self.tell(staging, || {
+            format!("is starting as a single-member test cluster with backup location {place}")
+        });
         let own = self.host_mut(staging);
         (own.is_copy, own.part.is_staging, own.part.place) = (true, true, place);
         own.list = Arc::new(list.expect("the person writes correct lists"));

@@ -145,7 +145,7 @@ impl World {
     pub(in crate::world::managed) fn judge_changes(&mut self) -> Checked {
         let changes = std::mem::take(&mut self.managed.bucket.store.lock().changes);
         for change in changes {
-            self.note(format!("the bucket changes: {change:?}"));
+            self.note(format!("backup bucket was modified: {change:?}"));
             self.note_contents();
             self.judge_change(&change)?;
         }
@@ -156,8 +156,9 @@ impl World {
         let (Change { name, by, .. }, number, bucket) =
             (change, log_number(&change.name), &self.managed.bucket);
         let overwrites = bucket.store.lock().overwrites;
-        ServiceRule::BackupHasOwner
-            .require(!overwrites, || format!("{name} is in a bucket that overwrites"))?;
+        ServiceRule::BackupHasOwner.require(!overwrites, || {
+            format!("backup object {name} was modified in a bucket that does not prevent overwrites")
+        })?;
         let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
             change.is_deletion.then(|| self.reach(HealingMark::Expired));
             return Ok(());
@@ -176,7 +177,10 @@ impl World {
         let closes = !change.is_deletion && number.is_some() && bucket.ledger.heirs.contains_key(by);
         self.reach(HealingMark::LineageTakenOver);
         ServiceRule::BackupHasOwner.require(closes && !is_living, || {
-            format!("the cluster {by} changes {name} of the cluster {owner}, which was heard at {heard}")
+            format!(
+                "cluster {by} modified backup object {name}, which belongs to cluster {owner} (last active \
+                 at {heard})"
+            )
         })
     }
 
@@ -232,7 +236,7 @@ impl World {
         ServiceRule::SafeMeansRestorable.require_of(
             host,
             lag.is_some() || time.is_none(),
-            || "knows the cluster's time, and gives no lag",
+            || "did not report its backup lag although the cluster time is available",
         )?;
         let by_lag = claims
             .seen
@@ -244,7 +248,9 @@ impl World {
         let led = claims.led.map(|(_, since)| since);
         claims.problems = problems;
         if std::mem::replace(&mut claims.said, said.clone()) != said {
-            self.tell(host, || format!("reports {said:?}, with a lag of {lag:?}"));
+            self.tell(host, || {
+                format!("reported backup lag {lag:?} (last backed-up index and health findings: {said:?})")
+            });
         }
         if self.host(host).part.place != 0 {
             return Ok(());
@@ -254,7 +260,7 @@ impl World {
             ServiceRule::SafeMeansRestorable.require(is_true, || {
                 let write = self.managed.bucket.ledger.writes[&claimed];
                 format!(
-                    "{} calls {safe} safe, with a lag of {lag:?}, and a restore lacks {write:?}",
+                    "{} reported index {safe} as backed up (lag {lag:?}), but a restore is missing {write:?}",
                     machine(host)
                 )
             })?;
@@ -320,7 +326,10 @@ impl World {
         };
         let is_true = self.can_restore(claimed)? || self.has_hidden_damage();
         ServiceRule::SafeMeansRestorable.require_of(leader, is_true, || {
-            format!("still calls {safe} safe after the faults, and a restore lacks {write:?}")
+            format!(
+                "still reports index {safe} as backed up after fault injection ended, but a restore is \
+                 missing {write:?}"
+            )
         })
     }
 
@@ -362,7 +371,10 @@ impl World {
         let needs_help =
             asks && has_reason || problems.bucket_overwrites && self.managed.bucket.store.lock().overwrites;
         ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
-            format!("calls only {safe} safe, and reports: {findings}")
+            format!(
+                "has a backup that did not catch up in time (last backed-up index {safe}); health findings: \
+                 {findings}"
+            )
         })?;
         self.judge_bucket()?;
         self.managed.bucket.ledger.helped = Some(now);
@@ -378,14 +390,20 @@ impl World {
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
         let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && self.now() < *heard + LEASE;
         let is_alive = !is_plain || place.owners.values().any(is_heard);
-        ServiceRule::BackupHasOwner.require(is_alive, || format!("the cluster {cluster} is silent"))?;
+        ServiceRule::BackupHasOwner.require(is_alive, || {
+            format!(
+                "cluster {cluster} did not write to its backup location in time to renew its ownership lease"
+            )
+        })?;
         let is_own = |name: &str| place.owners[&super::store::lineage_of(name)].0 == cluster;
         let old = place
             .objects
             .iter()
             .filter(|(name, (_, made))| is_plain && name.contains(".end-") && is_old(*made) && is_own(name));
         let old = Vec::from_iter(old.map(|(name, _)| name));
-        ServiceRule::BackupCatchesUp.require(old.len() < 2, || format!("these have not expired: {old:?}"))
+        ServiceRule::BackupCatchesUp.require(old.len() < 2, || {
+            format!("full backups were not deleted after the retention period: {old:?}")
+        })
     }
 }
 

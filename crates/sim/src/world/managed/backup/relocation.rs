@@ -33,7 +33,7 @@ impl World {
     /// Makes the first copy, unless a move is in progress.
     pub(super) fn begin_relocation(&mut self) {
         if self.managed.bucket.relocation.is_none() {
-            self.note("the operator copies the backup".to_owned());
+            self.note("operator copied the backup to a new location".to_owned());
             let copy = self.managed.bucket.store.lock().places[0].clone();
             self.schedule_relocation(Step::ChangeUrl, copy);
         }
@@ -83,7 +83,10 @@ impl World {
             Step::ChangeUrl => {
                 std::mem::swap(&mut used.objects, &mut other.objects);
                 drop(store);
-                self.note_harm(HealingMark::BucketSwapped, "for its earlier copy");
+                self.note_harm(
+                    HealingMark::BucketSwapped,
+                    "(switched to an earlier copy of the backup)",
+                );
                 self.schedule_relocation(Step::CopyAgain, other);
             }
             Step::CopyAgain => {
@@ -91,7 +94,7 @@ impl World {
                 drop(store);
                 self.note_harm(
                     HealingMark::ObjectHarmed,
-                    "by a second copy from the old location",
+                    "(overwritten by a second copy from the old backup location)",
                 );
             }
         }

@@ -161,7 +161,11 @@ impl World {
     }
 
     fn refute(&self, holds: bool, asked: &dyn std::fmt::Debug, given: &dyn std::fmt::Debug) -> Checked {
-        ServiceRule::RestoresAreExact.require(holds, || format!("{asked:?} gives {given:?}"))
+        ServiceRule::RestoresAreExact.require(holds, || {
+            format!(
+                "unexpected result from restoring or verifying the backup: checked {asked:?}, got {given:?}"
+            )
+        })
     }
 
     /// Judges the bucket as it is, and a copy of it in which one object is harmed.
