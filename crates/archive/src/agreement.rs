@@ -134,17 +134,18 @@ impl Agreement {
         // The name of the other member follows the text.
         let reason = match difference {
             Difference::NoBackup => "no backup URL is set on".to_owned(),
-            Difference::Url => "its backup URL differs from that of".to_owned(),
+            Difference::Url => "its backup URL differs from the URL on".to_owned(),
             Difference::Retention(other) => format!(
-                "its backup retention of {} differs from the {} of",
+                "its backup retention is {}, but is {} on",
                 format_duration(Duration::from_secs(self.own.retention_seconds)),
                 format_duration(other)
             ),
-            Difference::Key => "its encryption key differs from that of".to_owned(),
-            Difference::AutoRestore => "its auto-restore setting differs from that of".to_owned(),
+            Difference::Key => "its encryption key differs from the key on".to_owned(),
+            Difference::AutoRestore => "its auto-restore setting differs from the setting on".to_owned(),
         };
-        let detail =
-            format!("deletes no old backups until all members have the same backup settings: {reason}");
+        let detail = format!(
+            "will not delete expired backups until all members have the same backup settings: {reason}"
+        );
         let mut finding = Finding::new(own, Cause::BackupBehind, Effect::Warning, detail);
         finding.peer = Some(node);
         Some(finding)

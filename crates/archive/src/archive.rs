@@ -16,7 +16,8 @@ use crate::keys::Keys;
 use crate::names::{BaseName, Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER, Piece};
 use crate::objects::{BaseEnd, LogObject, Part, Writer};
 
-/// A continuous backup in a folder or a bucket. Its calls block. Clones share the connection.
+/// A handle to a continuous backup in a directory or object storage bucket. Its methods block. Clones share the
+/// same connection.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Archive {{ .. }}")]
 pub struct Archive {
@@ -24,17 +25,17 @@ pub struct Archive {
     pub(crate) keys: Keys,
 }
 
-/// The bytes that a long call has read from the bucket, and those that it expects to read.
+/// The download progress of a restore or backup verification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The bytes so far.
+    /// The number of bytes read so far.
     pub done: u64,
-    /// An estimate of all bytes, which is not below `done`.
+    /// The estimated total number of bytes to read. Never less than `done`.
     pub total: u64,
 }
 
-/// A callback that receives the progress of a long call, and can cancel the call.
+/// A progress callback for a long-running operation. Return [`ControlFlow::Break`] to cancel the operation.
 pub type Watch<'a> = dyn FnMut(Progress) -> ControlFlow<()> + 'a;
 
 /// The listed objects of a base (a full copy of the state). It may be unfinished, or may have lost parts.
@@ -59,17 +60,17 @@ pub(crate) struct Tip {
 }
 
 impl Archive {
-    /// The archive at the root of `bucket`.
+    /// Creates a handle to the backup at the root of `bucket`.
     #[doc(hidden)]
     #[must_use]
     pub fn new(bucket: Arc<dyn Bucket>, keys: Keys) -> Self {
         Self { bucket, keys }
     }
 
-    /// True if no cluster has written anything here.
+    /// Returns `true` if no cluster has written to this backup location.
     ///
     /// # Errors
-    /// If the bucket fails.
+    /// Returns an error if the backup location cannot be read.
     pub fn is_empty(&self) -> Result<bool, ArchiveError> {
         for lineage in self.lineages()?.into_iter().rev() {
             if !self.is_unused(lineage)? {
@@ -79,7 +80,7 @@ impl Archive {
         Ok(true)
     }
 
-    /// Tells a process that starts without data whether a backup exists here, and whether it may restore it.
+    /// Reports whether a backup exists and may be restored automatically, for a member that starts without data.
     #[doc(hidden)]
     #[must_use]
     pub fn look(&self, may_restore: bool) -> Backup {
@@ -342,7 +343,7 @@ impl Reading<'_> {
             .archive
             .keys
             .open(&name, &bytes.ok_or_else(|| Damage::missing(&name))?)?;
-        Ok(decode(contents).ok_or_else(|| Damage::new(&name, "has contents that cannot be read"))?)
+        Ok(decode(contents).ok_or_else(|| Damage::new(&name, "cannot be decoded"))?)
     }
 }
 

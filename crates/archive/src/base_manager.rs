@@ -524,5 +524,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
-const NO_SNAPSHOT: &str = "it has not saved a snapshot for a full copy: check its disk";
-const SCARCE: &str = "it has given up a slow full copy, because its own disk is short of space: free some";
+const NO_SNAPSHOT: &str =
+    "timed out waiting for the member to save a snapshot for a full backup: check the member's disk";
+const SCARCE: &str =
+    "aborted a slow full backup because the member is low on disk space: free up space on its data disk";

@@ -92,12 +92,13 @@ impl Object {
     }
 }
 
-/// The failure of a call.
+/// An error accessing the backup directory or bucket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}")]
 pub struct BucketError {
-    /// What went wrong and what to do, without any secret.
+    /// A description of the error and how to fix it. Never contains secrets.
     pub problem: String,
-    /// True if another attempt is not likely to succeed until a person acts. Health then warns at once.
+    /// Whether retrying is unlikely to succeed without operator action. Such errors raise a health warning
+    /// immediately.
     pub is_lasting: bool,
 }

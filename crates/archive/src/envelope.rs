@@ -43,7 +43,9 @@ impl Keys {
         ]
         .concat();
         if let Some(key) = self.0.first() {
-            let failed = |_| ArchiveError::local("the system gives no random numbers for the encryption");
+            let failed = |_| {
+                ArchiveError::local("cannot encrypt the backup: the system random number generator failed")
+            };
             let salt = ring::rand::generate(&ring::rand::SystemRandom::new());
             let salt: [u8; SALT_BYTES] = salt.map_err(failed)?.expose();
             let (cipher, check) = derive(key, &salt);
@@ -59,7 +61,7 @@ impl Keys {
 
     /// The contents of an object.
     pub(crate) fn open(&self, name: &str, object: &[u8]) -> Result<Bytes, ArchiveError> {
-        let damaged = || ArchiveError::from(Damage::new(name, "is damaged"));
+        let damaged = || ArchiveError::from(Damage::new(name, "is corrupt"));
         let checked = object
             .split_last_chunk()
             .filter(|(rest, sum)| checksum(name, rest) == **sum);

@@ -5,122 +5,139 @@ use std::fmt;
 use crate::bucket::BucketError;
 use crate::objects::Point;
 
-/// The reason why a backup cannot be written or read, as a sentence that says what to do.
+/// An error writing or reading a continuous backup. The error message suggests how to fix the problem.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArchiveError {
-    /// The URL or the key file is wrong.
+    /// The backup URL or the encryption key file is invalid.
     #[error("{0}")]
     Setting(String),
-    /// The folder or the bucket fails.
+    /// The backup directory or bucket could not be accessed.
     #[error(transparent)]
     Bucket(#[from] BucketError),
-    /// The bucket replaces an object that it was told to create only if it is missing.
+    /// The storage service does not support conditional writes: it overwrote an existing object despite
+    /// `If-None-Match`.
     #[error(
-        "the storage service ignores the condition If-None-Match, so two clusters could overwrite each other's backup: \
-         upgrade it, or use another one"
+        "the object storage service ignores the If-None-Match header, so two clusters could overwrite \
+         each other's backups: upgrade the service, or use one that supports conditional writes"
     )]
     Overwrites,
-    /// The objects were encrypted with none of the given keys.
-    #[error("the backup is encrypted with another key: add that key to the key file, or use another folder")]
-    WrongKey,
-    /// The objects are encrypted, and there is no key.
-    #[error("the backup is encrypted: give its key file")]
-    NeedsKey,
-    /// There is a key, and the objects are not encrypted.
+    /// None of the supplied keys can decrypt the backup.
     #[error(
-        "the backup is not encrypted: leave out the key file, or use another folder for an encrypted backup"
+        "the backup is encrypted with a different key: add that key to the key file, or use a different \
+         backup location"
+    )]
+    WrongKey,
+    /// The backup is encrypted, but no key was supplied.
+    #[error("the backup is encrypted: specify the file that contains its encryption key")]
+    NeedsKey,
+    /// A key was supplied, but the backup is not encrypted.
+    #[error(
+        "the backup is not encrypted, but a key file was specified: omit the key file, or use a different \
+         backup location for encrypted backups"
     )]
     NotEncrypted,
-    /// An object has this version of the format, which is newer than this program's.
-    #[error("the backup has format {0}, which this program does not know: use the release that wrote it")]
+    /// A backup object uses a newer format than this release supports. Contains the object's format version.
+    #[error("unsupported backup format version {0}: use the Quorate release that wrote the backup")]
     Newer(u32),
-    /// The folder is empty, although the cluster has written its backup there.
+    /// The backup directory is empty, although this cluster previously wrote backups to it.
     #[error(
-        "the folder is empty, although this cluster has its backup there: mount it, the same on all members, or create \
-         the folder `lineage-000001` in it to begin anew"
+        "the backup directory is empty, but this cluster previously wrote backups to it: mount the same \
+         backup volume on all members, or create the subdirectory `lineage-000001` to start a new backup"
     )]
     Vanished,
-    /// It is not known yet whether the cluster that has written the backup still runs.
+    /// The member is waiting to confirm that the cluster that last wrote the backup has stopped, before taking over
+    /// the backup location. Contains the maximum wait in seconds.
     #[error(
-        "it waits up to {0} s for a sign that the last writer of the backup still runs, and then takes its place; \
-         if this lasts, stop that cluster, or give each a folder of its own"
+        "waiting up to {0} s to confirm that the cluster that last wrote to this backup location has \
+         stopped; if this persists, stop that cluster or give each cluster its own backup location"
     )]
     Waiting(u64),
-    /// Several lineages, which this text names, have the state that was asked for.
+    /// More than one backup lineage (timeline) matches the restore target. Contains a description of those
+    /// lineages.
     #[error(
-        "the backup has more than one history ({0}): choose one with `quorate backup restore --lineage`, or delete \
-         the folders of the others"
+        "more than one backup lineage (timeline) matches the restore target ({0}): select one with \
+         `quorate backup restore --lineage`, or delete the directories of the other lineages"
     )]
     Ambiguous(String),
-    /// It is not known which of the writes between two points came before the time that was asked for.
+    /// The requested time falls between two restore points, and the writes between them have no timestamps.
     #[error(
-        "the backup does not know when the writes after {before} and up to {after} were made, because its writer was \
-         not following the cluster then: ask for a revision, or for the later time"
+        "cannot restore to the requested time: the backup has no timestamps for the writes between \
+         {before} and {after}, because the member that uploaded them was down or lagging when they were \
+         made; specify a revision, or the later of these two times"
     )]
     Undated {
-        /// The last point before that time.
+        /// The last restore point before the requested time.
         before: Point,
-        /// The first point after it.
+        /// The first restore point after the requested time.
         after: Point,
     },
-    /// The newest lineage belongs to the cluster with this id, which is not this cluster.
+    /// The newest backup lineage belongs to a different cluster. Contains that cluster's ID.
     #[error(
-        "the folder holds the backup of another cluster ({0:016x}), which stays as it is: give this cluster a folder of its \
-         own, or, if it has lost its data, stop it and restore that backup"
+        "refusing to modify the backup of another cluster (cluster ID {0:016x}): give this cluster its \
+         own backup location; if this cluster lost its data, stop it and restore that backup"
     )]
     OtherCluster(u64),
-    /// The newest lineage has entries that this cluster does not have.
+    /// The newest backup lineage contains log entries that this cluster does not have.
     #[error(
-        "the backup has writes that this cluster lacks, so a copy of this cluster has written it, or this one runs on an \
-         older copy of its data: give this cluster a folder of its own"
+        "the backup contains writes that this cluster does not have; either a clone of this cluster wrote \
+         them, or this cluster is running on an older copy of its data: give this cluster its own backup \
+         location"
     )]
     Diverged,
-    /// The backup has the data of another kind of machine, which this text names.
-    #[error("the backup holds {0}: restore it with the program that wrote it")]
+    /// The backup was written by a different type of state machine. Contains a description of the backup's
+    /// contents.
+    #[error("the backup contains {0}: restore it with the application that wrote it")]
     OtherKind(String),
-    /// An object is damaged or missing.
-    #[error("{0}: `quorate backup verify` shows what can still be restored")]
+    /// A backup object is corrupt or missing.
+    #[error("backup object {0}: run `quorate backup verify` to see which revisions can still be restored")]
     Damaged(Damage),
-    /// The log cannot be read beyond a point.
+    /// Log replay cannot reach the restore target because a log chunk is unusable.
     #[error(
-        "{damage}, so nothing between {reached} and the next full copy can be restored: ask for that revision, or another that `quorate backup verify` shows"
+        "backup object {damage}, so revisions between {reached} and the next full backup cannot be \
+         restored: restore that revision, or run `quorate backup verify` to list the restorable revisions"
     )]
     Broken {
-        /// The object that is needed.
+        /// The unusable log chunk.
         damage: Damage,
-        /// The last point before it.
+        /// The last restore point before the unusable log chunk.
         reached: Point,
     },
-    /// There is no complete base.
+    /// The backup location contains no completed full backup.
     #[error(
-        "there is no complete backup in this folder: check the URL, or wait until the cluster has written its first copy"
+        "no complete backup found at this location: check the backup URL, or wait for the cluster to \
+         finish its first full backup"
     )]
     Empty,
-    /// The revision, the time or the lineage that was asked for is not kept.
-    #[error("the backup does not have {0}: `quorate backup list` shows what it has")]
+    /// The backup does not contain the requested revision, time or lineage.
+    #[error(
+        "the backup does not contain {0}: run `quorate backup list` to see the restorable revisions and \
+         times"
+    )]
     NotKept(String),
-    /// This machine's own files or state machine fail.
+    /// A local file operation or the state machine failed.
     #[error("{0}")]
     Local(String),
-    /// The caller has stopped the work, or the upload of a base was given up because what it relies on has changed.
-    #[error("the work was stopped")]
+    /// The caller canceled the operation, or a full backup upload was aborted because the state it depends on
+    /// changed.
+    #[error("the backup or restore operation was canceled")]
     Stopped,
 }
 
-/// An object that cannot be used.
+/// A backup object that is missing, corrupt or otherwise unusable.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
 #[display("{object} {problem}")]
 pub struct Damage {
     /// The name of the object.
     pub object: String,
-    /// The words that follow the name, such as "is missing".
+    /// A description of the problem, phrased to follow the object name, such as "is missing".
     pub problem: &'static str,
 }
 
 impl ArchiveError {
-    /// True if another attempt is not likely to succeed until a person acts. Health then warns at once.
+    /// Returns `true` if retrying is unlikely to succeed without operator action. Such errors raise a health
+    /// warning immediately.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         match self {
@@ -151,7 +168,7 @@ impl ArchiveError {
 }
 
 impl Damage {
-    /// True if the object is intact, but the given keys do not match its encryption.
+    /// Returns `true` if the object is intact, but its encryption does not match the supplied keys.
     #[must_use]
     pub fn is_key_mismatch(&self) -> bool {
         self.key_error().is_some()
@@ -207,6 +224,6 @@ pub(crate) fn or_unreadable<T>(
     Ok(Err(Damage::new(name, problem)))
 }
 
-const WRONG_KEY: &str = "is encrypted with another key, which is not in the key file";
-const NEEDS_KEY: &str = "is encrypted, and no key file was given";
-const NOT_ENCRYPTED: &str = "is not encrypted, although a key file was given";
+const WRONG_KEY: &str = "is encrypted with a key that is not in the key file";
+const NEEDS_KEY: &str = "is encrypted, but no key file was specified";
+const NOT_ENCRYPTED: &str = "is not encrypted, but a key file was specified";

@@ -89,5 +89,5 @@ impl Archive {
     }
 }
 
-const NOT_DELETED: &str =
-    "the bucket confirms deletions and keeps the objects: check its policy, and any cache before it";
+const NOT_DELETED: &str = "expired backup objects are still listed after they were deleted: check the \
+    bucket policy and any cache in front of the bucket";

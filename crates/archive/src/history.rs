@@ -96,9 +96,9 @@ pub(crate) fn not_kept(goal: Goal, histories: &[History<'_>]) -> ArchiveError {
     }
     let (before, after) = ends.split_at(ends.partition_point(|point| goal.moment.follows(point)));
     ArchiveError::NotKept(match (before.last(), after.first()) {
-        (Some(before), Some(after)) => format!("{goal}, but {before} and {after}"),
-        (Some(before), None) => format!("{goal}, and its latest state is {before}"),
-        (None, Some(after)) => format!("{goal}, and its earliest state is {after}"),
+        (Some(before), Some(after)) => format!("{goal}; the nearest restore points are {before} and {after}"),
+        (Some(before), None) => format!("{goal}; the latest restore point is {before}"),
+        (None, Some(after)) => format!("{goal}; the earliest restore point is {after}"),
         (None, None) => goal.to_string(),
     })
 }

@@ -20,19 +20,20 @@ pub struct Keys(pub(crate) Arc<[Vec<u8>]>);
 pub enum KeysError {
     /// It is empty, or too short to be safe.
     #[error(
-        "each of its lines must be a key of at least 32 characters: make one with `openssl rand -hex 32`"
+        "each line must contain an encryption key of at least 32 characters: generate a key with \
+         `openssl rand -hex 32`"
     )]
     Short,
     /// It has nothing that is fit to encrypt.
     #[error(
-        "it does not begin with a random key: put a line from `openssl rand -hex 32` at its top, and keep the rest if a \
-         backup was written with it"
+        "the file does not start with a random key: put the output of `openssl rand -hex 32` on the first \
+         line, and keep the existing contents below it if a backup was encrypted with this file"
     )]
     NoKey,
     /// The line with this number is too short to be safe.
     #[error(
-        "line {0} is too short, and each line must be a key of at least 32 characters: make one with \
-         `openssl rand -hex 32`, or begin a comment with #"
+        "line {0} is too short for an encryption key (at least 32 characters): generate a key with \
+         `openssl rand -hex 32`, or start the line with # if it is a comment"
     )]
     ShortLine(usize),
     /// The line with this number has a key and other text.

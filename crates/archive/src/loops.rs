@@ -275,7 +275,7 @@ impl Pace {
 
 /// The upload interval. Requests cost money; adding a tick, an election and an upload still gives under 5 seconds.
 const SHIP_EVERY: Duration = Duration::from_secs(2);
-const UNSEEN: &str = "the folder is empty: mount it, the same on all members";
+const UNSEEN: &str = "the backup directory is empty: mount the same backup volume on all members";
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 const LONGEST_PAUSE: Duration = Duration::from_secs(4);
 /// A bound on the names of data directories in each object.

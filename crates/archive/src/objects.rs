@@ -14,16 +14,16 @@ use quorate_raft::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
 use crate::names::{Lineage, NUMBER_LIMIT};
 
-/// A state in the history of a cluster.
+/// A restore point: a Raft log index with the corresponding revision and timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 #[non_exhaustive]
 #[display("revision {} ({})", self.revision, self.rfc3339())]
 pub struct Point {
-    /// The last entry of the log in it.
+    /// The index of the last Raft log entry included in this restore point.
     pub index: Index,
-    /// Its revision. For a state machine of your own, that is the index.
+    /// The revision at this restore point. For a custom state machine, the revision equals the log index.
     pub revision: u64,
-    /// A time at which a member had applied that entry, by the clocks of a majority of the voters.
+    /// A time by which a member had applied the entry, according to the clocks of a majority of the voting members.
     pub time: SystemTime,
     /// Set if the point is *vague*: the entries since the previous point may be much older than `time`, for example
     /// because the member was lagging. The value is their earliest possible time, in milliseconds since 1970.
@@ -102,7 +102,8 @@ pub(crate) struct Answer {
 }
 
 impl Point {
-    /// The point with a time since 1970, which is rounded up to milliseconds.
+    /// Creates a restore point. `since_1970` is the time since the Unix epoch, and is rounded up to whole
+    /// milliseconds.
     #[must_use]
     pub fn new(index: Index, revision: u64, since_1970: Duration) -> Self {
         let millis = u64::try_from(since_1970.as_micros().div_ceil(1000));
@@ -122,7 +123,7 @@ impl Point {
         millis_of(self.time)
     }
 
-    /// The time in UTC, as in `2026-01-31T12:00:00.250Z`.
+    /// Formats the timestamp as RFC 3339 in UTC, for example `2026-01-31T12:00:00.250Z`.
     #[must_use]
     pub fn rfc3339(&self) -> String {
         rfc3339(self.time)
@@ -138,7 +139,7 @@ pub(crate) fn millis_of(time: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A time in UTC, as in `2026-01-31T12:00:00.250Z`.
+/// Formats `time` as RFC 3339 in UTC, for example `2026-01-31T12:00:00.250Z`.
 #[must_use]
 pub fn rfc3339(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time_at(millis_of(time))).to_string()

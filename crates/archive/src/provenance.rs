@@ -38,7 +38,7 @@ impl Provenance {
             // A stray heartbeat changes no state, so it is tolerated.
             return Err(Damage::new(
                 name,
-                "was written by another cluster than the objects before it",
+                "was written by a different cluster than the preceding objects",
             ));
         }
         Ok(object)

@@ -30,26 +30,27 @@ use crate::names::NUMBER_LIMIT;
 use crate::objects::{BaseEnd, LogObject, Point, rfc3339, time_at};
 use crate::provenance::Provenance;
 
-/// The state that a restore is to give.
+/// The target of a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Goal {
-    /// Its place in the history.
+    /// The revision or time to restore to.
     pub moment: Moment,
-    /// The lineage. It is needed if several have this moment.
+    /// The backup lineage (timeline) to restore from. Required if more than one lineage contains `moment`.
     pub lineage: Option<u64>,
 }
 
-/// A place in the history of a cluster.
+/// The revision or time to restore to in a point-in-time recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Moment {
-    /// The last state in the backup.
+    /// The most recent state in the backup.
     #[default]
     Latest,
-    /// The state at this revision. For a state machine of your own, that is the index of an entry.
+    /// The state at the given revision. For a custom state machine, the revision is a Raft log index.
     Revision(u64),
-    /// The state at this time. It has no later write, and all that came more than a second earlier.
+    /// The state at the given time. It excludes all later writes, and includes all writes made more than one second
+    /// earlier.
     Time(SystemTime),
 }
 
@@ -73,28 +74,30 @@ pub trait Workspace<M> {
     }
 }
 
-/// A restored state.
+/// A state machine restored from a continuous backup, with metadata about the restore.
 #[derive(derive_more::Debug)]
 #[debug("Replayed {{ point: {point:?}, .. }}")]
 pub struct Replayed<M: Machine> {
-    /// The machine with the state.
+    /// The restored state machine and its log replay state.
     pub replay: Replay<M>,
-    /// The last point that is known up to the state. It is the state's own if a time was asked for.
+    /// The last recorded restore point at or before the restored state. When restoring to a time, this point
+    /// matches the restored state exactly.
     pub point: Point,
-    /// The members at that time.
+    /// The cluster membership in the restored state.
     pub members: Arc<Configuration>,
-    /// The id of the cluster that has written it.
+    /// The ID of the cluster that wrote the backup.
     pub cluster: u64,
-    /// The number of its lineage.
+    /// The number of the backup lineage (timeline) that was restored.
     pub lineage: u64,
-    /// The number of lineages after that one. Each may have begun with a jump of the index or the revision, so the
-    /// restored cluster jumps further for each.
+    /// The number of lineages newer than the restored lineage. Each may have started with an index or revision
+    /// bump, so the restored cluster increases its own bump for each of them.
     pub later_lineages: u64,
-    /// True if a later lineage has writes up to the moment, and no base from which they could be restored.
+    /// Whether a newer lineage contains writes up to the restore target that were omitted because that lineage has
+    /// no full backup to restore them from.
     pub skips_writes: bool,
-    /// The cluster whose backup the restored one may continue.
+    /// The cluster whose backup location the restored cluster may take over.
     pub predecessor: Option<Predecessor>,
-    /// The highest revision that the backup has ever held. A restored server bumps its revision beyond it.
+    /// The highest revision ever written to the backup. A restored server bumps its revision above this value.
     pub highest_revision: u64,
 }
 
@@ -126,7 +129,7 @@ impl Moment {
 impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.moment {
-            Moment::Latest => write!(f, "any state")?,
+            Moment::Latest => write!(f, "a restorable state")?,
             Moment::Revision(revision) => write!(f, "revision {revision}")?,
             Moment::Time(time) => write!(f, "the state at {}", rfc3339(time))?,
         }
@@ -136,10 +139,11 @@ impl fmt::Display for Goal {
 }
 
 impl Archive {
-    /// Restores the state that `goal` names.
+    /// Restores the state specified by `goal`.
     ///
     /// # Errors
-    /// If it is not kept, an object that it needs is damaged, the bucket or the disk fails, or `watch` stops it.
+    /// Returns an error if the backup does not contain that state, a required object is corrupt, the backup
+    /// location or local disk fails, or `watch` cancels the restore.
     #[doc(hidden)]
     pub fn replay<M: Machine>(
         &self,
@@ -264,7 +268,7 @@ impl Archive {
         if end.kind != machine.kind() {
             let kind = end
                 .kind
-                .map(|kind| format!("the data of {}", kind.escape_debug()));
+                .map(|kind| format!("data for state machine {}", kind.escape_debug()));
             return Err(ArchiveError::OtherKind(
                 kind.unwrap_or_else(|| WITHOUT_KIND.to_owned()),
             ));
@@ -303,7 +307,7 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let name = &base.end()?.name;
         let failed = |error: StorageError| match error.is_senders_fault() {
-            true => Damage::new(name, "ends a base whose parts do not fit together").into(),
+            true => Damage::new(name, "belongs to a full backup whose parts are inconsistent").into(),
             false => ArchiveError::local(error),
         };
         let Some(chunks) = end.listed_chunks else {
@@ -426,24 +430,24 @@ fn rest_after(mut object: LogObject, last: EntryId) -> Option<LogObject> {
 }
 
 impl<M: Machine> Replayed<M> {
-    /// The machine with the state.
+    /// Returns the restored state machine.
     pub fn machine(&mut self) -> &mut M {
         self.replay.machine_mut()
     }
 
-    /// The machine's segments, if it has any.
+    /// Returns the state machine's segment storage, if it has any.
     #[must_use]
     pub fn segments(&self) -> Option<Segments> {
         self.replay.segments()
     }
 
-    /// The last entry in the state.
+    /// Returns the ID of the last log entry applied to the restored state.
     #[must_use]
     pub fn last(&self) -> EntryId {
         self.replay.last()
     }
 
-    /// The revision of the state.
+    /// Returns the revision of the restored state.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.replay.machine().archived_revision(self.last().index)
@@ -490,5 +494,5 @@ impl<M: Machine> Replayed<M> {
 
 /// A restore to a given time may miss writes made up to this long before that time.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);
-const WITHOUT_KIND: &str = "the keys of a server, or the data of a raw machine";
-const NOT_CONTINUED: &str = "does not continue the entries before it";
+const WITHOUT_KIND: &str = "data for the Quorate server or for a custom `Machine` implementation";
+const NOT_CONTINUED: &str = "is not contiguous with the preceding log entries";

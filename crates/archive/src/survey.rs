@@ -12,55 +12,56 @@ use crate::names::{Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER};
 use crate::objects::{LogObject, Point};
 use crate::provenance::Provenance;
 
-/// What an archive can restore, and what it has lost.
+/// A report of the restorable and unrecoverable revision ranges in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Survey {
-    /// The spans that can be restored, the oldest first.
+    /// The restorable revision ranges, oldest first.
     pub spans: Vec<Span>,
-    /// The objects that are damaged or missing. Of several missing ones in a row, the first is named. Of the objects
-    /// that the given keys cannot decrypt, one in each lineage is named.
+    /// The corrupt or missing objects. Only the first of several consecutive missing objects is listed. Objects
+    /// that the supplied keys cannot decrypt are reported once per lineage.
     pub damage: Vec<Damage>,
-    /// The spans that this damage costs, and the lineages that have entries and no base.
+    /// The revision ranges that cannot be restored, because of the objects in `damage` or because a lineage has log
+    /// entries but no full backup.
     pub losses: Vec<Loss>,
-    /// The spans between two lineages, whose writes, if there were any, never reached the backup.
+    /// The gaps between consecutive lineages. Any writes made during a gap were never backed up.
     pub gaps: Vec<Loss>,
-    /// The numbers of the lineages that no other one has replaced. If there are several, a restore of the latest state
-    /// must name one.
+    /// The numbers of the lineages that have not been superseded. If there is more than one, restoring the latest
+    /// state requires selecting a lineage.
     pub open: Vec<u64>,
-    /// The number of objects.
+    /// The number of objects in the backup.
     pub objects: u64,
-    /// The bytes of all objects.
+    /// The total size of all objects, in bytes.
     pub bytes: u64,
 }
 
-/// A part of a history of which every revision can be restored.
+/// A contiguous range of revisions that can all be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Span {
-    /// The number of its lineage.
+    /// The number of the backup lineage (timeline) that the range belongs to.
     pub lineage: u64,
-    /// The id of the cluster that has written it.
+    /// The ID of the cluster that wrote the backup.
     pub cluster: u64,
-    /// Its first state.
+    /// The earliest restore point in the range.
     pub first: Point,
-    /// Its last state.
+    /// The latest restore point in the range.
     pub last: Point,
-    /// The last time at which that state is known to have been the latest.
+    /// The latest time at which `last` is known to have been the cluster's current state.
     pub until: SystemTime,
-    /// The number of full copies in it.
+    /// The number of full backups in the range.
     pub bases: u64,
 }
 
-/// A part of a history that cannot be restored.
+/// A range of revisions that cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
-    /// The number of its lineage.
+    /// The number of the backup lineage (timeline) that the range belongs to.
     pub lineage: u64,
-    /// The last state before it that can be restored, if there is one.
+    /// The last usable restore point before the range, if any.
     pub after: Option<Point>,
-    /// The first state after it that can be restored, if there is one.
+    /// The first usable restore point after the range, if any.
     pub before: Option<Point>,
 }
 
@@ -100,7 +101,7 @@ impl Contents {
                     // The object stays in the log, because it may continue a later base.
                     self.damage.push(Damage::new(
                         &listed.name,
-                        "does not continue the object before it",
+                        "is not contiguous with the preceding log chunk",
                     ));
                     break;
                 }
@@ -116,10 +117,12 @@ impl Contents {
 }
 
 impl Archive {
-    /// Finds the spans from the names of the objects, and reads only a few. It finds missing objects, but not all damage.
+    /// Lists the restorable revision ranges. This method relies on object names and reads only a few objects, so it
+    /// detects missing objects but can miss corruption.
     ///
     /// # Errors
-    /// If the bucket fails, or the keys decrypt nothing that can be restored.
+    /// Returns an error if the backup location cannot be read, or if the supplied keys cannot decrypt any
+    /// restorable data.
     pub fn list(&self) -> Result<Survey, ArchiveError> {
         self.list_of(&self.lineages()?)
     }
@@ -129,10 +132,11 @@ impl Archive {
         self.survey(contents, survey)
     }
 
-    /// As [`Self::list`], after reading and checking every object.
+    /// Like [`Self::list`], but downloads and verifies every object.
     ///
     /// # Errors
-    /// As [`Self::list`], and if `watch` stops it. Damage is no error.
+    /// Returns the same errors as [`Self::list`], and an error if `watch` cancels the operation. Corruption is
+    /// reported in [`Survey::damage`], not as an error.
     pub fn verify(&self, watch: &mut Watch<'_>) -> Result<Survey, ArchiveError> {
         let (mut all, survey) = self.contents(&self.lineages()?)?;
         if all.iter().all(|contents| contents.tip.is_none()) {
@@ -413,12 +417,12 @@ impl Archive {
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "lineage {} cannot be restored", self.lineage)?;
+        write!(f, "backup lineage {} cannot be restored", self.lineage)?;
         match (self.after, self.before) {
-            (Some(after), Some(before)) => write!(f, " after {after} and before {before}"),
-            (Some(after), None) => write!(f, " after {after}"),
-            (None, Some(before)) => write!(f, " before {before}"),
-            (None, None) => write!(f, " at all"),
+            (Some(after), Some(before)) => write!(f, " to any point between {after} and {before}"),
+            (Some(after), None) => write!(f, " to any point after {after}"),
+            (None, Some(before)) => write!(f, " to any point before {before}"),
+            (None, None) => write!(f, " to any point"),
         }
     }
 }

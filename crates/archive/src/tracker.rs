@@ -237,13 +237,16 @@ impl Tracker {
             (Cause::BackupBehind, behind),
             (
                 Cause::BackupGap,
-                gap.map(|_| format!("has found that {url} lacks a part of the history")),
+                gap.map(|_| {
+                    format!("detected a gap in the backup at {url}: some revisions cannot be restored")
+                }),
             ),
             (
                 Cause::BackupShared,
                 rivals.map(|(own, other)| {
                     format!(
-                        "writes lineage {own} of {url}, where another cluster has written lineage {other}"
+                        "shares the backup location {url} with another cluster: this cluster writes \
+                         backup lineage (timeline) {own}, and the other cluster wrote lineage {other}"
                     )
                 }),
             ),
@@ -275,13 +278,13 @@ impl Tracker {
                 .is_some_and(|own| own.uptime >= LATE);
         let late = is_late.then(|| {
             format!(
-                "reports that the writes of the last {} are not in the backup",
+                "reports that writes from the last {} have not been backed up",
                 Span(lag)
             )
         });
         let Some(leading) = &self.leading else {
             if let Some(error) = &self.unseen {
-                let detail = format!("cannot see the backup: {error}");
+                let detail = format!("cannot access the backup: {error}");
                 return Some((BackupProblem::NotVisible(error.clone()), detail));
             }
             let mut of_leader = verdict.findings.iter().filter(|it| it.member == leader);
@@ -289,7 +292,7 @@ impl Tracker {
             let is_unexplained =
                 lag >= LATE + LATE / 2 && !of_leader.any(|it| it.cause == Cause::BackupBehind);
             let late = late.filter(|_| is_unexplained && leader.is_some())?;
-            let detail = format!("{late}: check that the leader has the same settings for it");
+            let detail = format!("{late}: check that the leader has the same backup settings as this member");
             return Some((BackupProblem::Lagging(None), detail));
         };
         let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
@@ -306,15 +309,25 @@ impl Tracker {
         match (failure, late) {
             (Some((_, (error, _))), Some(late)) => lagging(format!("{late}: {error}")),
             (Some((task, (error, since))), None) if error.is_lasting() || distance(now, *since) >= LATE => {
-                let verb = ["write", "check", "renew or expire"][if has_base { task } else { SHIP }];
-                let detail = format!("cannot {verb} the backup: {error}");
+                let action = [
+                    "write the backup",
+                    "check the backup",
+                    "create a full backup or delete expired backups",
+                ][if has_base { task } else { SHIP }];
+                let detail = format!("cannot {action}: {error}");
                 Some((BackupProblem::Failing(error.clone()), detail))
             }
-            (None, Some(late)) if is_verifying => {
-                lagging(format!("{late}: it is still verifying {}", self.url))
+            (None, Some(late)) if is_verifying => lagging(format!(
+                "{late}: the existing backup at {} is still being verified",
+                self.url
+            )),
+            (None, Some(late)) if has_base => {
+                lagging(format!("{late}: uploads to {} are too slow", self.url))
             }
-            (None, Some(late)) if has_base => lagging(format!("{late}: {} is too slow", self.url)),
-            (None, Some(late)) => lagging(format!("{late}: it is still writing a full copy to {}", self.url)),
+            (None, Some(late)) => lagging(format!(
+                "{late}: a full backup is still being written to {}",
+                self.url
+            )),
             (_, None) => None,
         }
     }

@@ -106,18 +106,19 @@ pub enum AuthTokenError {
     #[error("--auth-token must be \"simple\" or begin with \"jwt,\"")]
     UnknownKind(String),
     /// An unknown option of `jwt`.
-    #[error("--auth-token jwt has {}: it has sign-method=, pub-key=, priv-key= and ttl=", unknown(.0))]
+    #[error("--auth-token jwt: {}; the supported options are sign-method=, pub-key=, priv-key= and ttl=", unknown(.0))]
     UnknownOption(String),
     /// An option is missing.
-    #[error("--auth-token jwt needs {0}")]
+    #[error("--auth-token jwt requires the {0} option")]
     Missing(&'static str),
     /// The algorithm is unknown.
     #[error(
-        "--auth-token jwt: sign-method must be HS, RS or PS with 256, 384 or 512, or ES256, ES384 or EdDSA"
+        "--auth-token jwt: sign-method must be one of HS256, HS384, HS512, RS256, RS384, RS512, PS256, \
+         PS384, PS512, ES256, ES384 or EdDSA"
     )]
     UnknownSignMethod(String),
     /// The time to live is malformed or zero.
-    #[error("--auth-token jwt: ttl {0:?} must be like 300s, 5m or 1h30m, and more than nothing")]
+    #[error("--auth-token jwt: invalid ttl {0:?}: expected a positive duration such as 300s, 5m or 1h30m")]
     Ttl(String),
     /// A key cannot be read or is unsuitable.
     #[error("--auth-token jwt: {}: {problem}", quorate_tls::without_secrets(path))]
@@ -132,8 +133,8 @@ pub enum AuthTokenError {
 /// Describes an unknown option by its name. Text without a name is not repeated, because it may be a secret.
 fn unknown(option: &str) -> String {
     match option.split_once('=') {
-        Some((name, _)) => format!("no option {name:?}"),
-        None => "options of the form name=value only".to_owned(),
+        Some((name, _)) => format!("unknown option {name:?}"),
+        None => "options must have the form name=value".to_owned(),
     }
 }
 

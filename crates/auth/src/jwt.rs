@@ -83,11 +83,12 @@ impl Jwt {
     pub fn sign(&self, credentials: &Credentials, issuer: MemberId) -> Result<Token, Status> {
         let key = self.signing.as_ref().ok_or_else(|| {
             Status::failed_precondition(
-                "quorate: this member has no private key to sign tokens with; ask another",
+                "quorate: this member has no private key for signing JWT tokens; authenticate with \
+                 another member",
             )
         })?;
         self.sign_with(key, credentials, issuer)
-            .map_err(|error| Status::internal(format!("quorate: a token cannot be signed: {error}")))
+            .map_err(|error| Status::internal(format!("quorate: cannot sign the auth token: {error}")))
     }
 
     /// The user and the revision in a token; `None` if the token is invalid. `time_at` tells the time on the clock of
@@ -145,10 +146,12 @@ impl Jwt {
         // The library's error is not passed on, because it might quote the key.
         let token = self
             .sign_with(key, &nobody, MemberId(0))
-            .map_err(|_| problem("the key in it cannot sign by sign-method"))?;
+            .map_err(|_| problem("the private key cannot be used with the configured sign-method"))?;
         match self.check(&token, |_| None) {
             Some(_) => Ok(()),
-            None => Err(problem("it does not belong to pub-key, or ttl is below a second")),
+            None => Err(problem(
+                "the private key does not match pub-key, or ttl is less than one second",
+            )),
         }
     }
 }
@@ -187,7 +190,7 @@ impl KeyFile<'_> {
         match family {
             Family::Hmac if self.bytes.len() < MIN_SECRET => Err(unusable(
                 self.path,
-                format!("a secret needs at least {MIN_SECRET} bytes"),
+                format!("the HMAC secret must be at least {MIN_SECRET} bytes long"),
             )),
             Family::Hmac | Family::Rsa | Family::Ec | Family::Ed => Ok(()),
         }
@@ -204,7 +207,7 @@ impl KeyFile<'_> {
     }
 
     fn of<T>(&self, key: Result<T, jsonwebtoken::errors::Error>) -> Result<T, AuthTokenError> {
-        let damaged = "there is no key for sign-method in it";
+        let damaged = "the file contains no valid key for the configured sign-method";
         let problem = || quorate_tls::unreadable_pem(&self.bytes).unwrap_or(damaged);
         key.map_err(|_| unusable(self.path, problem()))
     }

@@ -56,12 +56,12 @@ impl Passwords {
         }
         if password.len() < self.min_bytes {
             return Err(Status::invalid_argument(format!(
-                "quorate: a password has at least {} bytes (--min-password-bytes)",
+                "quorate: password must be at least {} bytes long (--min-password-bytes)",
                 self.min_bytes
             )));
         }
         if password.len() > MAX_BYTES {
-            let problem = "quorate: a password has at most 72 bytes";
+            let problem = "quorate: password must be at most 72 bytes long";
             return Err(Status::invalid_argument(problem));
         }
         let too_many = |_| Status::from(EtcdError::RequestTooManyRequests);
@@ -73,7 +73,7 @@ impl Passwords {
     async fn hash_any(&self, password: String) -> Result<String, Status> {
         let cost = self.cost.get();
         let hash = self.work(move || bcrypt::hash(password, cost)).await?;
-        hash.map_err(|error| Status::internal(format!("quorate: the password cannot be hashed: {error}")))
+        hash.map_err(|error| Status::internal(format!("quorate: cannot hash the password: {error}")))
     }
 
     /// As `check`, but at once if the connection has just proved the same password against the same hash.
@@ -138,7 +138,9 @@ impl Passwords {
 
 /// The error for a failed random number generator.
 pub(crate) fn no_randomness(error: getrandom::Error) -> Status {
-    Status::internal(format!("quorate: no randomness: {error}"))
+    Status::internal(format!(
+        "quorate: the system random number generator failed: {error}"
+    ))
 }
 
 /// The number of bytes that bcrypt uses.

@@ -29,12 +29,13 @@ pub(crate) fn check(backup: &Backup, file: &Path) -> Result<String, BackupError>
     };
     // etcd holds an exclusive lock on its database for as long as it runs.
     if let Ok(Err(TryLockError::WouldBlock)) = File::open(file).map(|file| file.try_lock_shared()) {
-        return Err(refused(format!("is in use by a running etcd; {SAVE}")));
+        return Err(refused(format!("is in use by a running etcd process; {SAVE}")));
     }
     let Some(directory) = log_beside(file) else {
         return Ok(format!(
-            "{} is no backup, and etcd's log is not beside it: unless etcd was stopped in order before it was copied, it \
-             lacks the last acknowledged writes; to be sure of all, start etcd, {SAVE}",
+            "{} is a raw etcd database file, not a snapshot, and no etcd WAL was found next to it; unless \
+             etcd was shut down cleanly before the file was copied, the most recent acknowledged writes \
+             are missing; to be sure of including all writes, start etcd, {SAVE}",
             file.display()
         ));
     };
@@ -42,16 +43,18 @@ pub(crate) fn check(backup: &Backup, file: &Path) -> Result<String, BackupError>
     let what = match rest.read(&directory).map(|()| rest.writes()) {
         Ok(0) => {
             return Ok(format!(
-                "{} has all writes of this member's log; if other members of its cluster ran longer, they have later ones",
+                "{} contains all writes in this etcd member's WAL; members that were stopped later may \
+                 have more recent writes",
                 file.display()
             ));
         }
-        Ok(count) => format!("may lack the last {count} writes of etcd's log"),
-        Err(error) => format!("cannot be compared with etcd's log ({error})"),
+        Ok(count) => format!("may be missing the last {count} writes in the etcd WAL"),
+        Err(error) => format!("cannot be checked against the etcd WAL ({error})"),
     };
     Err(refused(format!(
-        "{what}; start etcd on this directory once more (on a copy, with --force-new-cluster, if its cluster is gone), \
-         {SAVE}; to go on without those writes, restore a copy of this file from another folder"
+        "{what}; restart etcd on this data directory (if the cluster no longer exists, use a copy of the \
+         directory and --force-new-cluster), {SAVE}; to accept losing recent writes instead, copy the \
+         database file to another directory and restore the copy"
     )))
 }
 
@@ -81,7 +84,11 @@ impl Rest {
         let (mut applied, mut leases) = (0, BTreeSet::new());
         each(backup, META, |key, value| {
             if key == CONSISTENT_INDEX {
-                applied = u64::from_be_bytes(value.try_into().map_err(|_| "it is no number")?);
+                applied = u64::from_be_bytes(
+                    value
+                        .try_into()
+                        .map_err(|_| "the consistent index is not a 64-bit integer")?,
+                );
             }
             Ok(())
         })?;
@@ -266,9 +273,9 @@ const SNAPSHOT_RECORD: i64 = 5;
 /// Far more than any request that etcd takes. It bounds the memory that a damaged length can ask for.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
 
-const SAVE: &str = "stop its writers, run `etcdctl snapshot save backup.db`, and restore that file";
-const GAP: &str = "it does not continue where the file ends";
-const DAMAGED: &str = "a record is damaged or unfinished";
+const SAVE: &str = "stop client writes, run `etcdctl snapshot save backup.db`, and restore backup.db";
+const GAP: &str = "WAL entries are missing after the last entry applied to the database";
+const DAMAGED: &str = "a WAL record is corrupt or incomplete";
 
 #[cfg(test)]
 mod tests {

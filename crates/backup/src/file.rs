@@ -28,7 +28,9 @@ pub enum BackupError {
     },
     /// The file does not end with a hash.
     #[error(
-        "{} has no hash at its end: it is empty, a backup that was cut off, or a file from etcd's data directory; save a backup with `etcdctl snapshot save`, or add --skip-hash-check to use it unchecked",
+        "{} has no integrity hash: the file is empty, truncated, or was copied from an etcd data \
+         directory; save a snapshot with `etcdctl snapshot save`, or pass --skip-hash-check to use the \
+         file without verification",
         path.display()
     )]
     NoHash {
@@ -37,7 +39,9 @@ pub enum BackupError {
     },
     /// The path is a directory.
     #[error(
-        "{} is a directory, not a backup: save one with `etcdctl snapshot save backup.db` from a running member, or with `quorate snapshot save backup.db --data-dir DIR` from a stopped member of Quorate",
+        "{} is a directory, not a snapshot file: save a snapshot from a running member with \
+         `etcdctl snapshot save backup.db`, or from a stopped Quorate member with \
+         `quorate snapshot save backup.db --data-dir DIR`",
         path.display()
     )]
     Directory {
@@ -54,7 +58,8 @@ pub enum BackupError {
     },
     /// The hash does not match the contents.
     #[error(
-        "{} is damaged: its SHA-256 is {found}, and {expected} when it was saved; take another copy",
+        "{} is corrupt: SHA-256 mismatch (expected {expected}, got {found}); use another copy of the \
+         snapshot",
         path.display()
     )]
     Hash {
@@ -86,7 +91,7 @@ pub enum BackupError {
         what: String,
     },
     /// The file is a bbolt database, but not from etcd.
-    #[error("{} is a bbolt database without etcd's buckets, so it is not a backup", path.display())]
+    #[error("{} is not an etcd snapshot: the bbolt database does not contain the etcd buckets", path.display())]
     NotEtcds {
         /// The path of the file.
         path: PathBuf,
@@ -216,7 +221,9 @@ impl Backup {
         while let Some(name) = self.found(buckets.next_entry())? {
             status.hash = crc32c::crc32c_append(status.hash, name.key);
             let Some(bucket) = self.found(name.bucket())? else {
-                return Err(self.contradiction("an entry beside the buckets"));
+                return Err(
+                    self.contradiction("the database contains a top-level entry that is not a bucket")
+                );
             };
             let is_keys = name.key == KEY;
             let mut entries = self.found(self.database.entries(&bucket))?;
@@ -280,7 +287,8 @@ fn open_seekable(path: &Path) -> io::Result<File> {
         .and_then(|mut copy| io::copy(&mut file, &mut copy).and(copy.rewind()).map(|()| copy));
     copy.map_err(|error| {
         io::Error::other(format!(
-            "cannot copy it to a temporary file ({error}): name a folder with room in TMPDIR"
+            "cannot copy the snapshot to a temporary file ({error}): set TMPDIR to a directory with \
+             enough free space"
         ))
     })
 }

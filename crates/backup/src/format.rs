@@ -102,8 +102,8 @@ pub(crate) fn parse_revision(bytes: &[u8]) -> Result<(Revision, u32), Wrong> {
         .zip(bytes.get(9..).and_then(|rest| rest.first_chunk::<8>()));
     let (main, sub) = parts
         .filter(|_| bytes[8] == b'_')
-        .ok_or("its key is no revision")?;
-    let sub = u32::try_from(i64::from_be_bytes(*sub)).map_err(|_| "there can be no such revision")?;
+        .ok_or("the database key is not a valid revision")?;
+    let sub = u32::try_from(i64::from_be_bytes(*sub)).map_err(|_| "the sub-revision is out of range")?;
     Ok((Revision(i64::from_be_bytes(*main)), sub))
 }
 
@@ -121,9 +121,9 @@ pub(crate) fn parse_version(key: &[u8], value: &[u8]) -> Result<Filed, Wrong> {
     let is_tombstone = match &key[REVISION_BYTES..] {
         [] => false,
         [TOMBSTONE] => true,
-        _ => return Err("its key is no revision"),
+        _ => return Err("the database key is not a valid revision"),
     };
-    let message = mvccpb::KeyValue::decode(value).map_err(|_| "it is no message of a key")?;
+    let message = mvccpb::KeyValue::decode(value).map_err(|_| "cannot decode the key-value record")?;
     // `export` writes such an entry if the latest revisions were skipped.
     if message.key.is_empty() && !is_tombstone {
         return Ok(Filed::Revision(revision));
@@ -163,7 +163,7 @@ pub(crate) fn user(user: &BackupUser) -> Vec<u8> {
 
 /// Parses a user.
 pub(crate) fn parse_user(value: &[u8]) -> Result<BackupUser, Wrong> {
-    let message = authpb::User::decode(value).map_err(|_| "it is no message of a user")?;
+    let message = authpb::User::decode(value).map_err(|_| "cannot decode the user record")?;
     let no_password = message.options.is_some_and(|options| options.no_password);
     let password = match no_password || message.password.is_empty() {
         true => None,
@@ -171,11 +171,11 @@ pub(crate) fn parse_user(value: &[u8]) -> Result<BackupUser, Wrong> {
     };
     let roles = message.roles.into_iter().map(RoleName::parse);
     Ok(BackupUser {
-        name: UserName::parse(text(&message.name)?).map_err(|_| "it has no name")?,
+        name: UserName::parse(text(&message.name)?).map_err(|_| "the user record has no name")?,
         password,
         roles: roles
             .collect::<Result<_, _>>()
-            .map_err(|_| "a role has no name")?,
+            .map_err(|_| "the user has a role with an empty name")?,
     })
 }
 
@@ -190,8 +190,8 @@ pub(crate) fn role(name: &RoleName, permissions: &[Permission]) -> Vec<u8> {
 
 /// Parses a role.
 pub(crate) fn parse_role(value: &[u8]) -> Result<(RoleName, Vec<Permission>), Wrong> {
-    let message = authpb::Role::decode(value).map_err(|_| "it is no message of a role")?;
-    let name = RoleName::parse(text(&message.name)?).map_err(|_| "it has no name")?;
+    let message = authpb::Role::decode(value).map_err(|_| "cannot decode the role record")?;
+    let name = RoleName::parse(text(&message.name)?).map_err(|_| "the role record has no name")?;
     let permissions = message.key_permission.into_iter().map(parse_permission);
     Ok((name, permissions.collect::<Result<_, _>>()?))
 }
@@ -208,12 +208,12 @@ fn permission(permission: &Permission) -> authpb::Permission {
 
 /// Parses a permission. In a range, etcd treats an empty first key as the lowest key.
 fn parse_permission(message: authpb::Permission) -> Result<Permission, Wrong> {
-    let access = Access::from_wire(message.perm_type).ok_or("a permission is of an unknown kind")?;
+    let access = Access::from_wire(message.perm_type).ok_or("unknown permission type")?;
     let key = match message.key.is_empty() && !message.range_end.is_empty() {
         true => Bytes::from_static(b"\0"),
         false => message.key,
     };
-    let keys = KeyRange::parse(key, message.range_end).map_err(|_| "a permission is for no key")?;
+    let keys = KeyRange::parse(key, message.range_end).map_err(|_| "a permission has an empty key")?;
     Ok(Permission { access, keys })
 }
 
@@ -232,11 +232,11 @@ pub(crate) fn alarm(alarm: Alarm) -> Vec<u8> {
 
 /// Parses an alarm.
 pub(crate) fn parse_alarm(key: &[u8]) -> Result<Alarm, Wrong> {
-    let message = AlarmMember::decode(key).map_err(|_| "it is no message of an alarm")?;
+    let message = AlarmMember::decode(key).map_err(|_| "cannot decode the alarm record")?;
     let kind = match AlarmType::try_from(message.alarm) {
         Ok(AlarmType::Nospace) => AlarmKind::NoSpace,
         Ok(AlarmType::Corrupt) => AlarmKind::Corrupt,
-        Ok(AlarmType::None) | Err(_) => return Err("it is an alarm of an unknown kind"),
+        Ok(AlarmType::None) | Err(_) => return Err("unknown alarm type"),
     };
     Ok(Alarm {
         member: MemberId(message.member_id),
@@ -245,7 +245,7 @@ pub(crate) fn parse_alarm(key: &[u8]) -> Result<Alarm, Wrong> {
 }
 
 fn text(bytes: &[u8]) -> Result<String, Wrong> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| "a name or a password is no text")
+    String::from_utf8(bytes.to_vec()).map_err(|_| "a name or password hash is not valid UTF-8")
 }
 
 /// The length of a revision as a key.

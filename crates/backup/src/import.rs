@@ -61,7 +61,7 @@ fn read(
     })?;
     each(backup, LEASE, |_, value| {
         let lease: LeaseMessage =
-            prost::Message::decode(value).map_err(|_| Problem::from("it is no message of a lease"))?;
+            prost::Message::decode(value).map_err(|_| Problem::from("cannot decode the lease record"))?;
         // In etcd's files 0 means the whole time.
         let left_secs = (lease.remaining_ttl > 0).then_some(lease.remaining_ttl);
         Ok(import.add_lease_with_time_left(LeaseId(lease.id), lease.ttl, left_secs)?)
@@ -103,7 +103,7 @@ pub fn store(
         .finish_on(storage, bump)
         .map_err(|what| backup.contradiction(what))?;
     each(backup, KEY, |key, value| match parse_version(key, value)? {
-        _ if stop.load(Ordering::Relaxed) => Err(Problem::from("the restore was stopped")),
+        _ if stop.load(Ordering::Relaxed) => Err(Problem::from("the restore was canceled")),
         Filed::Version(version) => imported
             .add_value(&version)
             .map_err(|error| Problem(error.to_string())),
@@ -117,9 +117,11 @@ fn add_auth(backup: &Backup, import: &mut Import) -> Result<(), BackupError> {
         match (key, value) {
             (AUTH_ENABLED, [1]) => import.set_auth(AuthSwitch::On),
             (AUTH_ENABLED, [] | [0]) => import.set_auth(AuthSwitch::Off),
-            (AUTH_ENABLED, _) => return Err(Problem::from("it is neither on nor off")),
+            (AUTH_ENABLED, _) => return Err(Problem::from("invalid value for the authEnabled flag")),
             (AUTH_REVISION, value) => {
-                let number = value.try_into().map_err(|_| "it is no number")?;
+                let number = value
+                    .try_into()
+                    .map_err(|_| "the auth revision is not a 64-bit integer")?;
                 import.set_auth_revision(AuthRevision(u64::from_be_bytes(number)));
             }
             _ => {}

@@ -66,7 +66,8 @@ pub enum OfflineStateError {
     Directory(#[from] OfflineError),
     /// Some of the data is missing.
     #[error(
-        "{}: {what}. Another member's directory may have all data; if this is the last one, add --partial to save what can be read",
+        "{}: {what}. Try another member's data directory, which may be intact; if this is the only \
+         remaining copy, pass --partial to save the data that is still readable",
         directory.display()
     )]
     Incomplete {
@@ -76,11 +77,17 @@ pub enum OfflineStateError {
         what: String,
     },
     /// The directory belongs to a witness, which keeps no data.
-    #[error("{} is the directory of a witness, which keeps no data: take another member's", .0.display())]
+    #[error(
+        "{} belongs to a witness member, which stores no key-value data: use another member's data \
+         directory",
+        .0.display()
+    )]
     Witness(PathBuf),
     /// The directory belongs to a program that embeds the library.
     #[error(
-        "{} holds the data of {kind} in a program that uses the library, not the keys of a server: save it from that program, with `Setup::backup`",
+        "{} is not a Quorate server data directory; it contains data for state machine {kind} of an \
+         application that embeds the Quorate library: back it up from that application with \
+         `Setup::backup`",
         directory.display()
     )]
     OfLibrary {
@@ -90,7 +97,11 @@ pub enum OfflineStateError {
         kind: String,
     },
     /// The log has a command that this version of the program does not know.
-    #[error("{}: entry {id} of its log: {what}; use the version of the program that wrote it", directory.display())]
+    #[error(
+        "{}: cannot decode Raft log entry {id}: {what}; use the Quorate release that wrote this data \
+         directory",
+        directory.display()
+    )]
     Unknown {
         /// The path of the directory.
         directory: PathBuf,
@@ -126,7 +137,7 @@ impl OfflineState {
             directory: &directory,
             salvage: (losses == Losses::Accepted).then_some(Replaying::rebuild as Rebuild<_>),
             notes: corrected
-                .map(|bit| format!("{bit} was read as corrected"))
+                .map(|bit| format!("{bit} was corrected in memory while reading"))
                 .collect(),
         };
         let take = match take {
@@ -162,7 +173,8 @@ impl OfflineState {
             && let count @ 1.. = unreadable_versions(&state.keyspace)
         {
             state.notes.push(format!(
-                "{count} damaged versions are left out: their keys have an earlier value, or are missing"
+                "skipped {count} corrupt key versions: the affected keys have an older value in the \
+                 snapshot, or are missing"
             ));
         }
         Ok(state)
@@ -296,9 +308,14 @@ impl OfflineState {
         move || {
             while !is_done {
                 let batch = self.keyspace.reader().backup_batch(&mut backup, LIMITS);
-                let batch = batch
-                    .map_err(|error| format!("{error}; take another member's directory, or add --partial"))?;
-                let batch = batch.ok_or("the backup is of another keyspace")?;
+                let batch = batch.map_err(|error| {
+                    format!(
+                        "{error}; use another member's data directory, or pass --partial to save the data \
+                         that is still readable"
+                    )
+                })?;
+                let batch =
+                    batch.ok_or("the key-value store was replaced while the snapshot was being saved")?;
                 is_done = batch.is_last;
                 // A batch may be empty before the last one, but an empty one would end the file.
                 if !batch.versions.is_empty() {

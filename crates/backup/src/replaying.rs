@@ -50,11 +50,11 @@ impl Replaying {
             Ok(_) => {}
             Err(error) if self.losses == Losses::Accepted && self.keyspace.size() == before => {
                 self.notes.push(format!(
-                    "entry {id} of the log needs a lost value, and is left out: {error}"
+                    "skipped Raft log entry {id} because it depends on an unrecoverable value: {error}"
                 ));
             }
             // The revision of that command was not finished, so no backup sees a part of it.
-            Err(error) => return Err(ApplyError(format!("entry {id}: {error}"))),
+            Err(error) => return Err(ApplyError(format!("cannot apply Raft log entry {id}: {error}"))),
         }
         Ok(())
     }
@@ -71,7 +71,7 @@ impl Replaying {
             match self.keyspace.apply_followed(command.into()).0.result {
                 Ok(_) => {}
                 Err(error @ Error::StorageFailed(_)) => {
-                    return Err(ApplyError(format!("entry {id}: {error}")));
+                    return Err(ApplyError(format!("cannot apply Raft log entry {id}: {error}")));
                 }
                 Err(_refused) => break,
             }
@@ -102,7 +102,9 @@ impl Machine for Replaying {
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<(), ApplyError> {
         let unknown = |error| {
             self.has_unknown_command.store(true, Ordering::Relaxed);
-            ApplyError(format!("entry {id}: {error}; use the release that wrote it"))
+            ApplyError(format!(
+                "cannot decode Raft log entry {id}: {error}; use the Quorate release that wrote the entry"
+            ))
         };
         if let Some(entry) = FollowEntry::decode(&command).map_err(unknown)? {
             return self.follow(id, *entry);
@@ -128,7 +130,8 @@ impl Machine for Replaying {
 
     fn snapshot_chunk(&mut self, (): &mut (), _max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
         Err(SnapshotError(
-            "a replayed keyspace is saved in etcd's format".to_owned(),
+            "a key-value store rebuilt by log replay can only be saved in the etcd snapshot format"
+                .to_owned(),
         ))
     }
 

@@ -50,7 +50,7 @@ impl<T: ReadAt + ?Sized> ReadAt for &T {
 #[non_exhaustive]
 pub enum ReadError {
     /// The operating system reported an error.
-    #[error("byte {offset} cannot be read: {source}")]
+    #[error("cannot read the database at byte {offset}: {source}")]
     Io {
         /// The offset of the read.
         offset: u64,
@@ -58,10 +58,10 @@ pub enum ReadError {
         source: io::Error,
     },
     /// Neither of the first two pages is a valid description of a database.
-    #[error("this is not a bbolt database, or both of its first pages are damaged")]
+    #[error("the file is not a bbolt database, or both meta pages are corrupt")]
     NotADatabase,
     /// The file ends before its last page does.
-    #[error("the file is cut off: it says that it has {expected} bytes and has {found}")]
+    #[error("the database file is truncated: expected {expected} bytes, found {found}")]
     CutOff {
         /// The length according to its first pages, in bytes.
         expected: u64,
@@ -69,7 +69,7 @@ pub enum ReadError {
         found: u64,
     },
     /// The content contradicts itself.
-    #[error("page {page} (byte {offset}) is damaged: {what}")]
+    #[error("database page {page} (byte {offset}) is corrupt: {what}")]
     Damaged {
         /// The damaged page.
         page: u64,
@@ -173,19 +173,19 @@ impl<R: ReadAt> Database<R> {
     /// Reads a page with its overflow pages. `named_by` is the page that refers to it, for the error.
     fn page(&self, id: u64, named_by: u64) -> Result<Page, ReadError> {
         if id < 2 || id >= self.pages {
-            return Err(self.damaged(named_by, "it refers to a page that does not exist"));
+            return Err(self.damaged(named_by, "reference to a page that does not exist"));
         }
         let mut header = [0; PAGE_HEADER];
         self.read(id * self.page_bytes, &mut header)?;
         if u64_at(&header, 0) != id {
-            return Err(self.damaged(id, "it has the id of another page"));
+            return Err(self.damaged(id, "the page header contains the wrong page ID"));
         }
         let count = u64::from(u32_at(&header, 12)) + 1;
         if count > self.pages - id {
-            return Err(self.damaged(id, "it continues after the end of the file"));
+            return Err(self.damaged(id, "the page extends past the end of the file"));
         }
         let bytes = usize::try_from(count * self.page_bytes);
-        let bytes = bytes.map_err(|_| self.damaged(id, "it does not fit into this machine's memory"))?;
+        let bytes = bytes.map_err(|_| self.damaged(id, "the page is too large to load into memory"))?;
         let mut page = vec![0; bytes];
         self.read(id * self.page_bytes, &mut page)?;
         Page::parse(id, self.page_bytes, page)
@@ -291,7 +291,7 @@ impl Entry<'_> {
         }
         let named_by = self.page;
         if self.value.len() < BUCKET_HEADER {
-            let what = "a bucket is too short";
+            let what = "a bucket header is truncated";
             return Err(damaged(named_by, self.page_bytes, what));
         }
         Ok(Some(Bucket(match u64_at(self.value, 0) {
@@ -343,7 +343,9 @@ impl<R: ReadAt> Entries<'_, R> {
                 Element::Branch { child } => {
                     let named_by = level.page.id;
                     if self.stack.len() >= MAX_DEPTH {
-                        return Err(self.database.damaged(named_by, "its tree is too deep"));
+                        return Err(self
+                            .database
+                            .damaged(named_by, "the B+tree exceeds the maximum depth"));
                     }
                     let page = self.load(child, named_by)?;
                     self.stack.push(Level { page, next: 0 });
@@ -356,7 +358,7 @@ impl<R: ReadAt> Entries<'_, R> {
         let page = &level.page;
         let key = &page.bytes[key];
         if !self.is_first && key <= &self.last[..] {
-            return Err(self.database.damaged(page.id, "its keys are out of order"));
+            return Err(self.database.damaged(page.id, "keys are out of order"));
         }
         self.is_first = false;
         self.last.clear();
@@ -376,7 +378,7 @@ impl<R: ReadAt> Entries<'_, R> {
             true => Ok(page),
             false => Err(self
                 .database
-                .damaged(named_by, "it refers to a page that is already in use")),
+                .damaged(named_by, "reference to a page that is already in use")),
         }
     }
 }
@@ -425,13 +427,17 @@ impl Page {
         let flags = u16_at(&bytes, 8);
         let kind = [PageKind::Leaf, PageKind::Branch];
         let kind = kind.into_iter().find(|kind| kind.flags() == flags);
-        let kind = kind.ok_or_else(|| damaged(id, page_bytes, "it is neither a leaf nor a branch"))?;
+        let kind = kind.ok_or_else(|| damaged(id, page_bytes, "the page type is neither leaf nor branch"))?;
         let count = usize::from(u16_at(&bytes, 10));
         if PAGE_HEADER + count * ELEMENT > bytes.len() {
-            return Err(damaged(id, page_bytes, "it has more elements than room for them"));
+            return Err(damaged(
+                id,
+                page_bytes,
+                "the element count exceeds the page capacity",
+            ));
         }
         if count == 0 && kind == PageKind::Branch {
-            return Err(damaged(id, page_bytes, "it is a branch without children"));
+            return Err(damaged(id, page_bytes, "the branch page has no children"));
         }
         Ok(Self {
             id,
@@ -462,7 +468,7 @@ impl Page {
             Some(_) | None => Err(damaged(
                 self.id,
                 self.page_bytes,
-                "an entry reaches beyond its end",
+                "an entry extends past the end of the page",
             )),
         }
     }

@@ -37,22 +37,22 @@ pub enum WriteError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// A key is not greater than the one before it.
-    #[error("a key of a bucket is not after the one before it")]
+    #[error("keys in a bbolt bucket must be written in strictly ascending order")]
     Order,
     /// A key is empty or too long.
-    #[error("a key has {0} bytes: it must have 1 to {MAX_KEY_BYTES}")]
+    #[error("invalid key size of {0} bytes: bbolt keys must be 1 to {MAX_KEY_BYTES} bytes long")]
     Key(usize),
     /// A value is too long.
-    #[error("a value has {0} bytes: it must have at most {MAX_VALUE_BYTES}")]
+    #[error("value size of {0} bytes exceeds the bbolt limit of {MAX_VALUE_BYTES} bytes")]
     Value(usize),
     /// There already is a bucket with this name.
-    #[error("two buckets have the same name")]
+    #[error("duplicate bbolt bucket name")]
     Twice,
     /// A key was put before a bucket was begun.
-    #[error("a key was put before any bucket was begun")]
+    #[error("cannot write a key before a bbolt bucket is created")]
     NoBucket,
     /// The entries differ from those that were measured.
-    #[error("the entries differ from those that were measured")]
+    #[error("the database entries changed between calculating the file size and writing the file")]
     Differs,
 }
 

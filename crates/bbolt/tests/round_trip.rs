@@ -130,12 +130,16 @@ fn damage_names_its_page() {
     };
     // The first page after the free list is a leaf of the bucket "deep".
     let page = 3 * 4096;
-    assert!(broken(page, &[9]).starts_with("page 3 (byte 12288) is damaged: it has the id"));
-    assert!(broken(page + 8, &[0xff]).contains("neither a leaf nor a branch"));
-    assert!(broken(page + 10, &[0xff, 0xff]).contains("more elements than room"));
-    assert!(broken(page + 12, &[0xff; 4]).contains("after the end of the file"));
-    assert!(broken(page + 16 + 4, &[0xff; 4]).contains("beyond its end"));
-    assert!(broken(page + 16 + 12, &[0xff; 4]).contains("beyond its end"));
+    assert!(
+        broken(page, &[9]).starts_with(
+            "database page 3 (byte 12288) is corrupt: the page header contains the wrong page ID"
+        )
+    );
+    assert!(broken(page + 8, &[0xff]).contains("neither leaf nor branch"));
+    assert!(broken(page + 10, &[0xff, 0xff]).contains("exceeds the page capacity"));
+    assert!(broken(page + 12, &[0xff; 4]).contains("past the end of the file"));
+    assert!(broken(page + 16 + 4, &[0xff; 4]).contains("past the end of the page"));
+    assert!(broken(page + 16 + 12, &[0xff; 4]).contains("past the end of the page"));
     let key = u32::from_le_bytes(file[page + 20..page + 24].try_into().unwrap()) as usize;
     assert!(broken(page + 16 + key, &[0xff]).contains("out of order"));
 }

@@ -62,7 +62,8 @@ impl Store {
             .max_blocking_threads(8)
             .thread_name("bucket");
         let runtime = builder.enable_all().build();
-        let runtime = runtime.map_err(|error| problem::lasting(format!("cannot start a thread: {error}")))?;
+        let runtime = runtime
+            .map_err(|error| problem::lasting(format!("cannot start the backup I/O thread: {error}")))?;
         Ok(Self {
             location,
             client,
@@ -96,7 +97,9 @@ impl Store {
         futures::executor::block_on(tokio::task::coop::unconstrained(async {
             tokio::select! {
                 biased;
-                _ = is_closed.wait_for(|is_closed| *is_closed) => Err(problem::passing("this member stops".to_owned())),
+                _ = is_closed.wait_for(|is_closed| *is_closed) => {
+                    Err(problem::passing("the member is shutting down".to_owned()))
+                }
                 done = work => done,
             }
         }))
@@ -123,7 +126,7 @@ impl Store {
                 return Err(error);
             }
             if pause >= LONGEST_PAUSE {
-                tracing::warn!("{error}; the request is repeated");
+                tracing::warn!("backup storage request failed, retrying: {error}");
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);

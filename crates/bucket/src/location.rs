@@ -69,7 +69,10 @@ impl FromStr for Location {
             _ => return Err(FORM),
         };
         if rest.contains(['@', '?']) {
-            return Err("a URL must have neither credentials nor options: set them in environment variables");
+            return Err(
+                "the backup URL must not contain credentials or query parameters: set them in environment \
+                 variables",
+            );
         }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.is_empty()
@@ -82,7 +85,7 @@ impl FromStr for Location {
         Ok(Self {
             kind: LocationKind::Bucket(cloud, bucket.to_owned()),
             prefix: Path::parse(prefix)
-                .map_err(|_| "the folder in a bucket must not have the parts `.`, `..` or an empty one")?,
+                .map_err(|_| "the path in the backup URL must not contain `.`, `..` or empty segments")?,
         })
     }
 }
@@ -173,7 +176,8 @@ impl Cloud {
             let authorities = pem.ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
             let wrong = || {
                 problem::lasting(
-                    "AWS_CA_BUNDLE must be the path of a file with certificates in PEM".to_owned(),
+                    "AWS_CA_BUNDLE must be the path to a file containing PEM-encoded CA certificates"
+                        .to_owned(),
                 )
             };
             authorities.filter(|all| !all.is_empty()).ok_or_else(wrong)
@@ -258,10 +262,12 @@ const ADDRESSES: [&str; 6] = [
     "AZURE_STORAGE_ENDPOINT",
     "GOOGLE_BASE_URL",
 ];
-const EXTERNAL_ACCOUNT: &str = "GOOGLE_APPLICATION_CREDENTIALS names an external account, which is not supported: use the key of a service account, or the identity of the machine or the pod";
-const FORM: &str = "this is no URL of a backup: write the path of a folder, or s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER";
-const ENDPOINT: &str = "write s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER, and set the address of a service \
-                        that imitates S3 in AWS_ENDPOINT_URL";
+const EXTERNAL_ACCOUNT: &str = "GOOGLE_APPLICATION_CREDENTIALS points to external account credentials, \
+    which are not supported: use a service account key, or the identity attached to the instance or pod";
+const FORM: &str = "invalid backup URL: expected a directory path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
+     az://CONTAINER/PREFIX";
+const ENDPOINT: &str = "HTTP(S) backup URLs are not supported: use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
+     az://CONTAINER/PREFIX; for an S3-compatible service, set its endpoint in AWS_ENDPOINT_URL";
 
 #[cfg(test)]
 mod tests {

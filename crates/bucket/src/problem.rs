@@ -30,18 +30,18 @@ pub(crate) fn passing(problem: String) -> BucketError {
 /// The error of a client that cannot be built, or cannot build its requests.
 pub(crate) fn of_settings(location: &Location, cloud: Cloud) -> BucketError {
     lasting(format!(
-        "the environment variables for {location} are incomplete or wrong: check {}, and the files that they name",
+        "the environment variables for {location} are missing or invalid: check {} and any referenced files",
         cloud.credentials()
     ))
 }
 
 pub(crate) fn of_silence(location: &Location, timeout: Duration) -> BucketError {
     let advice = match location.kind {
-        LocationKind::Folder(_) => "its file system",
-        LocationKind::Bucket(..) => "the service, the network to it, and that there are credentials",
+        LocationKind::Folder(_) => "the backup file system",
+        LocationKind::Bucket(..) => "the storage service, network connectivity and credentials",
     };
     passing(format!(
-        "{location} has not answered within {} s: check {advice}",
+        "request to {location} timed out after {} s: check {advice}",
         timeout.as_secs()
     ))
 }
@@ -53,15 +53,20 @@ pub(crate) fn of_folder(location: &Location, error: &io::Error) -> BucketError {
     let kind = error.kind();
     if kind == NotFound {
         lasting(format!(
-            "the folder {location} does not exist, or has lost the backup: create it, or mount its disk"
+            "the backup directory {location} does not exist or no longer contains the backup: create the \
+             directory or mount its volume"
         ))
     } else if kind == NotADirectory {
-        lasting(format!("{location} is not a folder: name one"))
+        lasting(format!(
+            "{location} is not a directory: specify a directory as the backup location"
+        ))
     } else if matches!(kind, StorageFull | QuotaExceeded) {
-        lasting(format!("the disk of {location} is full: free space there"))
+        lasting(format!(
+            "the disk containing {location} is full: free up space on that disk"
+        ))
     } else {
         BucketError {
-            problem: format!("{location}: {error}; check the folder's permissions and its file system"),
+            problem: format!("{location}: {error}; check the backup directory's permissions and file system"),
             is_lasting: matches!(kind, PermissionDenied | ReadOnlyFilesystem),
         }
     }
@@ -99,28 +104,26 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
     {
         if let Some(status) = status.filter(|it| is_temporary_status(*it)) {
             return passing(format!(
-                "cannot get credentials for {location}: the instance metadata service answers with status {status}"
+                "cannot get credentials for {location}: the instance metadata service returned HTTP \
+                 status {status}"
             ));
         }
         // That service may be restarting when a token is renewed in the middle of a restore. Azure's answers 404 or
         // 410 during an update.
         let is_temporary = status.is_none_or(|it| matches!(it, 404 | 410));
         return BucketError {
-            problem: format!(
-                "there are no credentials for {location}: set {}",
-                cloud.credentials()
-            ),
+            problem: format!("no credentials found for {location}: set {}", cloud.credentials()),
             is_lasting: !is_temporary,
         };
     }
     let has_temporary_status = status.is_some_and(is_temporary_status);
     if code.is_some_and(is_temporary_code) || has_temporary_status && code.and_then(cause_of).is_none() {
         let answer = status.map_or("a temporary error".to_owned(), |status| {
-            format!("status {status}")
+            format!("HTTP status {status}")
         });
         let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
         return passing(format!(
-            "{location} answers with {answer}{said}: check the service"
+            "{location} returned {answer}{said}: check the health of the storage service"
         ));
     }
     let mut error = of_failure(location, cloud, text, system);
@@ -141,46 +144,53 @@ fn of_failure(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
         false => code.filter(|_| !text.contains("failed to authenticate")),
     };
     if let Some(cause) = meant.and_then(cause_of) {
-        return lasting(format!("{location} refuses requests{said}, because {cause}"));
+        return lasting(format!("{location} rejected the request{said} because {cause}"));
     }
     match (status, system) {
         _ if text.contains("status code: 407") || text.contains("proxy authentication required") => {
             lasting(format!(
-                "the proxy on the way to {location} wants a login: put it into HTTPS_PROXY, or name the service in NO_PROXY"
+                "the proxy used to reach {location} requires authentication: add credentials to \
+                 HTTPS_PROXY, or add the storage service's host to NO_PROXY"
             ))
         }
         _ if text.contains("CaUsedAsEndEntity") => lasting(format!(
-            "the certificate of {location} is marked as an authority, and cannot be a server's too: make one with CA:FALSE"
+            "the TLS certificate for {location} is a CA certificate and cannot be used as a server \
+             certificate: reissue it with CA:FALSE"
         )),
         _ if text.contains("UnknownIssuer") => lasting(format!(
-            "the certificate of {location} is of an unknown authority: set SSL_CERT_FILE to a readable PEM file with that authority's certificate"
+            "the TLS certificate for {location} is signed by an unknown CA: set SSL_CERT_FILE to a \
+             readable PEM file containing the CA certificate"
         )),
         _ if text.contains("invalid peer certificate") => lasting(format!(
-            "the certificate of {location} is for another name, or not valid now: check it, this machine's clock, and {endpoint}"
+            "the TLS certificate for {location} does not match the host name, has expired or is not yet \
+             valid: check the certificate, the system clock, and {endpoint}"
         )),
         (None, _) if text.contains("(code: ") => lasting(format!(
-            "{location} refuses to delete objects{said}: allow the credentials that, and check its locks and policies"
+            "{location} rejected a request to delete objects{said}: grant delete permission to the \
+             credentials, and check the bucket's object locks and policies"
         )),
         (Some(401 | 403), _) => lasting(format!(
-            "{location} refuses the credentials{said}: check {credentials}, and that they may list, read, create and delete objects there"
+            "access to {location} was denied{said}: check {credentials}; the credentials need permission \
+             to list, read, create and delete objects"
         )),
         (Some(404), _) => lasting(format!(
-            "the bucket of {location} does not exist{said}: create it, or correct the URL"
+            "the bucket for {location} does not exist{said}: create the bucket or correct the backup URL"
         )),
         (Some(status), _) if code.is_some_and(|code| !WRONG_PLACE.contains(&code)) => lasting(format!(
-            "{location} answers with status {status}{said}: look that code up in the service's manual"
+            "{location} returned HTTP status {status}{said}: look up the error code in the storage \
+             service's documentation"
         )),
         (Some(status), _) => lasting(format!(
-            "{location} answers with status {status}{said}: check {endpoint}"
+            "{location} returned HTTP status {status}{said}: check {endpoint}"
         )),
-        (None, _) if text.contains("redirect") => {
-            lasting(format!("{location} is in another region: check {endpoint}"))
-        }
+        (None, _) if text.contains("redirect") => lasting(format!(
+            "the bucket for {location} is in a different region: check {endpoint}"
+        )),
         (None, Some(system)) => passing(format!(
-            "{location} cannot be reached ({system}): check the network, and {endpoint}"
+            "{location} is unreachable ({system}): check network connectivity, and check {endpoint}"
         )),
         (None, None) => passing(format!(
-            "{location} gives no usable answer: check the service, and {endpoint}"
+            "{location} did not return a valid response: check the storage service, and check {endpoint}"
         )),
     }
 }
@@ -213,35 +223,40 @@ fn code_of(text: &str) -> Option<&str> {
 
 /// Parts of the clouds' codes for errors, each with its cause and its cure.
 const CAUSES: [(&str, &str); 14] = [
-    (SKEWED, "this machine's clock is wrong: set the clock"),
-    ("AccountProblem", "its account has a problem: check the billing"),
+    (SKEWED, "the local system clock is skewed: synchronize the clock"),
+    (
+        "AccountProblem",
+        "there is a problem with the cloud account: check its billing status",
+    ),
     (
         "SecurityPolicy",
-        "a policy of the organization forbids them: change it",
+        "an organization security policy denies access: update the policy",
     ),
     (
         "ExpiredToken",
-        "the temporary credentials have expired: restart with new ones, or use an identity that is renewed",
+        "the temporary credentials have expired: restart with new credentials, or use an identity whose \
+         credentials are refreshed automatically",
     ),
     (
         "InvalidToken",
-        "the session token is wrong: check AWS_SESSION_TOKEN",
+        "the session token is invalid: check AWS_SESSION_TOKEN",
     ),
     (
         "KMS.",
-        "the bucket's key in KMS cannot be used: enable it, and allow the credentials to use it",
+        "the bucket's KMS key is unavailable: enable the key and grant the credentials permission to use it",
     ),
     (
         "KeyVault",
-        "the account's key in its vault cannot be used: enable it, and let the account use it",
+        "the storage account's Key Vault key is unavailable: enable the key and grant the account \
+         permission to use it",
     ),
     (
         "AccountIsDisabled",
-        "its account is disabled: check the subscription",
+        "the storage account is disabled: check the subscription",
     ),
     (
         "AuthorizationFailure",
-        "the account's firewall refuses this machine: allow its network",
+        "the storage account's firewall blocks this host: allow access from this host's network",
     ),
     ("InvalidObjectState", COLD),
     ("BlobArchived", COLD),
@@ -249,12 +264,14 @@ const CAUSES: [(&str, &str); 14] = [
     ("RetentionPolicyNotMet", LOCKED),
     (
         "Quota",
-        "its quota is used up: raise that, or shorten the retention",
+        "the storage quota is exceeded: increase the quota or shorten the backup retention",
     ),
 ];
 const SKEWED: &str = "RequestTimeTooSkewed";
-const COLD: &str = "objects are in cold storage: bring them back, and end the lifecycle rule that moves them";
-const LOCKED: &str = "a policy locks its objects: make the backup's retention longer than that policy's";
+const COLD: &str = "backup objects are in cold storage: restore them to an online storage class, and \
+    remove the lifecycle rule that archives them";
+const LOCKED: &str = "a bucket retention policy locks the objects: set the backup retention longer than \
+    the policy's retention period";
 /// The codes for a request that has gone to another region or service.
 const WRONG_PLACE: [&str; 4] = [
     "AuthorizationHeaderMalformed",
@@ -307,22 +324,18 @@ mod tests {
         for (response, expected, is_lasting) in [
             (
                 "403 Forbidden: <Code>SignatureDoesNotMatch</Code>secret",
-                "refuses the credentials (SignatureDoesNotMatch)",
+                "was denied (SignatureDoesNotMatch)",
                 true,
             ),
-            (
-                "403 Forbidden: <Code>a secret</Code>",
-                "refuses the credentials:",
-                true,
-            ),
+            ("403 Forbidden: <Code>a secret</Code>", "was denied:", true),
             (
                 "403 Forbidden: <Code>RequestTimeTooSkewed</Code>",
-                "clock is wrong",
+                "clock is skewed",
                 true,
             ),
             ("404 Not Found: <Code>NoSuchBucket</Code>", "does not exist", true),
             ("503 Service Unavailable: secret", "status 503", false),
-            ("secret", "no usable answer", false),
+            ("secret", "did not return a valid response", false),
         ] {
             let error = of_request(&location, Cloud::S3, &format!("{request} {response}"), None);
             assert!(

@@ -28,13 +28,13 @@ enum ScanState {
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum DocumentsError {
     /// Something other than an object begins.
-    #[error("quorate: each message of a stream must be a JSON object")]
+    #[error("quorate: each message in a request stream must be a JSON object")]
     NoObject,
     /// An object exceeds the size limit.
-    #[error("quorate: a message of the stream is longer than {0} bytes")]
+    #[error("quorate: a message in the request stream exceeds the limit of {0} bytes")]
     TooLong(usize),
     /// The body ends inside an object.
-    #[error("quorate: the request ends within a JSON object")]
+    #[error("quorate: the request body ends with an incomplete JSON object")]
     Unfinished,
 }
 

@@ -22,10 +22,10 @@ pub struct MessageType(MessageDescriptor);
 #[derive(Debug, Error)]
 pub enum JsonError {
     /// The text is not valid JSON.
-    #[error("quorate: the request is not JSON: {0}")]
+    #[error("quorate: the request is not valid JSON: {0}")]
     NotJson(serde_json::Error),
     /// The JSON does not describe a message of this type.
-    #[error("quorate: the request is not a {message}: {}", without_values(problem))]
+    #[error("quorate: the request is not a valid {message}: {}", without_values(problem))]
     NotTheMessage {
         /// The name of the type.
         message: String,
@@ -41,7 +41,7 @@ pub enum JsonError {
         number: String,
     },
     /// A response could not be written, which would be a bug.
-    #[error("quorate: the answer cannot be written as JSON: {0}")]
+    #[error("quorate: cannot encode the response as JSON: {0}")]
     Unwritable(String),
 }
 
@@ -233,10 +233,10 @@ mod tests {
         let cases = [
             ("PutRequest", r#"{"key":"?"}"#, "base64"),
             ("PutRequest", r#"{"key":1}"#, "base64"),
-            ("PutRequest", r#"{"key":"YQ=="} {}"#, "not JSON"),
-            ("PutRequest", r#"{"key":"YQ==""#, "not JSON"),
-            ("PutRequest", "[]", "not a PutRequest"),
-            ("PutRequest", r#"{"lease":"x"}"#, "not a PutRequest"),
+            ("PutRequest", r#"{"key":"YQ=="} {}"#, "not valid JSON"),
+            ("PutRequest", r#"{"key":"YQ==""#, "not valid JSON"),
+            ("PutRequest", "[]", "not a valid PutRequest"),
+            ("PutRequest", r#"{"lease":"x"}"#, "not a valid PutRequest"),
             ("PutRequest", r#"{"lease":1.5}"#, "integer"),
             (
                 "AuthenticateRequest",

@@ -98,7 +98,8 @@ impl Transcoder {
             return Ok(false);
         };
         let field = object.message.get_field(head.number);
-        let field = field.ok_or_else(|| JsonError::Unwritable(format!("it has a field {}", head.number)))?;
+        let field = field
+            .ok_or_else(|| JsonError::Unwritable(format!("unknown protobuf field number {}", head.number)))?;
         let complete = run_bytes(arrived, head.number);
         if complete > 0 {
             object.left -= complete;

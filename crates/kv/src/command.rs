@@ -121,7 +121,7 @@ impl Command {
         let Proposal { caller, command } = wire::decode(bytes)?;
         match caller {
             Caller::Anonymous => Ok(command),
-            Caller::User(_) | Caller::Member => Err(DecodeError::Field("absence of a caller")),
+            Caller::User(_) | Caller::Member => Err(DecodeError::Field("caller")),
         }
     }
 

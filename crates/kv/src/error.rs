@@ -35,13 +35,13 @@ pub enum Error {
     #[error("invalid sort option")]
     InvalidSortOption,
     /// The history at this revision was compacted.
-    #[error("required revision has been compacted: the oldest one that can be read is {compacted}")]
+    #[error("required revision has been compacted: the oldest available revision is {compacted}")]
     Compacted {
         /// The oldest revision that can be read.
         compacted: Revision,
     },
     /// The revision does not exist yet.
-    #[error("required revision is a future revision: the current one is {current}")]
+    #[error("required revision is a future revision: the current revision is {current}")]
     FutureRevision {
         /// The newest revision.
         current: Revision,
@@ -50,7 +50,10 @@ pub enum Error {
     #[error("database space exceeded")]
     NoSpace,
     /// The cluster follows another one: see [`crate::follow`].
-    #[error("this cluster is a read-only copy of another: write there, or see `quorate ctl follow status`")]
+    #[error(
+        "this cluster is read-only because it is part of a live migration: send writes to the other \
+         cluster, or run `quorate ctl follow status` to check the migration"
+    )]
     Closed,
     /// A follower's request was made for another epoch or revision.
     #[error("{STALE_FOLLOWER}")]
@@ -65,7 +68,7 @@ pub enum Error {
     #[error("lease {0} already exists")]
     LeaseExists(LeaseId),
     /// The lease was renewed after its expiry was proposed, so it lives on.
-    #[error("lease {0} was renewed in the meantime")]
+    #[error("lease {0} was renewed before its expiration was applied")]
     LeaseRenewed(LeaseId),
     /// Authentication cannot be turned on: there is no user `root`.
     #[error("root user does not exist")]
@@ -119,19 +122,19 @@ pub enum Error {
     #[error("a stored value cannot be read: {0}")]
     Unreadable(String),
     /// The response is over [`crate::Storage::response_bytes`].
-    #[error("the response would take more than the {limit} bytes that this member has memory for")]
+    #[error("the response would exceed this member's memory limit of {limit} bytes for responses")]
     ResponseTooLarge {
         /// The bound in bytes.
         limit: usize,
     },
     /// Other large responses take the memory at the moment.
-    #[error("too many large responses are under way")]
+    #[error("too many large responses are in progress")]
     TooManyResponses,
     /// The command **has taken effect**, but this member cannot read the values for its response.
-    #[error("the request was carried out, but {0}")]
+    #[error("the request was applied, but the response cannot be returned: {0}")]
     ResponseLost(Box<Error>),
     /// This member cannot apply the command as the others do. The keyspace may be half changed: drop it.
-    #[error("the keyspace cannot go on: {0}")]
+    #[error("fatal storage error in the key-value store: {0}")]
     StorageFailed(String),
 }
 
@@ -144,7 +147,7 @@ impl Error {
 
 /// The history that was asked for has been compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("required revision has been compacted: the oldest one that can be read is {compacted}")]
+#[error("required revision has been compacted: the oldest available revision is {compacted}")]
 pub struct Compacted {
     /// The oldest revision that can be read.
     pub compacted: Revision,
@@ -161,10 +164,10 @@ impl From<Compacted> for Error {
 #[non_exhaustive]
 pub enum DecodeError {
     /// There are no bytes, not even the format's number.
-    #[error("the command is empty")]
+    #[error("the command in the Raft log entry is empty")]
     Empty,
     /// The command was written by a newer program.
-    #[error("the command has format {found}; this program knows format {known} and older")]
+    #[error("unsupported command format version {found}; this release supports versions up to {known}")]
     UnknownFormat {
         /// The format of the command.
         found: u8,
@@ -172,10 +175,10 @@ pub enum DecodeError {
         known: u8,
     },
     /// The bytes are not a valid protobuf message.
-    #[error("the command is damaged: {0}")]
+    #[error("the command in the Raft log entry is corrupt: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// A field is missing, or its value has no meaning.
-    #[error("the command's {0} is missing or unknown")]
+    #[error("the command in the Raft log entry has a missing or invalid field: {0}")]
     Field(&'static str),
 }
 
@@ -184,13 +187,13 @@ pub enum DecodeError {
 #[non_exhaustive]
 pub enum RestoreError {
     /// A part of the snapshot could not be read.
-    #[error("the snapshot cannot be read: {0}")]
+    #[error("cannot read the snapshot: {0}")]
     Read(#[from] std::io::Error),
     /// The data is not a snapshot of a keyspace.
-    #[error("this is not a snapshot of a keyspace")]
+    #[error("the data is not a snapshot of a Quorate key-value store")]
     NotASnapshot,
     /// The snapshot was written by a newer program.
-    #[error("the snapshot has format {found}; this program knows format {known} and older")]
+    #[error("unsupported snapshot format version {found}; this release supports versions up to {known}")]
     UnknownFormat {
         /// The format of the snapshot.
         found: u8,
@@ -201,19 +204,19 @@ pub enum RestoreError {
     #[error(transparent)]
     Storage(Error),
     /// A checksum is wrong.
-    #[error("the snapshot is damaged at byte {offset}: wrong checksum")]
+    #[error("the snapshot is corrupt at byte {offset}: checksum mismatch")]
     Checksum {
         /// The offset at which the damaged frame begins.
         offset: u64,
     },
     /// The snapshot ends early.
-    #[error("the snapshot is cut off at byte {offset}")]
+    #[error("the snapshot is truncated at byte {offset}")]
     CutOff {
         /// The number of bytes that there are.
         offset: u64,
     },
     /// The checksums are right, but the content contradicts itself.
-    #[error("the snapshot is damaged at byte {offset}: {what}")]
+    #[error("the snapshot is corrupt at byte {offset}: {what}")]
     Inconsistent {
         /// The offset at which the contradicting frame begins.
         offset: u64,

@@ -116,7 +116,7 @@ impl Import {
     /// If the revision is out of range.
     pub fn reach(&mut self, revision: Revision) -> Result<(), ImportError> {
         if revision.0 < 0 || revision.0 > MAX_REVISION {
-            return Err(ImportError("there can be no such revision"));
+            return Err(ImportError("the revision is out of range"));
         }
         self.revision = self.revision.max(revision);
         Ok(())
@@ -154,8 +154,8 @@ impl Import {
         let is_possible = id.0 != 0 && crate::check::ttl(ttl_secs).is_ok();
         match is_possible.then(|| self.leases.insert(id, (ttl_secs.max(1), left_secs))) {
             Some(None) => Ok(()),
-            Some(Some(_)) => Err(ImportError("another lease has the same id")),
-            None => Err(ImportError("its id or its time to live is out of range")),
+            Some(Some(_)) => Err(ImportError("duplicate lease ID")),
+            None => Err(ImportError("the lease ID or TTL is out of range")),
         }
     }
 
@@ -200,7 +200,7 @@ impl Import {
         self.has_double |= !records.is_sorted_by(|a, b| a.position() < b.position());
         let imported = self.finish_into(RevisionLog::in_memory(), bump)?;
         if records.len() != imported.keyspace.size().versions {
-            return Err(ImportError("versions were added without their values"));
+            return Err(ImportError("key versions were imported without their values"));
         }
         records
             .iter()
@@ -220,7 +220,7 @@ impl Import {
     fn finish_into(mut self, log: RevisionLog, bump: RevisionBump) -> Result<Imported, ImportError> {
         if self.has_double {
             return Err(ImportError(
-                "two versions of a key have the same place in history",
+                "two key versions have the same revision and sub-revision",
             ));
         }
         // If this is too much, `reach` refuses the sum.
@@ -235,7 +235,7 @@ impl Import {
         let (mut size, mut cursor) = (StoreSize::default(), self.index.after(Bookmark::START));
         while let Some(entry) = cursor.advance() {
             if entry.revision() <= Revision::FIRST {
-                return Err(ImportError("a version has an impossible revision"));
+                return Err(ImportError("a key version has an out-of-range revision"));
             }
             if size.count(cursor.key(), &entry, cursor.successor()) {
                 leases.reattach(cursor.key(), None, entry.lease);
@@ -325,7 +325,7 @@ impl Imported {
         let store = &self.keyspace.store;
         let Some(entry) = indexed(&store.index, record) else {
             return Err(crate::Error::StorageFailed(
-                "the backup has changed while it was read".to_owned(),
+                "the snapshot file changed while it was being read".to_owned(),
             ));
         };
         if entry.lease == record.lease() {
@@ -352,7 +352,7 @@ fn indexed(index: &KeyIndex, record: &Record) -> Option<Entry> {
 /// Checks a version of a backup.
 fn record_of(version: &Version) -> Result<Record, ImportError> {
     if version.revision <= Revision::FIRST {
-        return Err(ImportError("no key can be written at this revision"));
+        return Err(ImportError("the key's revision must be greater than 1"));
     }
     let position = Position {
         main: version.revision,
@@ -363,11 +363,13 @@ fn record_of(version: &Version) -> Result<Record, ImportError> {
         VersionContent::Put(kv) if !kv.key.is_empty() => {
             if kv.mod_revision != version.revision {
                 return Err(ImportError(
-                    "its revision differs from the one in its database key",
+                    "the record's mod revision does not match the revision in its database key",
                 ));
             }
             if kv.create_revision > kv.mod_revision || kv.create_revision.0 < 1 || kv.version < 1 {
-                return Err(ImportError("its create revision or version is out of range"));
+                return Err(ImportError(
+                    "the key's create revision or version is out of range",
+                ));
             }
             Record::put(&NewVersion {
                 position,
@@ -379,7 +381,7 @@ fn record_of(version: &Version) -> Result<Record, ImportError> {
             })
         }
         VersionContent::Deleted(_) | VersionContent::Put(_) => {
-            return Err(ImportError("its key is empty"));
+            return Err(ImportError("the record has an empty key"));
         }
     };
     Ok(record)

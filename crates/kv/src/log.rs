@@ -284,7 +284,11 @@ impl Found {
 fn parse(position: quorate_segments::Position, block: Result<Bytes, ReadError>) -> Result<Record, Error> {
     let record = Record::parse(block.map_err(unreadable)?);
     let record = record.filter(|record| stored(record.position()) == position);
-    record.ok_or_else(|| Error::Unreadable(format!("the record at {position} is not a version of a key")))
+    record.ok_or_else(|| {
+        Error::Unreadable(format!(
+            "the record at position {position} is not a valid key-value record"
+        ))
+    })
 }
 
 /// The position as the engine counts it. No record has a negative revision.
@@ -300,7 +304,7 @@ fn loaded(position: quorate_segments::Position) -> Position {
 }
 
 fn missing(position: Position) -> Error {
-    Error::Unreadable(format!("a record of revision {} is missing", position.main))
+    Error::Unreadable(format!("a record for revision {} is missing", position.main))
 }
 
 fn unreadable(error: impl fmt::Display) -> Error {

@@ -110,7 +110,7 @@ impl AuthBuilding {
         match self.status {
             Some(status) => Ok(AuthStore::restored(status, self.users, self.roles.into_iter())),
             None if self.users.is_empty() && self.roles.is_empty() => Ok(AuthStore::default()),
-            None => Err("users or roles have no head"),
+            None => Err("the snapshot contains users or roles but no authentication header"),
         }
     }
 }

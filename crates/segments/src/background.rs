@@ -27,9 +27,10 @@ use crate::small_records::SmallRecords;
 use crate::state::State;
 use crate::store::Hold;
 
-/// The one place from which the engine's files are written.
+/// Performs the storage engine's background I/O: flushing records, reclaiming space and scrubbing.
 ///
-/// If it is dropped by a panic, the engine stops: records would pile up with nobody to write them.
+/// If this value is dropped during a panic, the engine stops, because unwritten records would otherwise accumulate
+/// in memory.
 pub struct Background {
     pub(crate) state: Arc<Mutex<State>>,
     pub(crate) directory: Arc<Directory>,
@@ -52,12 +53,12 @@ pub struct Background {
     pub(crate) scrub_from: Position,
 }
 
-/// The load on an engine, which decides how much garbage is worth the work.
+/// The current write load, which determines how much garbage must accumulate before segment files are rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// Records are being appended.
     Busy,
-    /// Few records are being appended, or none.
+    /// Few or no records are being appended.
     Idle,
 }
 
@@ -91,15 +92,16 @@ impl Background {
         }
     }
 
-    /// Writes waiting records of about `budget` bytes. Returns false if there was nothing to do.
+    /// Writes approximately `budget` bytes of buffered records to disk. Returns `false` if there was nothing to do.
     ///
-    /// Now and then a call trains a dictionary, which takes longer than others.
+    /// Occasionally a call takes longer because it also trains a compression dictionary.
     pub fn write(&mut self, budget: usize) -> Result<bool, SegmentsError> {
         self.guarded(|background| background.write_tail(budget.min(MAX_BUDGET)))
     }
 
-    /// Frees space: removes one needless file, or rewrites about `budget` bytes. Rewriting leaves `keep_free` bytes of the
-    /// disk. Returns false if there was nothing to do.
+    /// Reclaims disk space by deleting one unreferenced file or rewriting approximately `budget` bytes of segment
+    /// data. Rewriting leaves at least `keep_free` bytes free on the disk. Returns `false` if there was nothing to
+    /// do.
     pub fn reclaim(&mut self, budget: usize, load: Load, keep_free: u64) -> Result<bool, SegmentsError> {
         let part = match load {
             Load::Busy => DeadPart::WHEN_BUSY,
@@ -108,8 +110,8 @@ impl Background {
         self.reclaim_part(budget, load, keep_free, part)
     }
 
-    /// As [`Background::reclaim`], on a disk that is short of room: less garbage is worth the work, and any at all
-    /// while nothing else is to be done.
+    /// A more aggressive version of [`Background::reclaim`] for use when disk space is low. It uses a lower garbage
+    /// threshold under [`Load::Busy`], and reclaims any amount of garbage under [`Load::Idle`].
     pub fn reclaim_all(&mut self, budget: usize, load: Load, keep_free: u64) -> Result<bool, SegmentsError> {
         let part = match load {
             Load::Busy => DeadPart::WHEN_IDLE,
@@ -136,7 +138,8 @@ impl Background {
         })
     }
 
-    /// Checks stored records of about `budget` bytes. The pace of these calls is the pace at which damage is found.
+    /// Verifies the checksums of approximately `budget` bytes of stored records. Call this method more often to
+    /// detect corruption sooner.
     pub fn scrub(&mut self, budget: usize) -> Result<(), SegmentsError> {
         self.guarded(|background| background.check_next(budget.min(MAX_BUDGET)))
     }
@@ -154,13 +157,15 @@ impl Background {
         })
     }
 
-    /// Finishes the list that [`crate::Segments::cut`] began, or one of everything that exists now. All that it names
-    /// is durable. The list is kept until [`Background::release`].
+    /// Completes the segment list started by [`crate::Segments::cut`], or creates a list of all current records if
+    /// none was started. All files in the returned list are durable, and are retained until [`Background::release`]
+    /// is called.
     pub fn list(&mut self) -> Result<SegmentList, SegmentsError> {
         self.guarded(Background::finish_list)
     }
 
-    /// Gives up a list: it cannot be opened any more, because files that only it needs will be removed.
+    /// Releases a segment list so that files referenced only by that list can be deleted. The list must not be
+    /// opened afterwards.
     pub fn release(&mut self, list: u64) -> Result<(), SegmentsError> {
         self.state.lock().check()?;
         self.kept.remove(&list);
@@ -225,7 +230,7 @@ impl Drop for Background {
             // An earlier error stays, because it says more about the cause.
             state
                 .stopped
-                .get_or_insert_with(|| "the background work of the storage engine has panicked".to_owned());
+                .get_or_insert_with(|| "the storage engine's background task panicked".to_owned());
         }
     }
 }

@@ -6,8 +6,9 @@ use quorate_wal::io_failure::IoFailure;
 use crate::{Background, Load, OpenError, ReadError, SegmentsError};
 
 impl Background {
-    /// Calls [`Self::write`] and [`Self::reclaim`], and [`Self::scrub`] if neither had work. Returns true if more is to
-    /// be done at once. A member paces the three separately.
+    /// Runs one round of background work: [`Self::write`] and [`Self::reclaim`], followed by [`Self::scrub`] if
+    /// neither had anything to do. Returns `true` if this method should be called again immediately. Cluster
+    /// members schedule the three operations separately instead.
     pub fn step(&mut self, budget: usize) -> Result<bool, SegmentsError> {
         // Removed files may give the rest of the step the space that it needs.
         self.guarded(|background| background.directory.sweep(usize::MAX))?;

@@ -238,7 +238,7 @@ impl Files {
     }
 }
 
-/// True if the engine creates files of this name in its directory.
+/// Returns `true` if `name` is a file name that the storage engine uses in its directory.
 #[must_use]
 pub fn is_engine_file(name: &str) -> bool {
     parse(name).is_some() || name == crate::received::NOTE

@@ -7,162 +7,173 @@ use quorate_wal::disk_error::DiskError;
 
 use crate::position::Position;
 
-/// The reason why a call on a running engine failed.
+/// An error returned by a running storage engine.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentsError {
-    /// The operating system reported an error during background work. The engine refuses all further work: what was
-    /// being written may be lost or not.
+    /// An I/O error occurred during background work. The data being written may not have reached the disk, so the
+    /// engine rejects all further operations.
     #[error("the storage engine has stopped: cannot {action} {}: {source}", file.display())]
     Io {
-        /// The failed operation, as a verb.
+        /// The operation that failed, such as `"write"` or `"sync"`.
         action: &'static str,
-        /// The file or directory that it was applied to.
+        /// The file or directory on which the operation failed.
         file: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// An earlier call failed, so this one did nothing.
-    #[error("the storage engine stopped earlier: {first}")]
+    /// The engine stopped after an earlier error. This call had no effect.
+    #[error("the storage engine stopped after an earlier error: {first}")]
     Stopped {
-        /// The text of the first error.
+        /// The message of the error that stopped the engine.
         first: String,
     },
-    /// The disk is full. Nothing is lost: the engine goes on with the next call after room was made.
+    /// The disk is full. No data was lost, and the engine resumes on the next call after space is freed.
     #[error("the disk is full: cannot {action} {}: {source}", file.display())]
     DiskFull {
-        /// The failed operation, as a verb.
+        /// The operation that failed, such as `"write"` or `"sync"`.
         action: &'static str,
-        /// The file that needed room.
+        /// The file that could not be written.
         file: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The records that are not written yet take all the memory that they may. Nothing was stored, and there is room
-    /// again after some steps of the background work.
-    #[error("{waiting} bytes of records wait to be written, and {limit} are allowed")]
+    /// The write buffer is full, and the record was not stored. Retry after the background task has flushed
+    /// buffered records.
+    #[error(
+        "the storage engine's write buffer is full: {waiting} bytes are waiting to be written to disk, \
+         and the limit is {limit} bytes"
+    )]
     Behind {
-        /// The memory of the records that wait.
+        /// The memory used by unwritten records, in bytes.
         waiting: usize,
-        /// [`crate::Options::waiting_limit`].
+        /// The value of [`crate::Options::waiting_limit`].
         limit: usize,
     },
-    /// The position is not after that of the last record. Nothing was stored.
-    #[error("a record at {position} cannot follow the one at {last}")]
+    /// The record was not stored because its position is not greater than the position of the last record.
+    #[error("out-of-order record: position {position} must be greater than the last position, {last}")]
     OutOfOrder {
-        /// The position of the refused record.
+        /// The position of the rejected record.
         position: Position,
-        /// The last position.
+        /// The position of the last record added.
         last: Position,
     },
-    /// The record is too large. Nothing was stored.
-    #[error("a record of {bytes} bytes is over the limit of {limit}")]
+    /// The record was not stored because it exceeds the size limit.
+    #[error("record size of {bytes} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
-        /// The size of the record.
+        /// The record size, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The maximum record size, in bytes.
         limit: usize,
     },
-    /// Another member has sent something else than the records that were asked for.
-    #[error("the other member's answer is refused: {0}")]
+    /// A peer sent invalid data instead of the requested records.
+    #[error("received invalid segment data from a peer: {0}")]
     BadTransfer(&'static str),
-    /// A list was begun by [`crate::Segments::cut`] and is not finished yet. The call did nothing.
-    #[error("the list that was begun at {through} is not finished")]
+    /// A segment list started by [`crate::Segments::cut`] is still in progress. This call had no effect.
+    #[error(
+        "cannot start a new snapshot of the segment list: the snapshot started at position {through} is \
+         still in progress"
+    )]
     ListPending {
-        /// The last position of that list.
+        /// The last position covered by the pending list.
         through: Position,
     },
 }
 
-/// The reason why a record could not be read.
+/// An error returned when reading a record.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The record's bytes have changed since they were written. [`crate::Segments::repair`] replaces them.
+    /// The stored record is corrupt. Use [`crate::Segments::repair`] to replace it.
     #[error("{0}")]
     Damaged(Damage),
-    /// The operating system reported an error. If it lasts, [`crate::Segments::repair`] helps here too.
+    /// An I/O error occurred. If the error persists, use [`crate::Segments::repair`] to replace the record.
     #[error("cannot read {}: {source}", file.display())]
     Io {
-        /// The file.
+        /// The path of the segment file.
         file: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The record is packed, and this build cannot unpack: it was made without the feature `zstd`.
-    #[error("{} has records that are compressed with zstd, which this build does not support", file.display())]
+    /// The record is compressed, but the crate was built without the `zstd` feature.
+    #[error("{} contains zstd-compressed records, but this binary was built without zstd support", file.display())]
     NotSupported {
-        /// The file.
+        /// The path of the segment file.
         file: PathBuf,
     },
 }
 
-/// A record whose bytes in a file are not those that were written, or cannot be read.
+/// The location of a corrupt or unreadable record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} is damaged at byte {offset}, in the record at {position}", file.display())]
+#[error("{} is corrupt at byte {offset} (record at position {position})", file.display())]
 pub struct Damage {
-    /// The damaged file.
+    /// The path of the corrupt segment file.
     pub file: PathBuf,
-    /// The offset of the record in the file.
+    /// The byte offset of the record in the file.
     pub offset: u64,
     /// The record's position.
     pub position: Position,
 }
 
-/// The reason why an engine could not be opened. All files that the kept lists name are as they were.
+/// An error returned when opening the storage engine. No file referenced by a retained segment list was modified.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The operating system reported an error.
+    /// An I/O error occurred.
     #[error("cannot {action} {}: {source}", file.display())]
     Io {
-        /// The failed operation, as a verb.
+        /// The operation that failed, such as `"write"` or `"sync"`.
         action: &'static str,
-        /// The file or directory that it was applied to.
+        /// The file or directory on which the operation failed.
         file: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file that the list names is missing, or is not what was written.
-    #[error("{} is damaged at byte {offset}: {what}", file.display())]
+    /// A file referenced by the segment list is missing or corrupt.
+    #[error("{} is corrupt at byte {offset}: {what}", file.display())]
     Damaged {
-        /// The damaged or missing file.
+        /// The path of the corrupt or missing file.
         file: PathBuf,
-        /// The offset of the damage.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// A description of the damage.
+        /// A description of the corruption.
         what: &'static str,
     },
-    /// A later release wrote this file.
-    #[error("{} has format version {found}; this release reads up to {supported}: use a newer release", file.display())]
+    /// The file was written by a newer release in an unsupported format.
+    #[error(
+        "{} has format version {found}, but this release only supports versions up to {supported}: use a \
+         newer release",
+        file.display()
+    )]
     NewerVersion {
-        /// The file.
+        /// The path of the segment file.
         file: PathBuf,
-        /// The version in the file.
+        /// The file's format version.
         found: u32,
-        /// The highest version this release reads.
+        /// The highest format version that this release supports.
         supported: u32,
     },
     /// The options are invalid.
-    #[error("bad options of the storage engine: {0}")]
+    #[error("invalid storage engine options: {0}")]
     BadOptions(&'static str),
 }
 
-/// The reason why bytes are not a list of segments.
+/// An error returned when decoding a segment list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ListError {
-    /// The bytes are not those that [`crate::SegmentList::encode`] returned.
-    #[error("the list of segments is damaged: {0}")]
+    /// The input is corrupt, or was not produced by [`crate::SegmentList::encode`].
+    #[error("the segment file list is corrupt: {0}")]
     Damaged(&'static str),
-    /// A later release wrote this list.
+    /// The segment list was written by a newer release in an unsupported format.
     #[error(
-        "the list of segments has format version {found}; this release reads up to {supported}: use a newer release"
+        "the segment file list has format version {found}, but this release only supports versions up to \
+         {supported}: use a newer release"
     )]
     NewerVersion {
-        /// The version of the list.
+        /// The list's format version.
         found: u32,
-        /// The highest version this release reads.
+        /// The highest format version that this release supports.
         supported: u32,
     },
 }
@@ -178,7 +189,7 @@ impl From<DiskError> for OpenError {
     fn from(failure: DiskError) -> OpenError {
         let (is_damage, (action, file, source)) = (failure.is_damage(), failure.into_parts());
         if is_damage {
-            let (offset, what) = (0, "the disk cannot read it");
+            let (offset, what) = (0, "disk read error");
             return OpenError::Damaged { file, offset, what };
         }
         OpenError::Io { action, file, source }

@@ -1,16 +1,16 @@
-//! The properties of an engine that take a pass over its records to check. Tests and the simulator call [`check`].
+//! Storage engine invariant checks that require scanning all records. Tests and the simulator call [`check`].
 //!
-//! No file is read: they hold whatever damage the files have.
+//! The checks inspect only in-memory state, so they pass even if segment files are corrupt.
 
 use crate::Segments;
 use crate::position::Position;
 use crate::state::{Segment, State};
 use crate::tail::Tail;
 
-/// Checks an engine between two calls. One that has stopped promises nothing.
+/// Checks the engine's invariants. Call this function between operations. A stopped engine is not checked.
 ///
 /// # Panics
-/// If an invariant does not hold.
+/// Panics if an invariant is violated.
 pub fn check(segments: &Segments) {
     let state = segments.state.lock();
     if state.stopped.is_some() {

@@ -57,15 +57,15 @@ pub(crate) fn finish_header(header: &mut [u8; HEADER], magic: &[u8; 8]) -> u32 {
 /// Checks magic bytes, checksum and version, in this order. Returns the checksum.
 pub(crate) fn check_header(header: &[u8; HEADER], magic: &[u8; 8]) -> Result<u32, BadHeader> {
     if &header[..8] != magic {
-        return Err(BadHeader::Damaged("it does not begin as such a file does"));
+        return Err(BadHeader::Damaged("invalid magic number"));
     }
     let crc = get_u32(header, HEADER - 4);
     if crc != crc32c::crc32c(&header[..HEADER - 4]) {
-        return Err(BadHeader::Damaged("the checksum of its header is wrong"));
+        return Err(BadHeader::Damaged("header checksum mismatch"));
     }
     match get_u32(header, 8) {
         VERSION => Ok(crc),
-        0 => Err(BadHeader::Damaged("its format version is 0")),
+        0 => Err(BadHeader::Damaged("invalid format version 0")),
         newer => Err(BadHeader::Newer(newer)),
     }
 }

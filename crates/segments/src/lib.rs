@@ -1,32 +1,42 @@
-//! A storage engine for state that is larger than memory: records in order of position, in immutable segments on top
-//! of a [`Disk`](quorate_wal::Disk).
+//! A storage engine for state that is larger than memory. Records are stored in position order in immutable segment
+//! files on a [`Disk`](quorate_wal::Disk).
 //!
-//! A record is a [`Position`] and bytes. Whoever applies commands pushes and removes records through [`Segments`],
-//! which only fills memory. All writing is done by the calls of [`Background`], which the owner makes on a thread of its own,
-//! or, in a simulation, when the seed says so. [`Background::list`] names everything that is durable, for a snapshot.
+//! A record consists of a [`Position`] and a byte string. The thread that applies commands adds and removes records
+//! through [`Segments`], which buffers the changes in memory. [`Background`] writes the changes to disk. The
+//! application calls its methods from a dedicated thread, and the simulator calls them on a deterministic schedule.
+//! [`Background::list`] returns a [`SegmentList`], a manifest of the durable records that can be stored in a
+//! snapshot.
 //!
-//! Always true:
+//! # Guarantees
 //!
-//! - An engine that is opened from a list is what it was when the list was begun. Nothing of later is left, and no
-//!   record is there twice.
-//! - A record that is read is the one that was pushed, or there is an error that names file, offset and position.
-//! - A [`Place`] can be read by any thread, whatever happens to its segment meanwhile.
-//! - A file is never changed once it is finished. Files that the engine or a kept list needs are not removed.
-//! - No lock is held during I/O, and nothing but [`Background`] and a [`Receiver`] writes.
-//! - After an error of the disk every call returns that error, with two exceptions. On a full disk, the work goes on
-//!   once there is room. A record that cannot be read counts as damaged, unless thousands are.
-//! - There are no threads, clocks or random numbers. The same calls leave the same bytes.
-//! - Nothing that a file or a list contains can make this crate panic or allocate without bound.
+//! - Opening a segment list restores exactly the records that existed when the list was started. Later changes are
+//!   discarded, and no record is duplicated.
+//! - A read returns either the record that was written or an error. A corruption error identifies the file, offset
+//!   and position.
+//! - A [`Place`] can be read from any thread, even after its segment has been rewritten or deleted.
+//! - A completed segment file is never modified. A file is not deleted while the engine or a retained list
+//!   references it.
+//! - No lock is held during I/O. Only [`Background`] and [`Receiver`] write to disk.
+//! - After an I/O error, all later operations fail with that error, with two exceptions. If the disk is full, the
+//!   engine resumes when space becomes available. An unreadable record is treated as corrupt, unless thousands of
+//!   records are unreadable.
+//! - The engine is deterministic: it uses no threads, clocks or random numbers, and the same sequence of calls
+//!   produces identical files.
+//! - A malformed file or segment list cannot cause a panic or an unbounded allocation.
 //!
-//! Reading order: `segments` (the face), `tail` (the newest records), `state` (what face and background share),
-//! `place` and `records` (reading), `list`, `store`, `open`, `rebuild`; then the background: `background`, `write_tail`, `plan` and
-//! `rewrite`, `scrub`, `stretch`; and below them the files: `draft`, `table`, `layout`, `dictionary`, `packing`.
-//! `docs/internals/formats/segments.md` describes the formats.
+//! The application is responsible for indexing keys, logging changes made after the latest segment list, choosing
+//! which lists to retain, encryption and networking.
 //!
-//! `repair` and `transfer` exchange records with other members.
+//! # Source layout
 //!
-//! The crate does not index keys, keep a log of what is not listed yet, choose the lists to keep, encrypt, or open
-//! connections.
+//! Read the modules in this order:
+//!
+//! - Foreground operations: `segments` (the main API), `tail` (the in-memory buffer of recent records), `state`
+//!   (state shared with the background task), `place` and `records` (reads), `list`, `store`, `open` and `rebuild`.
+//! - Background work: `background`, `write_tail`, `plan`, `rewrite`, `scrub` and `stretch`.
+//! - File formats: `draft`, `table`, `layout`, `dictionary` and `packing`. The formats are specified in
+//!   `docs/internals/formats/segments.md`.
+//! - Exchanging records with other members: `repair` and `transfer`.
 
 #![forbid(unsafe_code)]
 

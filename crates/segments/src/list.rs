@@ -15,10 +15,11 @@ use crate::position::Position;
 use crate::positions::{self, Positions};
 use crate::state::Seal;
 
-/// Everything that an engine held at one position: its files with their checksums, and which of their records were
-/// removed. All of that is durable before the list is returned.
+/// A manifest of the storage engine's contents at one position: the segment files, their checksums, and the records
+/// that have been removed from them. All referenced data is durable before the list is returned.
 ///
-/// The owner stores [`SegmentList::encode`], usually in a snapshot, and passes the list to [`crate::Segments::open`].
+/// Store the output of [`SegmentList::encode`], usually in a snapshot. To reopen the engine, pass the decoded list
+/// to [`crate::Segments::open`].
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("list {number} through {through}, {} segments", segments.len())]
 pub struct SegmentList {
@@ -76,28 +77,29 @@ impl Iterator for Living {
 }
 
 impl SegmentList {
-    /// The number of the list. It is higher than those of all lists that were kept when it was made. That of a list that
-    /// was not kept can come again after a restart.
+    /// Returns the list's sequence number, which is greater than that of every list retained when this list was
+    /// created. The number of a list that was not retained may be reused after a restart.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// The last position that the list covers. What was pushed after it must be pushed again after opening.
+    /// Returns the last position covered by the list. After opening the list, the application must add any later
+    /// records again.
     pub fn through(&self) -> Position {
         self.through
     }
 
-    /// The number of segments.
+    /// Returns the number of segment files in the list.
     pub fn segments(&self) -> usize {
         self.segments.len()
     }
 
-    /// The bytes of all files in the list.
+    /// Returns the total size of the files in the list, in bytes.
     pub fn disk_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.length).sum()
     }
 
-    /// Returns the list as bytes, which end with a checksum.
+    /// Serializes the list, with a trailing checksum.
     pub fn encode(&self) -> Vec<u8> {
         let mut header = [0; HEADER];
         put_u32(
@@ -136,12 +138,12 @@ impl SegmentList {
         bytes
     }
 
-    /// Decodes the bytes of [`SegmentList::encode`].
+    /// Deserializes a list produced by [`SegmentList::encode`].
     pub fn decode(bytes: &[u8]) -> Result<SegmentList, ListError> {
         let damaged = ListError::Damaged;
         let (header, _) = bytes
             .split_first_chunk::<HEADER>()
-            .ok_or(damaged("it is too short"))?;
+            .ok_or(damaged("the data is truncated"))?;
         check_header(header, LIST_MAGIC).map_err(|error| match error {
             BadHeader::Damaged(what) => damaged(what),
             BadHeader::Newer(found) => ListError::NewerVersion {
@@ -149,16 +151,18 @@ impl SegmentList {
                 supported: VERSION,
             },
         })?;
-        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(damaged("it is too short"))?;
+        let (content, crc) = bytes
+            .split_last_chunk::<4>()
+            .ok_or(damaged("the data is truncated"))?;
         if u32::from_le_bytes(*crc) != crc32c::crc32c(content) {
-            return Err(damaged("its checksum is wrong"));
+            return Err(damaged("checksum mismatch"));
         }
         // In a made-up list of 64 to 67 bytes, the last checksum is a part of the header.
-        let mut rest = content.get(HEADER..).ok_or(damaged("it is too short"))?;
+        let mut rest = content.get(HEADER..).ok_or(damaged("the data is truncated"))?;
         // Without a capacity, because the count may be made up.
         let mut segments = Vec::new();
         for _ in 0..get_u32(header, 12) {
-            let (segment, after) = decode_segment(rest).ok_or(damaged("it has impossible values"))?;
+            let (segment, after) = decode_segment(rest).ok_or(damaged("invalid segment entry"))?;
             segments.push(segment);
             rest = after;
         }
@@ -168,11 +172,11 @@ impl SegmentList {
             segments,
         };
         if !list.is_possible() {
-            return Err(damaged("it has impossible values"));
+            return Err(damaged("invalid or inconsistent field values"));
         }
         rest.is_empty()
             .then_some(list)
-            .ok_or(damaged("it has too many bytes"))
+            .ok_or(damaged("unexpected trailing data"))
     }
 
     fn is_possible(&self) -> bool {

@@ -17,12 +17,12 @@ use crate::rebuild::{Certainty, rebuild};
 use crate::state::{Seal, Segment};
 use crate::table::Table;
 
-/// The answer to a segment that is missing, cut or foreign, or so damaged that it cannot be rebuilt.
+/// How to handle a segment file that is missing, truncated, from another member, or too corrupt to rebuild locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnDamage {
-    /// The list is not opened.
+    /// Fail to open the segment list.
     Refuse,
-    /// The file is never read. Its records count as damaged until other members have sent them.
+    /// Ignore the file, and treat its records as corrupt until they have been fetched from other members.
     Repair,
 }
 
@@ -43,7 +43,8 @@ pub(crate) fn open_segments(
                 let segment = rebuilt(directory, listed);
                 if segment.is_some() {
                     directory.repairer.notice(format!(
-                        "{error}; it was rebuilt from its records; check this disk"
+                        "{error}; rebuilt the segment file from the records it contains; check the disk \
+                         for errors"
                     ));
                 }
                 segment.ok_or(error)
@@ -52,9 +53,9 @@ pub(crate) fn open_segments(
         };
         match opened {
             Err(error @ OpenError::Damaged { .. }) if on_damage == OnDamage::Repair => {
-                directory
-                    .repairer
-                    .notice(format!("{error}; its records are fetched from the other members"));
+                directory.repairer.notice(format!(
+                    "{error}; the records in this segment file will be fetched from other members"
+                ));
                 Ok(lost(directory, listed))
             }
             other => other,
@@ -81,7 +82,7 @@ fn as_listed(mut segment: Segment, listed: &ListedSegment) -> Result<Segment, Op
         return Err(OpenError::Damaged {
             file: segment.file.path.clone(),
             offset: 0,
-            what: "it has other records than the list names",
+            what: "the records in the file do not match the snapshot's segment list",
         });
     }
     segment.positions = expected.clone();
@@ -145,14 +146,14 @@ pub(crate) fn read_file(directory: &Directory, number: u64, seal: Seal) -> Resul
         }),
         false => directory.dictionary(&content),
     };
-    let damage = damaged(offset, "its dictionary is damaged");
+    let damage = damaged(offset, "invalid compression dictionary");
     let Some(dictionary) = dictionary else {
         return Err(damage);
     };
     if worn {
-        directory
-            .repairer
-            .notice(format!("{damage}; the file is written anew with a sound copy"));
+        directory.repairer.notice(format!(
+            "{damage}; the segment file will be rewritten with an intact copy of the dictionary"
+        ));
     }
     let file = directory.claim_file(number, Some(file), dictionary);
     Ok(Segment {
@@ -175,7 +176,10 @@ fn read_table(
     let length = file.len().while_trying(Operation::Read, path)?;
     // A made-up list can ask for a length that has no room for header and trailer.
     if length != seal.length || length < (HEADER + TRAILER) as u64 {
-        return Err(damaged(length, "its length is not the one in the list"));
+        return Err(damaged(
+            length,
+            "the file size does not match the size recorded in the snapshot's segment list",
+        ));
     }
     let mut header = [0; HEADER];
     file.read_at(0, &mut header).while_trying(Operation::Read, path)?;
@@ -192,11 +196,12 @@ fn read_table(
     file.read_at(end, &mut trailer)
         .while_trying(Operation::Read, path)?;
     let trailer = Trailer::decode(header_crc, &trailer);
-    let (trailer, crc) = trailer.ok_or_else(|| damaged(end, "its trailer is damaged"))?;
+    let (trailer, crc) = trailer.ok_or_else(|| damaged(end, "invalid file trailer"))?;
     if crc != seal.crc || header.number != number {
         return Err(damaged(
             end,
-            "it is not the segment that the list names, and may be of another member",
+            "the file does not match the snapshot's segment list and may have been copied from another \
+             member",
         ));
     }
     // This also bounds the memory for the table by the length of the file.
@@ -204,19 +209,16 @@ fn read_table(
     if trailer.table_offset.checked_add(rest) != Some(end)
         || trailer.dictionary_length as usize > MAX_DICTIONARY
     {
-        return Err(damaged(end, "its trailer has impossible values"));
+        return Err(damaged(end, "the file trailer contains invalid values"));
     }
     let mut packed = vec![0; trailer.table_length as usize];
     file.read_at(trailer.table_offset, &mut packed)
         .while_trying(Operation::Read, path)?;
     if crc32c::crc32c(&packed) != trailer.table_crc {
-        return Err(damaged(
-            trailer.table_offset,
-            "the checksum of its table is wrong",
-        ));
+        return Err(damaged(trailer.table_offset, "record table checksum mismatch"));
     }
     Table::decode(HEADER as u64, &packed, trailer.records as usize)
         .filter(|table| table.len() > 0 && table.end() == trailer.table_offset)
         .map(|table| (table, trailer))
-        .ok_or_else(|| damaged(trailer.table_offset, "its table has impossible values"))
+        .ok_or_else(|| damaged(trailer.table_offset, "the record table contains invalid values"))
 }

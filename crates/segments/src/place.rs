@@ -84,7 +84,8 @@ impl SegmentFile {
     }
 }
 
-/// The place of one record. It is cheap to clone, and stays readable whatever happens to the engine.
+/// A handle for reading one record. It is cheap to clone, and remains readable even if the record is removed, its
+/// segment is rewritten or the engine stops.
 #[derive(Clone)]
 pub struct Place {
     position: Position,
@@ -119,12 +120,12 @@ impl Place {
         }
     }
 
-    /// The position of the record.
+    /// Returns the record's position.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The record, if reading it needs no file.
+    /// Returns the record if it is available in memory, without disk I/O.
     pub fn in_memory(&self) -> Option<&Bytes> {
         match &self.location {
             Location::Memory(record) => Some(record),
@@ -132,7 +133,8 @@ impl Place {
         }
     }
 
-    /// Has the disk fetch the record. Whoever reads many places calls this for all of them first.
+    /// Hints to the operating system to prefetch the record. To read many records efficiently, call this method on
+    /// all of them before reading the first.
     pub fn will_need(&self) {
         self.will_need_bytes(self.stored_length());
     }
@@ -146,8 +148,8 @@ impl Place {
         }
     }
 
-    /// Reads the record, and checks it. A damaged one is fetched through [`Owner::fetch`](crate::Owner::fetch), for
-    /// which the caller waits.
+    /// Reads the record and verifies its checksum. If the record is corrupt, this method blocks while
+    /// [`Owner::fetch`](crate::Owner::fetch) requests a copy from other members.
     pub fn read(&self) -> Result<Bytes, ReadError> {
         self.read_here().or_else(|error| match &self.location {
             Location::File { segment, offset, .. } if !matches!(error, ReadError::NotSupported { .. }) => {
@@ -203,10 +205,10 @@ impl Place {
     }
 }
 
-/// Reads records that may lie anywhere, and returns them in the given order. The disk is told of all of them first,
-/// in the order of their files, so that it can fetch them at the same time.
+/// Reads records from arbitrary locations and returns them in the order of `places`. Prefetch hints for all records
+/// are issued first, in file order, so that the disk can read them concurrently.
 ///
-/// Each record is unpacked only when the iterator comes to it.
+/// Records are decompressed lazily as the iterator advances.
 pub fn read_scattered(places: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
     let reading = Reading::of(places.to_vec());
     // A single one is read at once anyway.

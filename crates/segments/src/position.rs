@@ -1,25 +1,26 @@
 //! The order of records.
 
-/// The position of a record among all others. For a keyspace, it is a revision and the number of a change within it.
+/// The sort key of a record. In the key-value store, a position consists of a revision and a sub-revision.
 ///
-/// [`Position::START`] is before every record.
+/// [`Position::START`] sorts before every record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display("{main}.{sub}")]
 pub struct Position {
-    /// The number that counts most: a revision.
+    /// The primary sort component, such as a revision.
     pub main: u64,
-    /// The number that decides between records with the same `main`: a change within the revision.
+    /// The secondary sort component, which orders records with the same `main`, such as changes within one
+    /// revision.
     pub sub: u32,
 }
 
 impl Position {
-    /// The position before all records. No record can have it.
+    /// A reserved position that sorts before all records. It cannot be assigned to a record.
     pub const START: Position = Position::new(0, 0);
 
     /// The highest position.
     pub(crate) const LAST: Position = Position::new(u64::MAX, u32::MAX);
 
-    /// Builds a position from its two numbers.
+    /// Creates a position from its primary and secondary components.
     pub const fn new(main: u64, sub: u32) -> Position {
         Position { main, sub }
     }

@@ -17,7 +17,8 @@ use crate::state::{Seal, Segment};
 use crate::store::Store;
 
 impl Store {
-    /// Gives up the segments of broken transfers once a stored list reaches as far as they do.
+    /// Releases the segments saved by interrupted transfers if all their records are at or before `through`, the
+    /// last position covered by a stored segment list.
     pub fn forget_received(&self, through: Position) {
         let mut received = self.directory.received.lock();
         if !received.is_empty() && received.iter().all(|segment| segment.table.last() <= through) {

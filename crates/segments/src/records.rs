@@ -10,11 +10,11 @@ use crate::place::Reading;
 use crate::position::Position;
 use crate::state::State;
 
-/// The records from a position on, in order, up to the last one.
+/// An iterator over the records from a starting position onward, in position order.
 ///
-/// It can be used from any thread and holds up nobody: records are looked up a few at a time, and unpacked one by one.
-/// One that is pushed or removed meanwhile is seen or not. A record that cannot be read is an error, after which the next
-/// ones follow.
+/// The iterator can be used from any thread. It looks up records in small batches and decompresses them one at a
+/// time, so it does not stall other operations. Records that are added or removed during iteration may or may not
+/// be returned. An unreadable record yields an error, and iteration continues with the next record.
 pub struct Records {
     state: Arc<Mutex<State>>,
     /// The next position to look up. `None` after the last record.

@@ -16,22 +16,26 @@ use crate::segments::Segments;
 use crate::state::State;
 use crate::store::Store;
 
-/// The hooks of the program that runs an engine. No lock of the engine is held during a call.
+/// Callbacks implemented by the application that runs the storage engine. The engine holds no locks while calling
+/// them.
 pub trait Owner: Send + Sync {
-    /// Reports that enough records wait for [`Background::write`](crate::Background::write). Must not block.
+    /// Called when enough records are buffered to run [`Background::write`](crate::Background::write). Must not
+    /// block.
     fn wake(&self) {}
 
-    /// Holds back a caller of [`Segments::append`] for a moment, because too many records wait to be written. Returns
-    /// false if waiting is of no use, as on a full disk. The record is accepted then.
+    /// Applies backpressure by briefly blocking a caller of [`Segments::append`] when the write buffer is full.
+    /// Return `false` if waiting would not help, for example because the disk is full. The engine then accepts the
+    /// record despite the limit.
     fn hold_back(&self) -> bool {
         false
     }
 
-    /// Asks other members for their [`Segments::copies`], and adds those to `wanted`. May block for a bounded time.
+    /// Requests intact copies of corrupt records from other members (see [`Segments::copies`]) and adds the
+    /// responses to `wanted`. May block for a bounded time.
     fn fetch(&self, _wanted: &mut Wanted) {}
 }
 
-/// Damaged records, and the copies of them that have arrived.
+/// A repair request: the positions of corrupt records, and the intact copies received so far.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     first: Position,
@@ -39,14 +43,14 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// The positions without a copy, in order.
+    /// Returns the positions for which no copy has been received, in ascending order.
     pub fn missing(&self) -> Vec<Position> {
         let missing = self.records.iter().filter(|(_, copy)| copy.is_none());
         missing.map(|(position, _)| *position).collect()
     }
 
-    /// Takes a member's answer, and ignores all that is damaged or not wanted. Returns true once the first record is
-    /// there: no further member need be asked.
+    /// Adds the records in a member's response, ignoring any that are corrupt or were not requested. Returns `true`
+    /// once the first requested record has been received, at which point no more members need to be contacted.
     pub fn add(&mut self, copies: &[Bytes]) -> bool {
         for (position, header, stored) in copies.iter().filter_map(|copy| split_record(copy)) {
             let body = &stored[RECORD_HEADER..];
@@ -165,7 +169,8 @@ impl Repairer {
         let mut lost = self.lost.lock();
         if wanted.records[&first].is_some() {
             self.notice(format!(
-                "{damage}: it was fetched from another member; check this disk"
+                "{damage}: fetched an intact copy of the record from another member; check the disk for \
+                 errors"
             ));
         } else if lost.len() < MAX_LOST && !lost.contains(&first) {
             self.untold.lock().push(damage.clone());
@@ -197,8 +202,8 @@ impl Repairer {
 }
 
 impl Store {
-    /// Fetches some of the records that are known to be damaged, through [`Owner::fetch`]. Returns true if any was
-    /// repaired.
+    /// Fetches replacements for a batch of known corrupt records through [`Owner::fetch`]. Returns `true` if at
+    /// least one record was repaired.
     pub fn repair(&self) -> bool {
         let repairer = &self.directory.repairer;
         let Some((owner, state)) = repairer.owner().zip(repairer.current()) else {
@@ -219,17 +224,18 @@ impl Store {
         is_repaired
     }
 
-    /// The number of reads so far that have found a record damaged and got no copy of it.
+    /// Returns the number of reads that found a corrupt record and could not obtain an intact copy.
     pub fn misses(&self) -> u64 {
         self.directory.repairer.misses.load(Ordering::Relaxed)
     }
 
-    /// Adds a line to [`Self::notices`].
+    /// Queues a log message to be returned by [`Self::notices`].
     pub fn notice(&self, line: String) {
         self.directory.repairer.notice(line);
     }
 
-    /// Takes the lines for the owner's log. Each names a damaged file, and says what was done.
+    /// Drains the queued messages for the application to log. Each message identifies a corrupt file and the action
+    /// taken.
     pub fn notices(&self) -> Vec<String> {
         let repairer = &self.directory.repairer;
         let untold = std::mem::take(&mut *repairer.untold.lock());
@@ -239,8 +245,9 @@ impl Store {
                 .is_some_and(|state| is_damaged(&state.lock(), damage.position))
             {
                 repairer.notice(format!(
-                    "{damage}, and no other member has sent it. Requests that need this record fail, and it is asked for again. \
-                     Start the members that are down; if none has it, write the value anew, from a backup if need be"
+                    "{damage}, and no other member has provided an intact copy; requests that read this \
+                     record will fail while the repair is retried; start any members that are down, and \
+                     if no member has the record, write the value again, using a backup if necessary"
                 ));
             }
         }
@@ -249,7 +256,8 @@ impl Store {
 }
 
 impl Segments {
-    /// The positions of damaged records that the other members were asked for in vain, in order. At most 1,024.
+    /// Returns the positions of up to 1,024 corrupt records that could not be fetched from any other member, in
+    /// ascending order.
     pub fn lost(&self) -> Vec<Position> {
         let mut lost = self.directory.repairer.lost.lock();
         let state = self.state.lock();
@@ -257,8 +265,9 @@ impl Segments {
         lost.iter().copied().collect()
     }
 
-    /// Copies of about `budget` bytes for another member's [`Wanted`]. Removed records count as long as they are in
-    /// a file. Damaged ones are left out, and nobody is asked for them.
+    /// Returns approximately `budget` bytes of records in response to another member's repair request ([`Wanted`]).
+    /// Removed records are included if they are still on disk. Records that are corrupt locally are omitted,
+    /// without fetching them from other members.
     pub fn copies(&self, positions: &[Position], budget: usize) -> Vec<Bytes> {
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for position in positions.iter().take(MAX_WANTED) {

@@ -48,7 +48,7 @@ impl Background {
             Err(error) => {
                 self.directory
                     .repairer
-                    .notice(format!("{error}; the file is written anew"));
+                    .notice(format!("{error}; the segment file will be rewritten"));
                 self.set_worn(file.number);
             }
         }

@@ -17,18 +17,19 @@ use crate::records::Records;
 use crate::state::State;
 use crate::tail::Tail;
 
-/// The sizes of an engine. They can be different at each opening.
+/// Size limits for the storage engine. They may be changed each time the engine is opened.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The size at which a segment is finished, in bytes. The records that are written last, which is the budget of a
-    /// step, may exceed it. Each segment is an open file.
+    /// The target size of a segment file, in bytes. A file can exceed this size by the budget of one background
+    /// write. Each segment is held as an open file.
     pub segment_bytes: u64,
-    /// The memory for the newest records, which are read without a file, in bytes. What waits to be written can take
-    /// more.
+    /// The size of the in-memory cache of recent records, in bytes. Records that have not yet been written to disk
+    /// can make the cache exceed this size.
     pub tail_bytes: usize,
-    /// The most memory for records that are not written yet, in bytes. Pushing more is refused.
+    /// The maximum memory for unwritten records, in bytes. [`Segments::push`] fails if this limit would be
+    /// exceeded.
     pub waiting_limit: usize,
-    /// The most bytes of a dictionary. It is trained on fifty times as many.
+    /// The maximum size of a compression dictionary, in bytes. The training sample is 50 times this size.
     pub dictionary_bytes: usize,
 }
 
@@ -39,7 +40,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The default sizes, for use in constants.
+    /// The default options, for use in `const` contexts.
     pub const DEFAULT: Options = Options {
         segment_bytes: 32 << 20,
         tail_bytes: 16 << 20,
@@ -54,16 +55,17 @@ impl Options {
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if !(4096..=1 << 30).contains(&self.segment_bytes) {
-            return Err("a segment must have between 4 KiB and 1 GiB");
+            return Err("segment_bytes must be between 4 KiB and 1 GiB");
         }
         if !(256..=MAX_DICTIONARY).contains(&self.dictionary_bytes) {
-            return Err("a dictionary must have between 256 bytes and 1 MiB");
+            return Err("dictionary_bytes must be between 256 bytes and 1 MiB");
         }
         Ok(())
     }
 }
 
-/// The records, to everybody but the one thread that does the background work. Clones share them.
+/// A handle for adding, removing and reading records. Clones refer to the same storage engine. Disk writes are
+/// performed separately, by [`crate::Background`].
 #[derive(Clone, derive_more::Debug)]
 #[debug("Segments {{ last: {:?}, .. }}", self.last())]
 pub struct Segments {
@@ -72,45 +74,49 @@ pub struct Segments {
     pub(crate) options: Options,
 }
 
-/// The number of records, and the room that they take.
+/// Record counts, disk usage and memory usage of the storage engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The records in segments that were not removed.
+    /// The number of live (not removed) records in segment files.
     pub live_records: usize,
-    /// Their bytes, as they are stored.
+    /// The on-disk size of live records, in bytes.
     pub live_bytes: u64,
-    /// The bytes of removed records, as they are stored.
+    /// The on-disk size of removed records, in bytes.
     pub dead_bytes: u64,
-    /// The bytes of all segments, those included that only older lists need. One that is being written counts as far as
-    /// it is filled, and a rewritten one when it takes its place.
+    /// The total size of all segment files, in bytes, including files referenced only by older segment lists. The
+    /// active segment contributes the bytes written so far. A rewritten segment is counted once it replaces the
+    /// original.
     pub disk_bytes: u64,
     /// The number of segments.
     pub segments: usize,
-    /// The memory of the newest records.
+    /// The memory used by recent records, in bytes.
     pub tail_bytes: usize,
-    /// The part of `tail_bytes` that is in no segment yet.
+    /// The portion of `tail_bytes` that has not yet been written to a segment file.
     pub waiting_bytes: usize,
-    /// The memory of the segments' tables.
+    /// The memory used by the segments' record tables, in bytes.
     pub table_bytes: usize,
-    /// The records that are known to be damaged, and are not repaired yet.
+    /// The number of known corrupt records that have not yet been repaired.
     pub damaged_records: usize,
-    /// The records that were repaired since the directory was opened.
+    /// The number of records repaired since the directory was opened.
     pub repaired_records: u64,
 }
 
 impl Segments {
-    /// Adds a record after all others. It is kept in memory, and written by the background work.
+    /// Appends a record. The record is buffered in memory until the background task writes it to disk.
     ///
     /// # Errors
     ///
-    /// [`SegmentsError::Behind`] if too many records wait to be written: the caller has to hold back.
-    /// [`SegmentsError::OutOfOrder`], [`SegmentsError::TooLarge`] and [`SegmentsError::Stopped`].
+    /// - [`SegmentsError::Behind`] if the write buffer is full. Wait and retry.
+    /// - [`SegmentsError::OutOfOrder`] if `position` is not greater than the last position.
+    /// - [`SegmentsError::TooLarge`] if the record exceeds the size limit.
+    /// - [`SegmentsError::Stopped`] if the engine has stopped.
     pub fn push(&self, position: Position, record: Bytes) -> Result<(), SegmentsError> {
         self.push_within(position, &record, self.options.waiting_limit)
     }
 
-    /// As [`Segments::push`], but never [`SegmentsError::Behind`]: [`Owner::hold_back`](crate::Owner::hold_back) makes the
-    /// caller wait. Without an owner, or on a full disk, the record is accepted beyond the limit.
+    /// Like [`Segments::push`], but blocks in [`Owner::hold_back`](crate::Owner::hold_back) instead of returning
+    /// [`SegmentsError::Behind`]. If no owner is set or the disk is full, the record is accepted even though it
+    /// exceeds the write buffer limit.
     pub fn append(&self, position: Position, record: Bytes) -> Result<(), SegmentsError> {
         let mut limit = self.options.waiting_limit;
         loop {
@@ -160,44 +166,46 @@ impl Segments {
         Ok(())
     }
 
-    /// Removes a record. Returns false if there is none at this position. Its room is freed by the background work.
+    /// Removes a record. Returns `false` if there is no record at `position`. Disk space is reclaimed in the
+    /// background.
     pub fn remove(&self, position: Position) -> Result<bool, SegmentsError> {
         let mut state = self.state.lock();
         state.check()?;
         Ok(state.remove(position))
     }
 
-    /// Finds a record. Nothing is read yet.
+    /// Looks up a record and returns a handle to it, without reading from disk.
     pub fn place(&self, position: Position) -> Result<Option<Place>, SegmentsError> {
         let state = self.state.lock();
         state.check()?;
         Ok(state.place(position))
     }
 
-    /// The records at and after a position.
+    /// Returns an iterator over the records at or after `position`.
     pub fn from(&self, position: Position) -> Result<Records, SegmentsError> {
         self.state.lock().check()?;
         Ok(Records::new(Arc::clone(&self.state), position))
     }
 
-    /// The position from which to go on after about `bytes` of stored records from `position` on, or after a
-    /// thousand records if that comes first. `None` if the records end before.
+    /// Returns the start of the next batch for a scan whose current batch starts at `position`. A batch ends after
+    /// approximately `bytes` of stored data or a thousand records, whichever comes first. Returns `None` if no
+    /// records follow the batch.
     pub fn position_after(&self, position: Position, bytes: usize) -> Option<Position> {
         self.state.lock().places(position, bytes).1
     }
 
-    /// The last position that was pushed, even if that record was removed.
+    /// Returns the position of the last record added, even if that record has been removed.
     pub fn last(&self) -> Position {
         self.state.lock().tail.last()
     }
 
-    /// The number of records that were pushed since the engine was opened.
+    /// Returns the number of records added since the engine was opened.
     pub fn pushed(&self) -> u64 {
         self.state.lock().pushed
     }
 
-    /// Begins a list of everything that exists at this moment. [`crate::Background::list`] finishes it. What is pushed
-    /// or removed meanwhile does not change it.
+    /// Starts a segment list that captures the current set of records. Call [`crate::Background::list`] to complete
+    /// it. Records added or removed after this call do not affect the list.
     pub fn cut(&self) -> Result<(), SegmentsError> {
         let mut state = self.state.lock();
         state.check()?;
@@ -210,12 +218,12 @@ impl Segments {
         }
     }
 
-    /// Stops the engine: all later calls fail with this reason.
+    /// Stops the engine. Later operations fail with an error that includes `why`.
     pub fn stop(&self, why: &dyn std::fmt::Display) {
         self.state.lock().stopped.get_or_insert_with(|| why.to_string());
     }
 
-    /// Gives up the list that was begun, if there is one. [`crate::Background::list`] must not be running.
+    /// Cancels the pending segment list, if any. Must not be called while [`crate::Background::list`] is running.
     pub fn abandon_cut(&self) {
         let mut state = self.state.lock();
         if state.cut.take().is_some() {
@@ -223,32 +231,34 @@ impl Segments {
         }
     }
 
-    /// True if a damaged file was replaced since the last list was begun, so that a new list is due.
+    /// Returns `true` if a corrupt file has been replaced since the last segment list was started. The application
+    /// should then create a new list.
     pub fn has_unlisted_repair(&self) -> bool {
         self.state.lock().has_unlisted_repair
     }
 
-    /// Replaces a damaged record by the same record of another member. It is served from memory at once, and its
-    /// segment is rewritten. Returns false if there is no such record in a segment.
+    /// Replaces a corrupt record with an intact copy from another member. The copy is served from memory
+    /// immediately, and the segment file is rewritten in the background. Returns `false` if no segment contains a
+    /// record at `position`.
     ///
-    /// The bytes are trusted: no checksum of the unpacked record exists here. Lists that were finished before the
-    /// rewriting still name the damaged file.
+    /// `record` is not verified, because the engine stores no checksum of the uncompressed record. Segment lists
+    /// completed before the rewrite still reference the corrupt file.
     ///
     /// # Errors
     ///
-    /// [`SegmentsError::Behind`] if too many repaired records wait for the rewriting of their segments, and
-    /// [`SegmentsError::TooLarge`].
+    /// Returns [`SegmentsError::Behind`] if too many repaired records are waiting for their segments to be
+    /// rewritten, or [`SegmentsError::TooLarge`] if the record exceeds the size limit.
     pub fn repair(&self, position: Position, record: Bytes) -> Result<bool, SegmentsError> {
         check_size(&record)?;
         self.directory.repairer.repair(&self.state, position, record)
     }
 
-    /// The first thousand records that are known to be damaged, in order of position.
+    /// Returns the first 1,000 known corrupt records, in position order.
     pub fn damages(&self) -> Vec<Damage> {
         self.state.lock().damages(Position::START, 1000)
     }
 
-    /// The number of records, and the room that they take.
+    /// Returns the current record counts, disk usage and memory usage.
     pub fn usage(&self) -> Usage {
         let state = self.state.lock();
         let mut usage = Usage {

@@ -21,14 +21,14 @@ use crate::segments::{Options, Segments};
 use crate::state::State;
 use crate::tail::Tail;
 
-/// A directory of segments. Clones are the same store.
+/// A directory of segment files. Clones refer to the same store.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) directory: Arc<Directory>,
     pub(crate) options: Options,
 }
 
-/// Keeps the files of a list on the disk.
+/// A guard that prevents the files in a segment list from being deleted.
 #[derive(Clone, Default)]
 pub struct Hold {
     /// The length of each file, by its number.
@@ -36,12 +36,12 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Holds the files of `other` too.
+    /// Extends this guard to also protect the files held by `other`.
     pub fn extend(&mut self, other: &Hold) {
         self.files.extend(other.files.clone());
     }
 
-    /// The bytes of the held files that an engine does not use any more.
+    /// Returns the total size, in bytes, of the held files that `segments` no longer uses.
     pub fn bytes_unused_by(&self, segments: &Segments) -> u64 {
         let state = segments.state.lock();
         let used = state
@@ -53,7 +53,7 @@ impl Hold {
 }
 
 impl Store {
-    /// Opens a directory, or creates it. No file is changed.
+    /// Opens a segment directory, creating it if necessary. Existing files are not modified.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<Store, OpenError> {
         options.check().map_err(OpenError::BadOptions)?;
         let store = Store::new(disk, dir, options);
@@ -67,22 +67,23 @@ impl Store {
         Store { directory, options }
     }
 
-    /// The sizes with which the store was opened.
+    /// Returns the options with which the store was opened.
     pub fn options(&self) -> Options {
         self.options
     }
 
-    /// Sets the hooks of all engines of this store.
+    /// Sets the callbacks for all engines started from this store.
     pub fn set_owner(&self, owner: Arc<dyn Owner>) {
         *self.directory.repairer.owner.lock() = Some(owner);
     }
 
-    /// Keeps the files of a list until the result is dropped.
+    /// Prevents the files in `list` from being deleted until the returned guard is dropped.
     pub fn hold(&self, list: &SegmentList) -> Hold {
         self.directory.hold(list)
     }
 
-    /// Starts an engine with the records of a list, or an empty one. Earlier engines stay readable.
+    /// Starts an engine containing the records in `list`, or an empty engine if `list` is `None`. Previously
+    /// started engines remain readable.
     pub fn start(
         &self,
         list: Option<&SegmentList>,
@@ -94,7 +95,7 @@ impl Store {
         Ok((segments, background))
     }
 
-    /// Opens the records of a list without any background work. Appended records stay in memory.
+    /// Opens the records in `list` without a background task. Appended records are kept only in memory.
     pub fn view(&self, list: Option<&SegmentList>, on_damage: OnDamage) -> Result<Segments, OpenError> {
         let state = State {
             segments: list.map_or(Ok(Vec::new()), |list| {
@@ -123,10 +124,11 @@ impl Directory {
 }
 
 impl Segments {
-    /// Opens the newest of the lists that are kept, or an empty engine if there are none. **Files in `dir` that no kept
-    /// list names are removed.**
+    /// Opens the newest segment list in `kept`, or an empty engine if `kept` is empty. **Segment files in `dir`
+    /// that are not referenced by any list in `kept` are deleted.**
     ///
-    /// Later changes than those in the list are not there: the owner makes them again, from its log.
+    /// Changes made after the list was started are not recovered. The application must replay them from its own
+    /// log.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -142,13 +144,14 @@ impl Segments {
         Ok((segments, background))
     }
 
-    /// Opens the records of a list without changing the directory. Appended records stay in memory.
+    /// Opens the records in `list` without modifying the directory. Appended records are kept only in memory.
     pub fn read_only(disk: Arc<dyn Disk>, dir: &Path, list: &SegmentList) -> Result<Segments, OpenError> {
         Store::new(disk, dir, Options::default()).view(Some(list), OnDamage::Refuse)
     }
 
-    /// As [`Segments::read_only`], for the last copy of damaged data. Each record that is whole, or has one flipped
-    /// bit, can be read. The others count as damaged.
+    /// Like [`Segments::read_only`], but recovers as much as possible when the only remaining copy of the data is
+    /// corrupt. Intact records and records with a single flipped bit are readable. All other records are reported
+    /// as corrupt.
     pub fn salvage(disk: Arc<dyn Disk>, dir: &Path, list: &SegmentList) -> Result<Segments, OpenError> {
         let mut directory = Directory::new(disk, dir, Repairer::new(0));
         directory.is_last_copy = true;
@@ -156,7 +159,7 @@ impl Segments {
         Store { directory, options }.view(Some(list), OnDamage::Repair)
     }
 
-    /// An empty engine without files. Appended records stay in memory.
+    /// Creates an empty engine that keeps all records in memory and writes no files.
     pub fn in_memory() -> Segments {
         let store = Store::new(
             Arc::new(quorate_wal::MemDisk::new()),

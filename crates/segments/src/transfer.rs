@@ -28,33 +28,35 @@ use crate::segments::Segments;
 use crate::state::Segment;
 use crate::store::{Hold, Store};
 
-/// A range of records that a receiver lacks.
+/// A range of records that a [`Receiver`] is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The first position.
+    /// The first position in the range.
     pub from: Position,
-    /// The position from which the receiver has records again.
+    /// The exclusive end of the range, or `None` if the range has no upper bound.
     pub before: Option<Position>,
-    /// False if the receiver was built without zstd.
+    /// Whether the receiver supports zstd-compressed records.
     pub can_unpack: bool,
 }
 
-/// The first records of a [`Gap`], as they are stored.
+/// A batch of records from the start of a [`Gap`], in their on-disk encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Packed {
-    /// The dictionary of these records. It may be empty.
+    /// The compression dictionary for the records. May be empty.
     pub dictionary: Bytes,
-    /// The records, one after the other.
+    /// The concatenated records.
     pub records: Bytes,
 }
 
 impl Segments {
-    /// The first records of a gap, of about `budget` bytes, from a [`Store::view`]. Damaged ones are fetched first.
+    /// Returns approximately `budget` bytes of records from the start of `gap`. Call this method on a
+    /// [`Store::view`]. Corrupt records are first fetched from other members.
     pub fn packed(&self, gap: Gap, budget: usize) -> Result<Packed, ReadError> {
         self.pack(gap, budget, &mut |place| place.read().map(Some))
     }
 
-    /// All records of `list`, in the pieces that a [`Receiver`] without any segments takes, of about `budget` bytes each.
+    /// Returns all records in `list` in batches of approximately `budget` bytes, suitable for a [`Receiver`] that
+    /// has no existing segments.
     pub fn all_packed(
         &self,
         list: &SegmentList,
@@ -74,8 +76,9 @@ impl Segments {
         })
     }
 
-    /// As [`Self::packed`], but a record that this member needs and cannot get is included as lost, and counted in
-    /// `lost`. After the first such record no other is fetched, since each attempt may take seconds.
+    /// Like [`Self::packed`], but tolerates unrecoverable records. A live record that can be neither read nor
+    /// fetched is marked as lost in the batch and counted in `lost`. After the first lost record, no more fetches
+    /// are attempted, because each attempt can take seconds.
     pub fn packed_despite_losses(
         &self,
         gap: Gap,
@@ -164,7 +167,8 @@ fn lost_record(position: Position) -> Vec<u8> {
     record
 }
 
-/// Builds a list of this store with the records of another member's list. After an error it must be dropped.
+/// Receives the records in another member's segment list and builds an equivalent list in the local store. A
+/// receiver must be dropped after any error.
 pub struct Receiver {
     store: Store,
     through: Position,
@@ -177,7 +181,7 @@ pub struct Receiver {
 }
 
 impl Store {
-    /// Begins to receive the records of another member's list.
+    /// Starts receiving the records in another member's segment list.
     pub fn receive(&self, list: &SegmentList) -> Result<Receiver, SegmentsError> {
         let kept = choose(self.sound_segments(), list);
         let is_kept = |segment: &Segment| kept.iter().any(|kept| kept.file.number == segment.file.number);
@@ -239,7 +243,7 @@ fn choose(mut segments: Vec<Segment>, list: &SegmentList) -> VecDeque<Segment> {
 }
 
 impl Receiver {
-    /// The next records to ask for, or `None` if all are here.
+    /// Returns the next range of records to request, or `None` if all records have been received.
     pub fn gap(&mut self) -> Option<Gap> {
         Some(Gap {
             from: *self.wanted.peek()?,
@@ -248,12 +252,12 @@ impl Receiver {
         })
     }
 
-    /// Checks and writes the answer to [`Receiver::gap`].
+    /// Validates and writes a batch of records received for the range returned by [`Receiver::gap`].
     pub fn take(&mut self, packed: &Packed) -> Result<(), SegmentsError> {
         let (batch, lost) = self.check(packed).map_err(SegmentsError::BadTransfer)?;
         let content = Some(&packed.dictionary).filter(|content| content.len() <= MAX_DICTIONARY);
         let dictionary = content.and_then(|content| self.store.directory.dictionary(content));
-        let dictionary = dictionary.ok_or(SegmentsError::BadTransfer("its dictionary is not valid"))?;
+        let dictionary = dictionary.ok_or(SegmentsError::BadTransfer("invalid compression dictionary"))?;
         if self
             .draft
             .as_ref()
@@ -276,7 +280,8 @@ impl Receiver {
         self.pass_kept()
     }
 
-    /// Makes the records that have arrived durable, so that no later transfer asks for them.
+    /// Makes the records received so far durable, so that an interrupted transfer can resume without requesting
+    /// them again.
     pub fn save(&mut self) -> Result<(), SegmentsError> {
         if let Some(mut draft) = self.draft.take() {
             let seal = draft.seal()?;
@@ -287,7 +292,8 @@ impl Receiver {
         Ok(())
     }
 
-    /// Returns the list. All that it names is durable.
+    /// Completes the transfer. Returns the local segment list, whose files are all durable, and a guard that
+    /// retains those files.
     pub fn finish(mut self) -> Result<(SegmentList, Hold), SegmentsError> {
         self.save()?;
         let listed = self
@@ -319,14 +325,17 @@ impl Receiver {
                     lost.push(next);
                     (next, Packing::Plain, &rest[..RECORD_HEADER])
                 }
-                (None, _) => return Err("a record is damaged or missing"),
+                (None, _) => return Err("a record is corrupt or missing"),
             };
             if before.is_some_and(|end| position >= end) || self.wanted.next_if_eq(&position).is_none() {
-                return Err("a record is not the next one of its list");
+                return Err("a record is out of order or was not requested");
             }
             let lacks_dictionary = packing == Packing::Dictionary && packed.dictionary.is_empty();
             if lacks_dictionary || !CAN_UNPACK && packing != Packing::Plain {
-                return Err("a record cannot be decompressed here");
+                return Err(
+                    "cannot decompress a record: the dictionary is missing, or this binary was built \
+                     without zstd support",
+                );
             }
             batch.copy(position, stored);
             rest = &rest[stored.len()..];

@@ -191,7 +191,7 @@ fn make(files: &Files, contents: &Contents, protocols: &[Vec<u8>]) -> Result<Acc
         None => builder.with_no_client_auth(),
     };
     let shown = files.shown(contents)?;
-    let shown = shown.ok_or_else(|| TlsError::Generate("no certificate is named".to_owned()))?;
+    let shown = shown.ok_or_else(|| TlsError::Generate("no certificate file is configured".to_owned()))?;
     let made = builder.with_single_cert(shown.chain, shown.key);
     let mut config = made.map_err(|error| files.explain(contents, &error))?;
     config.alpn_protocols = protocols.to_vec();

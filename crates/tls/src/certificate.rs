@@ -104,7 +104,7 @@ pub(crate) fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
 pub(crate) fn check_readable(file: &Path, certificate: &CertificateDer<'_>) -> Result<(), TlsError> {
     match X509Certificate::from_der(certificate) {
         Ok(_) => Ok(()),
-        Err(_) => Err(malformed(file, "a certificate in it is damaged")),
+        Err(_) => Err(malformed(file, "the file contains a malformed certificate")),
     }
 }
 
@@ -118,7 +118,11 @@ pub(crate) fn warn_of_old_list(file: &Path, list: &[u8]) {
     };
     if next_update < ASN1Time::now() {
         let file = file.display();
-        tracing::warn!(%file, %next_update, "a list of revoked certificates is outdated, but still used");
+        tracing::warn!(
+            %file,
+            %next_update,
+            "certificate revocation list (CRL) is past its next update time; continuing to use it"
+        );
     }
 }
 
@@ -132,11 +136,16 @@ pub(crate) fn warn_of_expiry(file: &Path, certificate: &CertificateDer<'_>) {
     let life = not_after.timestamp() - not_before.timestamp();
     match validity.time_to_expiration() {
         Some(left) if left.whole_days() < SOON_DAYS && left.whole_seconds() < life / 10 => {
-            tracing::warn!(%file, %not_after, "a certificate of this node expires soon");
+            tracing::warn!(%file, %not_after, "local TLS certificate expires soon");
         }
         Some(_) => {}
         None => {
-            tracing::warn!(%file, %not_before, %not_after, "a certificate of this node is not valid at this time: others refuse it");
+            tracing::warn!(
+                %file,
+                %not_before,
+                %not_after,
+                "local TLS certificate has expired or is not yet valid; peers and clients will reject it"
+            );
         }
     }
 }

@@ -19,81 +19,81 @@ use crate::terms::Policy;
 use crate::trusted::Trusted;
 use crate::usable::{self, KEYS};
 
-/// The files with a chain of certificates and its private key, both in PEM form.
+/// The paths of a PEM-encoded certificate chain and its PEM-encoded private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPairFiles {
-    /// The certificate to be shown, followed by those between it and the authority.
+    /// The file containing the leaf certificate, followed by any intermediate CA certificates.
     pub cert_file: PathBuf,
-    /// The key of the first certificate. It must not be encrypted.
+    /// The file containing the leaf certificate's private key. The key must not be encrypted.
     pub key_file: PathBuf,
 }
 
 impl KeyPairFiles {
-    /// True if the certificate to be shown is for `host`, a name or an address.
+    /// Returns `true` if the leaf certificate is valid for `host`, which is a DNS name or an IP address.
     ///
     /// # Errors
-    /// If the file cannot be read, or has no certificate.
+    /// Returns an error if the certificate file cannot be read or contains no certificate.
     pub fn is_for(&self, host: &str) -> Result<bool, TlsError> {
         let chain = certificates(&self.cert_file, &read(&self.cert_file)?)?;
         Ok(certificate::is_for(&chain[0], host))
     }
 
-    /// True if the certificate may be shown by the end that connects.
+    /// Returns `true` if the leaf certificate may be used for client authentication.
     ///
     /// # Errors
-    /// If the file cannot be read, or has no certificate.
+    /// Returns an error if the certificate file cannot be read or contains no certificate.
     pub fn is_for_clients(&self) -> Result<bool, TlsError> {
         let chain = certificates(&self.cert_file, &read(&self.cert_file)?)?;
         Ok(certificate::is_for_clients(&chain[0]))
     }
 }
 
-/// The reason why a certificate, a key or an authority cannot be used.
+/// An error loading or generating a certificate, private key, CA bundle or certificate revocation list.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read or written.
     #[error("{}: {source}", shown(file))]
     Read {
-        /// The file.
+        /// The path of the file.
         file: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file is too large to be one of certificates.
-    #[error("{}: it is larger than {MAX_FILE_BYTES} bytes, the limit for such a file", shown(.0))]
+    /// A file exceeds the size limit for TLS files.
+    #[error("{}: the file exceeds the size limit of {MAX_FILE_BYTES} bytes for TLS files", shown(.0))]
     TooLarge(PathBuf),
     /// A file contains no certificate.
-    #[error("{}: there is no certificate in PEM form in it", shown(.0))]
+    #[error("{}: no PEM-encoded certificate found", shown(.0))]
     NoCertificate(PathBuf),
-    /// A file contains no list of revoked certificates.
-    #[error("{}: there is no list of revoked certificates in it", shown(.0))]
+    /// A file contains no certificate revocation list (CRL).
+    #[error("{}: no certificate revocation list (CRL) found", shown(.0))]
     NoList(PathBuf),
     /// A file contains no private key.
-    #[error("{}: there is no private key in PEM form in it", shown(.0))]
+    #[error("{}: no PEM-encoded private key found", shown(.0))]
     NoKey(PathBuf),
     /// The contents of a file are invalid.
     #[error("{}: {problem}", shown(file))]
     Malformed {
-        /// The file.
+        /// The path of the file.
         file: PathBuf,
-        /// The problem.
+        /// A description of the problem.
         problem: String,
     },
-    /// The key belongs to another certificate.
+    /// The private key does not match the certificate.
     #[error(
-        "the key in {} does not belong to the certificate in {}",
+        "the private key in {} does not match the certificate in {}",
         shown(key_file),
         shown(cert_file)
     )]
     Mismatch {
-        /// The file with the certificate.
+        /// The path of the certificate file.
         cert_file: PathBuf,
-        /// The file with the key.
+        /// The path of the private key file.
         key_file: PathBuf,
     },
-    /// A self-signed certificate cannot be made.
-    #[error("cannot make a self-signed certificate: {0}")]
+    /// A self-signed certificate could not be generated.
+    #[error("cannot generate a self-signed certificate: {0}")]
     Generate(String),
 }
 
@@ -162,7 +162,7 @@ impl Files {
             Ok(_) => Ok(Some(Shown { chain, key })),
             Err(_) => Err(malformed(
                 key_file,
-                format!("the key in it is damaged, or cannot be used: only {KEYS} are taken"),
+                format!("the private key is malformed or unsupported; the supported key types are {KEYS}"),
             )),
         }
     }
@@ -200,7 +200,11 @@ impl Files {
             Some(reason) if store.is_empty() => Err(malformed(file, reason)),
             Some(reason) => {
                 let file = file.display();
-                tracing::warn!(%file, %reason, "an authority is ignored: certificates issued by it are refused");
+                tracing::warn!(
+                    %file,
+                    %reason,
+                    "ignoring unusable CA certificate; certificates issued by this CA will be rejected"
+                );
                 Ok(Some((store, trusted)))
             }
             None => Ok(Some((store, trusted))),
@@ -231,7 +235,10 @@ impl Files {
         match (error, &self.terms.revoked_file) {
             (VerifierBuilderError::InvalidCrl(problem), Some(file)) => malformed(
                 file,
-                format!("{problem:?} (a list must be of version 2, as RFC 5280 says)"),
+                format!(
+                    "invalid certificate revocation list: {problem:?} (an RFC 5280 version 2 CRL is \
+                     required)"
+                ),
             ),
             (other, _) => malformed(authorities, other),
         }
@@ -258,7 +265,8 @@ impl Files {
                 match self.is_misplaced(contents) {
                     true => malformed(
                         &cert_file,
-                        "the certificate of the key is not the first in it: put it first",
+                        "the certificate that matches the private key must be first in the file: reorder \
+                         the certificate chain",
                     ),
                     false => TlsError::Mismatch { cert_file, key_file },
                 }

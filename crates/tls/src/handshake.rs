@@ -14,28 +14,31 @@ use rustls::{CertificateError, InvalidMessage};
 #[non_exhaustive]
 pub enum HandshakeError {
     /// The other end sent something that is not TLS.
-    #[error("the other end does not speak TLS, and this end does")]
+    #[error("expected a TLS handshake, but the remote host sent non-TLS data")]
     NotTls,
     /// The other end closed the connection.
-    #[error("the other end closed the connection during the TLS handshake; does it speak TLS?")]
+    #[error(
+        "the remote host closed the connection during the TLS handshake; check that it is configured to \
+         use TLS"
+    )]
     Closed,
     /// The deadline passed.
-    #[error("the TLS handshake was not finished in time")]
+    #[error("the TLS handshake timed out")]
     TimedOut,
     /// The other end showed no certificate, although one is required.
-    #[error("the other end showed no certificate")]
+    #[error("the remote host did not present a TLS certificate")]
     NoCertificate,
     /// The other end's certificate is invalid or not trusted.
-    #[error("the other end's certificate is not accepted: {}", describe(.0))]
+    #[error("cannot verify the remote host's TLS certificate: {}", describe(.0))]
     Certificate(CertificateError),
     /// The other end refused this end's certificate, or requires one.
-    #[error("the other end refused the TLS handshake: {0}")]
+    #[error("the remote host rejected the TLS handshake: {0}")]
     Refused(String),
     /// Another error of the TLS library.
-    #[error("TLS: {0}")]
+    #[error("TLS error: {0}")]
     Failed(rustls::Error),
     /// The host to be reached is neither a name nor an address.
-    #[error("{0:?} is neither a host name nor an address")]
+    #[error("{0:?} is not a valid host name or IP address")]
     Host(String),
     /// The connection failed.
     #[error(transparent)]
@@ -93,14 +96,18 @@ impl HandshakeError {
 
 fn describe(error: &CertificateError) -> String {
     match error {
-        CertificateError::UnknownIssuer => "it is not by an authority that is trusted here".to_owned(),
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "it has expired".to_owned(),
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "it is not valid yet".to_owned()
+        CertificateError::UnknownIssuer => "the certificate is not signed by a trusted CA".to_owned(),
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "the certificate has expired".to_owned()
         }
-        CertificateError::Revoked => "it was revoked".to_owned(),
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "the certificate is not yet valid".to_owned()
+        }
+        CertificateError::Revoked => "the certificate has been revoked".to_owned(),
         CertificateError::Other(why) => why.0.to_string(),
-        CertificateError::ApplicationVerificationFailure => "its name is not among those allowed".to_owned(),
+        CertificateError::ApplicationVerificationFailure => {
+            "the certificate's common name or host name is not in the allowed list".to_owned()
+        }
         other => other.to_string(),
     }
 }

@@ -38,23 +38,31 @@ pub fn unreadable_pem(bytes: &[u8]) -> Option<&'static str> {
         .iter()
         .any(|mark| bytes.starts_with(mark))
     {
-        Some("it is text in UTF-16: save it as plain text")
+        Some("the file is encoded as UTF-16: save it as ASCII or UTF-8")
     } else if is_pkcs12(bytes) {
-        Some("it is in PKCS#12 form: write it in PEM form with `openssl pkcs12 -in FILE -nodes -out NEW`")
+        Some(
+            "the file is in PKCS#12 format: convert it to PEM with \
+             `openssl pkcs12 -in FILE -nodes -out NEW`",
+        )
     } else if bytes.first() == Some(&DER_SEQUENCE) {
         Some(
-            "it is in DER form: write it in PEM form with `openssl x509` or `openssl pkey`, `-inform der -in FILE -out NEW`",
+            "the file is in DER format: convert it to PEM with \
+             `openssl x509 -inform der -in FILE -out NEW` (for a private key, use `openssl pkey` with the \
+             same options)",
         )
     } else if has(b"ENCRYPTED") {
-        Some("the key in it is encrypted: decrypt it with `openssl pkey -in FILE -out NEW`")
+        Some("the private key is encrypted: decrypt it with `openssl pkey -in FILE -out NEW`")
     } else if markers == 0 {
         None
     } else if has(b"-----\\n") || has(b"-----\\r\\n") {
-        Some("its line ends are written as \\n: put line ends in their place")
+        Some("the PEM file contains literal \\n sequences: replace them with line breaks")
     } else if lines().filter(is_marker).count() < markers || lines().any(|line| !is_alone(line)) {
-        Some("its line ends are lost, or its lines are indented: each line of dashes must stand alone")
+        Some(
+            "the PEM file has missing line breaks or indented lines: each BEGIN and END marker must be on \
+             its own line, without indentation",
+        )
     } else if !has(END) || !markers.is_multiple_of(2) {
-        Some("a part of it is missing: copy it whole")
+        Some("the PEM file is incomplete: copy the entire file, including the BEGIN and END markers")
     } else {
         None
     }
@@ -84,4 +92,4 @@ const END: &[u8] = b"-----END ";
 const UTF8_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 /// The first byte of every sequence in DER form, and so of certificates and keys.
 pub(crate) const DER_SEQUENCE: u8 = 0x30;
-const DAMAGED: &str = "it is damaged: what stands between its lines of dashes cannot be read";
+const DAMAGED: &str = "the PEM file is malformed: cannot decode the data between the BEGIN and END markers";

@@ -78,7 +78,7 @@ fn without_passwords(text: Cow<'_, str>) -> Cow<'_, str> {
 
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
-const HIDDEN: &str = "(the text of a key or certificate)";
+const HIDDEN: &str = "(redacted key or certificate)";
 /// The beginnings of sequences in DER form, and of PEM files, in base64.
 const DER_AND_PEM: [&str; 4] = ["MC", "MF", "MI", "LS0tLS1"];
 /// The shortest word that counts as a secret. An Ed25519 key has 64 characters.

@@ -78,7 +78,10 @@ impl<T> Reloaded<T> {
         let found = read.as_ref().map_err(ToString::to_string);
         if found == seen.found.as_ref().map_err(String::clone) {
             if let Some(error) = seen.complaint.take() {
-                tracing::error!(%error, "changed certificates cannot be used; those that were read before stay in use");
+                tracing::error!(
+                    %error,
+                    "failed to reload TLS certificates; continuing to use the previous certificates"
+                );
             }
             return false;
         }
@@ -92,7 +95,7 @@ impl<T> Reloaded<T> {
                 *self.current.write() = Arc::new(made);
                 self.changes.send_replace(());
                 seen.complaint = None;
-                tracing::info!(files = %self.files.names(), "certificates were read again: new connections use them");
+                tracing::info!(files = %self.files.names(), "reloaded TLS certificates for new connections");
                 if let Ok(contents) = &seen.found {
                     warn_of_own(&self.files, contents);
                     *self.validity.write() = Validity::of(&self.files, contents);

@@ -68,7 +68,7 @@ fn in_plain_words(error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::UnexpectedEof {
         return error;
     }
-    io::Error::new(error.kind(), "the other end closed the connection")
+    io::Error::new(error.kind(), "the remote host closed the connection")
 }
 
 impl AsyncWrite for Stream {

@@ -15,30 +15,31 @@ use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::certificate::PeerCertificate;
 
-/// The demands of one end on its connections.
+/// Restrictions on TLS connections: protocol versions, cipher suites and accepted certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The versions and cipher suites that may be used.
+    /// The allowed TLS versions and cipher suites.
     pub protocol: Protocol,
-    /// The file with lists of revoked certificates, in PEM form, or with one list in DER form. Listed certificates
-    /// are refused. Certificates from an authority without a list are accepted.
+    /// A file containing PEM-encoded certificate revocation lists (CRLs), or a single DER-encoded CRL. Revoked
+    /// certificates are rejected. Certificates issued by a CA that has no CRL in the file are accepted.
     pub revoked_file: Option<PathBuf>,
-    /// The valid certificates that a listening end accepts.
+    /// Restricts which otherwise valid client certificates a listener accepts.
     pub allowed: Allowed,
 }
 
-/// The versions and cipher suites of TLS that may be used. By default all that are supported.
+/// The allowed TLS versions and cipher suites. By default, all supported versions and cipher suites are allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Protocol {
-    /// The oldest version.
+    /// The minimum TLS version.
     pub min: Version,
-    /// The newest version.
+    /// The maximum TLS version.
     pub max: Version,
-    /// The cipher suites of TLS 1.2; empty means all. Those of TLS 1.3 are always available, as in etcd.
+    /// The allowed TLS 1.2 cipher suites. An empty list allows all supported suites. As in etcd, TLS 1.3 cipher
+    /// suites are always enabled.
     pub suites: Vec<Suite>,
 }
 
-/// A version of TLS.
+/// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Version {
     /// TLS 1.2.
@@ -53,35 +54,35 @@ pub enum Version {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suite(CipherSuite);
 
-/// The certificates that are accepted, among those that a trusted authority issued.
+/// An allowlist for certificates issued by a trusted CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
-    /// All of them.
+    /// Accept every certificate issued by a trusted CA.
     #[default]
     All,
-    /// Certificates whose only common name is one of these.
+    /// Accept a certificate only if it has exactly one common name (CN) and that name is in the set.
     CommonNames(BTreeSet<String>),
-    /// Certificates for one of these hosts.
+    /// Accept a certificate only if it is valid for a host in the set.
     Hosts(BTreeSet<String>),
 }
 
-/// A version or a cipher suite that is not supported.
+/// An invalid TLS version or cipher suite setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PolicyError {
-    /// The name is not that of a supported version.
-    #[error("{0:?} is not supported: only TLS1.2 and TLS1.3 are")]
+    /// The TLS version is unknown or unsupported.
+    #[error("unsupported TLS version {0:?}: use TLS1.2 or TLS1.3")]
     Version(String),
-    /// The name is not that of a supported cipher suite.
-    #[error("{name:?} is not supported: only {} are", known.join(", "))]
+    /// The cipher suite is unknown or unsupported.
+    #[error("unsupported cipher suite {name:?}: the supported cipher suites are {}", known.join(", "))]
     Suite {
-        /// The name.
+        /// The requested cipher suite name.
         name: String,
         /// The names of the supported cipher suites.
         known: Vec<String>,
     },
-    /// The oldest version is newer than the newest.
-    #[error("the oldest version of TLS, {0}, is newer than the newest, {1}: no connection could be made")]
+    /// The minimum TLS version is greater than the maximum version.
+    #[error("the minimum TLS version ({0}) must not be greater than the maximum TLS version ({1})")]
     Order(Version, Version),
 }
 
@@ -96,10 +97,10 @@ impl Default for Protocol {
 }
 
 impl Protocol {
-    /// Checks that at least one version is left.
+    /// Checks that at least one TLS version is allowed.
     ///
     /// # Errors
-    /// [`PolicyError::Order`].
+    /// Returns [`PolicyError::Order`] if `min` is greater than `max`.
     pub fn check(&self) -> Result<(), PolicyError> {
         match self.min <= self.max {
             true => Ok(()),
@@ -128,7 +129,7 @@ impl Protocol {
 }
 
 impl Allowed {
-    /// True if this certificate is accepted.
+    /// Returns `true` if the allowlist accepts `certificate`.
     #[must_use]
     pub fn allows(&self, certificate: &PeerCertificate) -> bool {
         match self {

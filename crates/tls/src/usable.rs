@@ -15,16 +15,20 @@ use x509_parser::x509::{SubjectPublicKeyInfo, X509Version};
 pub(crate) enum Unusable {
     /// The format is too old.
     #[error(
-        "it is a certificate of X.509 version 1, and only version 3 is taken: issue it again with extensions \
+        "the certificate uses X.509 version 1, but only version 3 is supported: reissue it with extensions \
          (`openssl x509 -req -extfile FILE`)"
     )]
     Version,
     /// The kind of key is not supported.
-    #[error("its key is {0}, and only {KEYS} are taken: issue it again for such a key")]
+    #[error(
+        "the certificate has an unsupported key type ({0}); reissue it with one of the supported key \
+         types: {KEYS}"
+    )]
     Key(String),
     /// The certificate is marked as an authority's, but is shown by a client or a server.
     #[error(
-        "it is that of an authority (CA:TRUE): issue one without that, or add it to the file of those that are trusted"
+        "a CA certificate (CA:TRUE) was presented as a client or server certificate: reissue it with \
+         CA:FALSE, or add it to the trusted CA bundle"
     )]
     Authority,
 }
@@ -82,16 +86,16 @@ fn check_key(key: &SubjectPublicKeyInfo<'_>, known: &WebPkiSupportedAlgorithms) 
     let curve = curve.map_or_else(String::new, |curve| curve.to_id_string());
     match key.parsed() {
         Ok(PublicKey::RSA(rsa)) if !RSA_BITS.contains(&rsa.key_size()) => {
-            Err(Unusable::Key(format!("an RSA key of {} bits", rsa.key_size())))
+            Err(Unusable::Key(format!("{}-bit RSA", rsa.key_size())))
         }
         _ if is_known => Ok(()),
         Ok(PublicKey::EC(_)) => Err(Unusable::Key(match curve.as_str() {
-            "1.3.132.0.35" => "on the curve P-521".to_owned(),
-            "1.3.132.0.33" => "on the curve P-224".to_owned(),
-            "1.3.132.0.10" => "on the curve secp256k1".to_owned(),
-            other => format!("on the curve {other}"),
+            "1.3.132.0.35" => "ECDSA P-521".to_owned(),
+            "1.3.132.0.33" => "ECDSA P-224".to_owned(),
+            "1.3.132.0.10" => "ECDSA secp256k1".to_owned(),
+            other => format!("elliptic curve {other}"),
         })),
-        _ => Err(Unusable::Key(format!("of the kind {}", key.algorithm.algorithm))),
+        _ => Err(Unusable::Key(format!("algorithm {}", key.algorithm.algorithm))),
     }
 }
 
@@ -100,5 +104,4 @@ const MAX_SEQUENCES: usize = 8;
 /// The sizes of the keys of other ends and authorities. Our own keys may have half as many bits at most.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// The keys that both ends can use.
-pub(crate) const KEYS: &str =
-    "RSA keys of 2048 to 4096 bits, keys on the curves P-256 and P-384, and Ed25519";
+pub(crate) const KEYS: &str = "RSA (2048 to 4096 bits), ECDSA (P-256 or P-384) and Ed25519";

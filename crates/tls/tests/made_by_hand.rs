@@ -39,9 +39,9 @@ async fn a_self_signed_certificate_is_taken_where_it_is_trusted_itself() {
 
     let only_a = bundle(path, "only-a", &[&a.cert_file]);
     let met = meet(&a, &b, &only_a, Policy::default()).await;
-    assert_says(met.accepted.unwrap_err(), "not accepted");
+    assert_says(met.accepted.unwrap_err(), "cannot verify");
     let met = meet(&b, &a, &only_a, Policy::default()).await;
-    assert_says(met.dialed.unwrap_err(), "not accepted");
+    assert_says(met.dialed.unwrap_err(), "cannot verify");
 
     // All else is asked of it as of any other.
     let old = own("old", here().expired());
@@ -82,7 +82,7 @@ async fn a_trusted_certificate_that_was_revoked_is_refused() {
     met.accepted.unwrap();
     met.dialed.unwrap();
     let met = meet(&listener, &dialer, &trusted, terms(7)).await;
-    assert_says(met.accepted.unwrap_err(), "was revoked");
+    assert_says(met.accepted.unwrap_err(), "has been revoked");
 
     // By its authority alone it is no client's.
     let ca = authority.write(path, "ca");
@@ -96,22 +96,22 @@ fn what_is_not_spoken_is_refused_at_the_start_by_name() {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
     let file = |name: &str| data.join(name);
     for (name, at_fault, reason) in [
-        ("p521", "p521.pem", "on the curve P-521"),
-        ("rsa1024", "rsa1024.pem", "an RSA key of 1024 bits"),
-        ("rsa8192", "rsa8192.key", "RSA keys of 2048 to 4096 bits"),
+        ("p521", "p521.pem", "ECDSA P-521"),
+        ("rsa1024", "rsa1024.pem", "1024-bit RSA"),
+        ("rsa8192", "rsa8192.key", "RSA (2048 to 4096 bits)"),
         ("version1", "version1.pem", "X.509 version 1"),
     ] {
         let (certificate, key) = (file(&format!("{name}.pem")), file(&format!("{name}.key")));
         let text = refusal_to_open(&certificate, &key, &Clients::Anyone).to_string();
         assert!(text.contains(at_fault) && text.contains(reason), "{name}: {text}");
         assert!(
-            text.contains("taken"),
-            "{name} does not say what is taken: {text}"
+            text.contains(" supported"),
+            "{name} does not say what is supported: {text}"
         );
     }
     let directory = tempfile::tempdir().unwrap();
     let good = Leaf::for_hosts(["a"]).sign_itself(directory.path(), "good");
-    for (name, reason) in [("p521.pem", "P-521"), ("rsa1024.pem", "1024 bits")] {
+    for (name, reason) in [("p521.pem", "P-521"), ("rsa1024.pem", "1024-bit")] {
         let clients = Clients::CertifiedBy(file(name));
         let text = refusal_to_open(&good.cert_file, &good.key_file, &clients).to_string();
         assert!(text.contains(name) && text.contains(reason), "{text}");
@@ -138,7 +138,7 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
     let reversed = bundle(directory.path(), "reversed", &[&other.cert_file, &good.cert_file]);
     let text = refusal_to_open(&reversed, &good.key_file, &Clients::Anyone).to_string();
     assert!(
-        text.contains("reversed") && text.contains("put it first"),
+        text.contains("reversed") && text.contains("must be first"),
         "{text}"
     );
     let key = fs::read_to_string(&good.key_file).unwrap();
@@ -162,12 +162,12 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
         .collect();
     let certificate = fs::read_to_string(&good.cert_file).unwrap();
     for (contents, trouble) in [
-        (key.replace('\n', "").as_bytes(), "line ends are lost"),
-        (key.replace('\n', " ").as_bytes(), "line ends are lost"),
+        (key.replace('\n', "").as_bytes(), "missing line breaks"),
+        (key.replace('\n', " ").as_bytes(), "missing line breaks"),
         (key.replace('\n', "\n ").as_bytes(), "indented"),
-        (key.replace('\n', "\\n").as_bytes(), "written as \\n"),
-        (&key.as_bytes()[..key.len() - 30], "a part of it is missing"),
-        (key.replace("\nM", "\n?M").as_bytes(), "damaged"),
+        (key.replace('\n', "\\n").as_bytes(), "literal \\n"),
+        (&key.as_bytes()[..key.len() - 30], "is incomplete"),
+        (key.replace("\nM", "\n?M").as_bytes(), "malformed"),
         (
             key.replace("PRIVATE", "ENCRYPTED PRIVATE").as_bytes(),
             "openssl pkey",
@@ -175,8 +175,8 @@ fn a_file_in_another_form_is_read_or_refused_with_the_remedy() {
         (&utf16, "UTF-16"),
         (&[0x30, 0x82, 1, 1, 2, 1, 0, 0x30], "-inform der"),
         (&[0x30, 0x82, 1, 1, 2, 1, 3, 0x30], "openssl pkcs12"),
-        (b"", "no private key"),
-        (certificate.as_bytes(), "no private key"),
+        (b"", "no PEM-encoded private key"),
+        (certificate.as_bytes(), "no PEM-encoded private key"),
     ] {
         let text = refusal_to_open(&good.cert_file, &file(contents), &Clients::Anyone).to_string();
         assert!(

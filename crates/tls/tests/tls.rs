@@ -125,7 +125,7 @@ async fn a_connection_that_ends_without_a_farewell_is_reported_in_plain_words() 
     // The dialer has dropped its stream.
     let error = met.accepted.unwrap().read_u8().await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
-    assert_eq!(error.to_string(), "the other end closed the connection");
+    assert_eq!(error.to_string(), "the remote host closed the connection");
 }
 
 #[test]
@@ -178,15 +178,15 @@ async fn whoever_has_no_good_certificate_is_refused_and_told_so() {
     let nobody = Connector::open(None, &world.trust(), &[]).unwrap();
     let expired = world.connector(&Leaf::named("alice").expired());
     let cases = [
-        (stranger, "not by an authority that is trusted here", "refused"),
-        (nobody, "showed no certificate", "CertificateRequired"),
-        (expired, "it has expired", "CertificateExpired"),
+        (stranger, "not signed by a trusted CA", "rejected"),
+        (nobody, "did not present a TLS certificate", "CertificateRequired"),
+        (expired, "the certificate has expired", "CertificateExpired"),
     ];
     for (connector, here, there) in cases {
         let met = meet(&acceptor, &connector).await;
         assert_says(met.accepted.expect_err(here), here);
         let error = met.dialed.expect_err(there);
-        assert!(error.contains("refused") && error.contains(there), "{error}");
+        assert!(error.contains("rejected") && error.contains(there), "{error}");
     }
 }
 
@@ -195,13 +195,16 @@ async fn a_listener_that_is_not_who_was_dialed_is_left() {
     let world = World::new();
     let cases = [
         (Leaf::for_hosts(["127.0.0.2", "localhost"]), "not valid for"),
-        (Leaf::for_hosts(["127.0.0.1"]).expired(), "it has expired"),
+        (
+            Leaf::for_hosts(["127.0.0.1"]).expired(),
+            "the certificate has expired",
+        ),
     ];
     for (leaf, why) in cases {
         let met = meet(&world.acceptor_with(&leaf), &world.connector(&Leaf::default())).await;
         assert_says(met.dialed.expect_err(why), why);
         let error = met.accepted.expect_err("the dialer went away");
-        assert_says(error, "refused the TLS handshake");
+        assert_says(error, "rejected the TLS handshake");
     }
     let distrustful = Trust::CertifiedBy(world.theirs.write(world.directory.path(), "other-ca"));
     let pair = world.issue("client", &Leaf::default());
@@ -210,7 +213,7 @@ async fn a_listener_that_is_not_who_was_dialed_is_left() {
         &Connector::open(Some(pair.clone()), &distrustful, &[]).unwrap(),
     )
     .await;
-    assert!(met.dialed.unwrap_err().contains("not by an authority"));
+    assert!(met.dialed.unwrap_err().contains("not signed by a trusted CA"));
     let trustful = Connector::open(Some(pair), &Trust::Anyone, &[]).unwrap();
     assert!(meet(&world.acceptor(), &trustful).await.dialed.is_ok());
 }
@@ -219,10 +222,10 @@ async fn a_listener_that_is_not_who_was_dialed_is_left() {
 async fn who_says_nothing_or_no_tls_is_not_waited_for() {
     let acceptor = World::new().acceptor();
     let said: [(&[u8], &str); 3] = [
-        (b"", "not finished in time"),
-        (b"GET / HTTP/1.1\r\n\r\n", "does not speak TLS"),
+        (b"", "handshake timed out"),
+        (b"GET / HTTP/1.1\r\n\r\n", "sent non-TLS data"),
         // The beginning of a record, without the rest.
-        (&[22, 3, 1, 2, 0, 1], "not finished in time"),
+        (&[22, 3, 1, 2, 0, 1], "handshake timed out"),
     ];
     for (bytes, expected) in said {
         let (stream, mut client) = sockets().await;
@@ -276,7 +279,7 @@ async fn new_files_count_and_bad_ones_do_not() {
     // The acceptor now trusts only another authority.
     let ca = world.theirs.write(world.directory.path(), "ca");
     acceptor.refresh();
-    assert!(name().await.unwrap_err().contains("not by an authority"));
+    assert!(name().await.unwrap_err().contains("not signed by a trusted CA"));
     world.ours.write(world.directory.path(), "ca");
     acceptor.refresh();
     assert_eq!(name().await.unwrap(), "newest", "{}", ca.display());
@@ -368,7 +371,7 @@ async fn whoever_was_revoked_is_refused_at_either_end_and_lists_are_read_again()
     let path = world.directory.path();
     let acceptor = world.acceptor_on(revoking(world.ours.revoke(path, "revoked", &[7])));
     let met = meet(&acceptor, &world.connector(&Leaf::named("alice").numbered(7))).await;
-    assert_says(met.accepted.unwrap_err(), "it was revoked");
+    assert_says(met.accepted.unwrap_err(), "has been revoked");
     assert_says(met.dialed.unwrap_err(), "CertificateRevoked");
     let eight = world.connector(&Leaf::named("alice").numbered(8));
     assert!(meet(&acceptor, &eight).await.accepted.is_ok());
@@ -381,7 +384,7 @@ async fn whoever_was_revoked_is_refused_at_either_end_and_lists_are_read_again()
     // The one that listens is number 1.
     let dialer = world.connector_on(revoking(world.ours.revoke(path, "servers", &[1])));
     let met = meet(&world.acceptor_on(Policy::default()), &dialer).await;
-    assert_says(met.dialed.unwrap_err(), "it was revoked");
+    assert_says(met.dialed.unwrap_err(), "has been revoked");
 
     // An authority without a list revokes nothing.
     let other = world.acceptor_on(revoking(world.theirs.revoke(path, "others", &[7])));
@@ -414,7 +417,7 @@ async fn what_was_shown_is_looked_at_again_by_what_counts_now() {
         acceptor.recheck(&dialer),
         connector.recheck("127.0.0.1", &listener),
     ] {
-        assert_says(error.unwrap_err(), "it was revoked");
+        assert_says(error.unwrap_err(), "has been revoked");
     }
     assert!(acceptor.has_revoked(&dialer));
 }
@@ -493,7 +496,7 @@ async fn only_allowed_names_and_hosts_are_let_in() {
         let acceptor = world.acceptor_on(allowing(allowed));
         assert!(meet(&acceptor, &world.connector(&good)).await.accepted.is_ok());
         let met = meet(&acceptor, &world.connector(&bad)).await;
-        assert_says(met.accepted.unwrap_err(), "not among those allowed");
+        assert_says(met.accepted.unwrap_err(), "not in the allowed list");
         assert!(met.dialed.unwrap_err().contains("AccessDenied"));
     }
 }

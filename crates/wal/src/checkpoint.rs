@@ -44,13 +44,13 @@ pub enum CheckpointError {
         source: io::Error,
     },
     /// There is no checkpoint with this name.
-    #[error("there is no checkpoint {}", file.display())]
+    #[error("snapshot file {} does not exist", file.display())]
     NotFound {
         /// The file that was looked for.
         file: PathBuf,
     },
     /// The bytes of the file are not those that were written.
-    #[error("{} is damaged at byte {offset}: {what}", file.display())]
+    #[error("{} is corrupt at byte {offset}: {what}", file.display())]
     Damaged {
         /// The damaged file.
         file: PathBuf,
@@ -60,7 +60,11 @@ pub enum CheckpointError {
         what: &'static str,
     },
     /// A later release wrote this checkpoint.
-    #[error("{} has format version {found}; this release reads up to {supported}: use a newer release", file.display())]
+    #[error(
+        "{} has format version {found}, but this release only supports versions up to {supported}: use a \
+         newer release",
+        file.display()
+    )]
     NewerVersion {
         /// The checkpoint's file.
         file: PathBuf,
@@ -70,10 +74,10 @@ pub enum CheckpointError {
         supported: u32,
     },
     /// The name is empty, longer than 200 bytes, or has characters other than `A-Z a-z 0-9 _ -`.
-    #[error("{0:?} is not a name for a checkpoint")]
+    #[error("invalid snapshot file name {0:?}")]
     BadName(String),
     /// The metadata, a chunk or the number of chunks is over its limit.
-    #[error("{what} of {size} is more than the limit of {limit}")]
+    #[error("snapshot {what} is {size}, which exceeds the limit of {limit}")]
     TooLarge {
         /// The thing that is too large.
         what: &'static str,
@@ -83,7 +87,7 @@ pub enum CheckpointError {
         limit: u64,
     },
     /// The checkpoint has fewer chunks.
-    #[error("there is no chunk {index}: the checkpoint has {chunks}")]
+    #[error("snapshot chunk {index} does not exist: the file has {chunks} chunks")]
     NoSuchChunk {
         /// The chunk that was asked for, from 0.
         index: u32,
@@ -91,7 +95,7 @@ pub enum CheckpointError {
         chunks: u32,
     },
     /// An earlier call on this writer failed, so the checkpoint cannot be finished.
-    #[error("an earlier write of {} failed", file.display())]
+    #[error("cannot finish snapshot file {} because an earlier write failed", file.display())]
     Broken {
         /// The unfinished file.
         file: PathBuf,
@@ -125,7 +129,7 @@ impl CheckpointWriter {
         meta: &[u8],
     ) -> Result<CheckpointWriter, CheckpointError> {
         check_name(name)?;
-        check_limit("meta data", meta.len() as u64, MAX_META)?;
+        check_limit("metadata size in bytes", meta.len() as u64, MAX_META)?;
         make_dir(&*disk, dir)?;
         let draft = dir.join(format!("{name}{DRAFT_SUFFIX}"));
         let file = create_anew(&*disk, &draft)?;
@@ -155,8 +159,8 @@ impl CheckpointWriter {
     ///
     /// After an error of the disk, the writer is unusable: every further call returns [`CheckpointError::Broken`].
     pub fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), CheckpointError> {
-        check_limit("a chunk", chunk.len() as u64, MAX_CHUNK)?;
-        check_limit("the number of chunks", self.chunks.len() as u64 + 1, MAX_CHUNKS)?;
+        check_limit("chunk size in bytes", chunk.len() as u64, MAX_CHUNK)?;
+        check_limit("chunk count", self.chunks.len() as u64 + 1, MAX_CHUNKS)?;
         self.write(chunk)?;
         let crc = chunk_crc(self.header_crc, self.chunks(), chunk);
         let length = u32::try_from(chunk.len()).expect("at most MAX_CHUNK");
@@ -327,7 +331,7 @@ impl CheckpointReader {
         let mut bytes = vec![0; size(u64::from(place.length))];
         read_exact_at(&*self.file, place.offset, &mut bytes).while_trying(Operation::Read, &self.path)?;
         if chunk_crc(self.header_crc, index, &bytes) != place.crc {
-            return Err(self.damaged(place.offset, "the checksum of a chunk is wrong"));
+            return Err(self.damaged(place.offset, "chunk checksum mismatch"));
         }
         Ok(Bytes::from(bytes))
     }
@@ -347,7 +351,7 @@ impl CheckpointReader {
         if whole == self.whole_crc {
             return Ok(());
         }
-        Err(self.damaged(0, "the checksum of all chunks together is wrong"))
+        Err(self.damaged(0, "combined checksum mismatch across all chunks"))
     }
 
     fn damaged(&self, offset: u64, what: &'static str) -> CheckpointError {
@@ -454,11 +458,11 @@ impl Parts<'_> {
         })?;
         let meta_len = u64::from(header.meta_len);
         if meta_len > MAX_META {
-            return Err(self.damaged(0, "its meta data is too long"));
+            return Err(self.damaged(0, "the metadata exceeds the maximum size"));
         }
         let meta = self.read(HEADER as u64, meta_len)?;
         if crc32c::crc32c(&meta) != header.meta_crc {
-            return Err(self.damaged(HEADER as u64, "the checksum of its meta data is wrong"));
+            return Err(self.damaged(HEADER as u64, "metadata checksum mismatch"));
         }
         Ok((Bytes::from(meta), header.crc))
     }
@@ -467,16 +471,19 @@ impl Parts<'_> {
     fn read_trailer(&self, header_crc: u32, data_start: u64) -> Result<(Trailer, u64), CheckpointError> {
         let length = self.file.len().while_trying(Operation::Read, self.path)?;
         let Some(at) = length.checked_sub(TRAILER as u64).filter(|at| *at >= data_start) else {
-            return Err(self.damaged(length, "the file is too short"));
+            return Err(self.damaged(length, "the file is truncated"));
         };
         let bytes = self.read(at, TRAILER as u64)?;
         let Some(trailer) = Trailer::decode(header_crc, &bytes) else {
-            return Err(self.damaged(at, "its trailer is damaged or belongs to another file"));
+            return Err(self.damaged(at, "the file trailer is invalid or belongs to another file"));
         };
         let index_len = u64::from(trailer.chunks) * CHUNK_PLACE as u64;
         match at.checked_sub(index_len).filter(|start| *start >= data_start) {
             Some(start) if trailer.file_length == length => Ok((trailer, start)),
-            _ => Err(self.damaged(at, "its length differs from the one in its trailer")),
+            _ => Err(self.damaged(
+                at,
+                "the file size does not match the size recorded in the trailer",
+            )),
         }
     }
 
@@ -488,20 +495,20 @@ impl Parts<'_> {
     ) -> Result<Vec<ChunkPlace>, CheckpointError> {
         let bytes = self.read(at, u64::from(trailer.chunks) * CHUNK_PLACE as u64)?;
         if crc32c::crc32c(&bytes) != trailer.index_crc {
-            return Err(self.damaged(at, "the checksum of its index is wrong"));
+            return Err(self.damaged(at, "chunk index checksum mismatch"));
         }
         let chunks: Vec<ChunkPlace> = bytes.chunks_exact(CHUNK_PLACE).map(ChunkPlace::decode).collect();
         let mut next = data_start;
         for chunk in &chunks {
             if chunk.offset != next || u64::from(chunk.length) > MAX_CHUNK {
-                return Err(self.damaged(at, "its index has impossible values"));
+                return Err(self.damaged(at, "the chunk index contains invalid values"));
             }
             next += u64::from(chunk.length);
         }
         if next == at {
             Ok(chunks)
         } else {
-            Err(self.damaged(at, "its index does not cover its chunks"))
+            Err(self.damaged(at, "the chunk index does not match the size of the chunk data"))
         }
     }
 
@@ -510,7 +517,7 @@ impl Parts<'_> {
     fn read(&self, offset: u64, len: u64) -> Result<Vec<u8>, CheckpointError> {
         let length = self.file.len().while_trying(Operation::Read, self.path)?;
         if length.saturating_sub(offset) < len {
-            return Err(self.damaged(length, "the file is too short"));
+            return Err(self.damaged(length, "the file is truncated"));
         }
         let mut bytes = vec![0; size(len)];
         read_exact_at(self.file, offset, &mut bytes).while_trying(Operation::Read, self.path)?;
@@ -565,7 +572,7 @@ impl<T> DiskContext<T> for io::Result<T> {
                 true => CheckpointError::Damaged {
                     file,
                     offset: 0,
-                    what: "the disk cannot read it",
+                    what: "disk read error",
                 },
                 false => CheckpointError::Io { action, file, source },
             }

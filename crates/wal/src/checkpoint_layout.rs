@@ -91,11 +91,11 @@ pub(crate) enum HeaderError {
 
 pub(crate) fn decode_header(buf: &[u8]) -> Result<Header, HeaderError> {
     if &buf[..8] != HEADER_MAGIC {
-        return Err(HeaderError::Damaged("it is not a checkpoint"));
+        return Err(HeaderError::Damaged("invalid magic number for a snapshot file"));
     }
     let crc = get_u32(buf, HEADER - 4);
     if crc32c::crc32c(&buf[..HEADER - 4]) != crc {
-        return Err(HeaderError::Damaged("the checksum of its header is wrong"));
+        return Err(HeaderError::Damaged("header checksum mismatch"));
     }
     match get_u32(buf, 8) {
         VERSION => Ok(Header {
@@ -103,7 +103,7 @@ pub(crate) fn decode_header(buf: &[u8]) -> Result<Header, HeaderError> {
             meta_crc: get_u32(buf, 16),
             crc,
         }),
-        0 => Err(HeaderError::Damaged("its format version is 0")),
+        0 => Err(HeaderError::Damaged("invalid format version 0")),
         newer => Err(HeaderError::Newer(newer)),
     }
 }

@@ -42,7 +42,7 @@ impl Operation {
     #[must_use]
     pub fn verb(self) -> &'static str {
         match self {
-            Self::BeginSegment => "begin a segment in",
+            Self::BeginSegment => "create a segment file in",
             Self::ClearEnd => "clear the end of",
             Self::Create => "create",
             Self::List => "list",
@@ -51,7 +51,7 @@ impl Operation {
             Self::Remove => "remove",
             Self::Rename => "rename",
             Self::Reserve => "reserve space for",
-            Self::Shorten => "shorten",
+            Self::Shorten => "truncate",
             Self::Sync => "sync",
             Self::Write => "write",
             Self::Other(verb) => verb,

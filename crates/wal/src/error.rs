@@ -22,7 +22,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Bytes that had been synced are wrong or missing.
-    #[error("{} is damaged at byte {offset}: {what}; {advice}", file.display())]
+    #[error("{} is corrupt at byte {offset}: {what}; {advice}", file.display())]
     Damaged {
         /// The damaged or missing file.
         file: PathBuf,
@@ -34,7 +34,11 @@ pub enum OpenError {
         advice: &'static str,
     },
     /// A later release wrote this log.
-    #[error("{} has format version {found}; this release reads up to {supported}: use a newer release", file.display())]
+    #[error(
+        "{} has format version {found}, but this release only supports versions up to {supported}: use a \
+         newer release",
+        file.display()
+    )]
     NewerVersion {
         /// The segment's file.
         file: PathBuf,
@@ -44,7 +48,7 @@ pub enum OpenError {
         supported: u32,
     },
     /// The options are invalid.
-    #[error("bad log options: {0}")]
+    #[error("invalid WAL options: {0}")]
     BadOptions(&'static str),
 }
 
@@ -53,7 +57,7 @@ impl From<DiskError> for OpenError {
         let is_damage = refused.operation == Operation::Read && refused.is_damage();
         let (action, file, source) = refused.into_parts();
         if is_damage {
-            return damaged(file, 0, format!("the disk cannot read it: {source}"));
+            return damaged(file, 0, format!("disk read error: {source}"));
         }
         OpenError::Io { action, file, source }
     }
@@ -65,7 +69,7 @@ impl From<DiskError> for OpenError {
 pub enum WalError {
     /// The operating system reported an error. The records appended since the last sync may be lost or not, and
     /// the log refuses all further work: a repeated sync could succeed although the data is lost.
-    #[error("the log has stopped: cannot {action} {}: {source}", file.display())]
+    #[error("the WAL has stopped accepting writes: cannot {action} {}: {source}", file.display())]
     Io {
         /// The failed operation, as a verb.
         action: &'static str,
@@ -75,13 +79,13 @@ pub enum WalError {
         source: io::Error,
     },
     /// An earlier call failed, so this one did nothing.
-    #[error("the log stopped earlier: {first}")]
+    #[error("the WAL stopped accepting writes after an earlier error: {first}")]
     Poisoned {
         /// The text of the first error.
         first: String,
     },
     /// The record does not fit into a segment. Nothing was written, and the log remains usable.
-    #[error("a record of {bytes} bytes is more than the log's limit of {limit}")]
+    #[error("record size of {bytes} bytes exceeds the WAL limit of {limit} bytes")]
     TooLarge {
         /// The size of the record's body.
         bytes: u64,
@@ -89,7 +93,10 @@ pub enum WalError {
         limit: u64,
     },
     /// The entry would leave a gap. Nothing was written, and the log remains usable.
-    #[error("group {group}: entry {index} leaves a gap after {last}")]
+    #[error(
+        "Raft group {group}: cannot append log entry {index} because it would leave a gap after entry \
+         {last}"
+    )]
     Gap {
         /// The group.
         group: u64,
@@ -99,7 +106,10 @@ pub enum WalError {
         last: LogId,
     },
     /// The entry is at or before the base. Nothing was written, and the log remains usable.
-    #[error("group {group}: entry {index} is at or before the base {base}")]
+    #[error(
+        "Raft group {group}: cannot append log entry {index} because the log is compacted up to entry \
+         {base}"
+    )]
     BeforeBase {
         /// The group.
         group: u64,
@@ -115,13 +125,13 @@ pub enum WalError {
 #[non_exhaustive]
 pub enum ReadError {
     /// The entries are at or before the group's base.
-    #[error("entries up to {base} have been compacted")]
+    #[error("Raft log entries up to {base} have been compacted")]
     Compacted {
         /// The group's base.
         base: LogId,
     },
     /// The group has no such entry.
-    #[error("no entry {index}: the last is {last}")]
+    #[error("Raft log entry {index} not found: the last entry is {last}")]
     NotFound {
         /// The index that was asked for.
         index: u64,
@@ -129,7 +139,7 @@ pub enum ReadError {
         last: LogId,
     },
     /// The entry is there, but its bytes have changed since they were written.
-    #[error("{} is damaged at byte {offset}", file.display())]
+    #[error("{} is corrupt at byte {offset}", file.display())]
     Damaged {
         /// The damaged file.
         file: PathBuf,
@@ -151,7 +161,7 @@ pub enum ReadError {
 #[non_exhaustive]
 pub enum LockError {
     /// Another process holds the lock.
-    #[error("{} is in use by another process: stop it, or use another data directory", dir.display())]
+    #[error("{} is in use by another process: stop that process, or use a different data directory", dir.display())]
     Held {
         /// The directory.
         dir: PathBuf,
@@ -176,5 +186,5 @@ pub(crate) fn damaged(file: PathBuf, offset: u64, what: impl Into<String>) -> Op
     }
 }
 
-const ADVICE: &str = "nothing was changed: restore the directory from a copy taken after the node last stopped, \
-                      or replace the member by a new one";
+const ADVICE: &str = "no files were modified: restore the data directory from a copy taken after the \
+    member last stopped, or replace the member";

@@ -239,10 +239,10 @@ impl FrameDecoder<'_> {
         } = self.walk()?;
         // Only after all record headers were read, because each valid one proves that its sector was written.
         if let Some(bad) = bad_body {
-            return Err(self.unreadable("the checksum of a record's body is wrong", bad));
+            return Err(self.unreadable("WAL record checksum mismatch", bad));
         }
-        let footer = footer
-            .ok_or_else(|| self.unreadable("the frame's footer is wrong", footer_at..self.frame.len()))?;
+        let footer =
+            footer.ok_or_else(|| self.unreadable("invalid WAL frame footer", footer_at..self.frame.len()))?;
         self.check_footer(&footer, footer_at, digest)?;
         self.check_runs(&footer, footer_at, &found)?;
         Ok(Contents {
@@ -270,17 +270,17 @@ impl FrameDecoder<'_> {
     fn record_at(&mut self, at: usize) -> Result<DecodedRecord, Fault> {
         let limit = self.frame.len() - FOOTER;
         if limit < at + RECORD_HEADER {
-            return Err(self.contradiction("there are more records than fit", at));
+            return Err(self.contradiction("the record count exceeds the WAL frame's capacity", at));
         }
         let bytes = &self.frame[at..at + RECORD_HEADER];
         let Some(header) = RecordHeader::decode(self.place.plus(at), bytes) else {
-            return Err(self.unreadable("the header of a record is wrong", at..at + RECORD_HEADER));
+            return Err(self.unreadable("invalid WAL record header", at..at + RECORD_HEADER));
         };
         self.mark_written(at, RECORD_HEADER);
         let start = at + RECORD_HEADER;
         let end = start + size(u64::from(header.length));
         if limit < end {
-            return Err(self.contradiction("a record is longer than its frame", at));
+            return Err(self.contradiction("a record extends past the end of its WAL frame", at));
         }
         Ok(DecodedRecord {
             header,
@@ -294,7 +294,7 @@ impl FrameDecoder<'_> {
         let same = (footer.length, footer.frame, footer.synced, footer.records)
             == (header.length, header.frame, header.synced, header.records);
         if !same || footer.digest != digest {
-            return Err(self.contradiction("the frame's footer and its header disagree", at));
+            return Err(self.contradiction("the WAL frame footer does not match the frame header", at));
         }
         Ok(())
     }
@@ -303,14 +303,14 @@ impl FrameDecoder<'_> {
         let last = found.last().map_or(FRAME_HEADER, |record| record.body.end);
         let len = size(u64::from(footer.runs)) * RUN;
         let Some(start) = end.checked_sub(len).filter(|start| last <= *start) else {
-            return Err(self.contradiction("the frame's runs overlap its records", end));
+            return Err(self.contradiction("the WAL frame's entry summary overlaps its records", end));
         };
         let bytes = &self.frame[start..end];
         if crc32c::crc32c(bytes) != footer.runs_crc {
-            return Err(self.unreadable("the checksum of the frame's runs is wrong", start..end));
+            return Err(self.unreadable("checksum mismatch in the WAL frame's entry summary", start..end));
         }
         if encode_runs(found) != bytes {
-            return Err(self.contradiction("the frame's runs and its records disagree", start));
+            return Err(self.contradiction("the WAL frame's entry summary does not match its records", start));
         }
         Ok(())
     }

@@ -254,7 +254,9 @@ impl MemFile {
         if state.generation == self.generation {
             return Ok(());
         }
-        Err(io::Error::other("the file was opened before the crash"))
+        Err(io::Error::other(
+            "stale file handle: the file was opened before the simulated crash",
+        ))
     }
 
     fn with<T>(&self, op: DiskOp, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
@@ -402,7 +404,9 @@ impl State {
         let count = self.count(op) + 1;
         self.counts.insert(op, count);
         if self.failures.remove(&(op, count)) {
-            return Err(io::Error::other(format!("injected failure of {op:?}")));
+            return Err(io::Error::other(format!(
+                "injected disk fault in operation {op:?}"
+            )));
         }
         Ok(())
     }

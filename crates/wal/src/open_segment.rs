@@ -31,7 +31,11 @@ impl OpenSegment {
         let length = file.len().while_trying(Operation::Read, &path)?;
         let mut bytes = [0; SEGMENT_HEADER];
         if length < DATA_START {
-            return Err(damaged(path, length, "the file ends inside its first block"));
+            return Err(damaged(
+                path,
+                length,
+                "the file is truncated within its header block",
+            ));
         }
         read_exact_at(&*file, 0, &mut bytes).while_trying(Operation::Read, &path)?;
         let header = match SegmentHeader::decode(&bytes) {
@@ -43,12 +47,17 @@ impl OpenSegment {
                     supported: VERSION,
                 });
             }
-            Err(BadHeader::NotASegment) => return Err(damaged(path, 0, "it is not a log segment")),
-            Err(BadHeader::Checksum) => return Err(damaged(path, 0, "the checksum of its header is wrong")),
-            Err(BadHeader::Nonsense) => return Err(damaged(path, 0, "its header has impossible values")),
+            Err(BadHeader::NotASegment) => return Err(damaged(path, 0, "the file is not a WAL segment")),
+            Err(BadHeader::Checksum) => return Err(damaged(path, 0, "header checksum mismatch")),
+            Err(BadHeader::Nonsense) => {
+                return Err(damaged(path, 0, "the WAL segment header contains invalid values"));
+            }
         };
         if header.segment != id {
-            let what = format!("its header says that it is segment {:08x}", header.segment.0);
+            let what = format!(
+                "the segment number in the header ({:08x}) does not match the file name",
+                header.segment.0
+            );
             return Err(damaged(path, 0, what));
         }
         Ok(OpenSegment {

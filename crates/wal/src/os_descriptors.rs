@@ -243,7 +243,7 @@ impl Handle {
             true => Ok(file),
             false => Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                "another file has taken its place",
+                "the file was replaced while in use",
             )),
         }
     }

@@ -94,7 +94,7 @@ pub(crate) fn read(dir: &SegmentDir, listing: &Listing) -> Result<Option<Recover
     // Not earlier, because a base can be written again behind the entries that follow it.
     replay.index.check().map_err(|(group, gap)| {
         let what = format!(
-            "the entries of group {group} begin at {}, but must follow {}",
+            "the log of Raft group {group} starts at index {}, but should start immediately after entry {}",
             gap.index, gap.last
         );
         damaged(dir.file_of(lowest), DATA_START, what)
@@ -204,7 +204,7 @@ impl Replay<'_> {
         // The next segment was begun only when all of these were durable.
         self.unsynced.clear();
         if (self.next_frame, self.chain) != (next.first_frame, next.chain) {
-            let what = "it does not continue the segment before it";
+            let what = "the WAL segment is not contiguous with the preceding segment";
             return Err(damaged(self.dir.file_of(next.segment), 0, what));
         }
         Ok(())
@@ -218,7 +218,7 @@ impl Replay<'_> {
             return Err(damaged(
                 segment.path.clone(),
                 segment.length,
-                "the file is shorter than when it was created",
+                "the WAL segment is truncated",
             ));
         }
         let mut window = segment.window();
@@ -251,7 +251,11 @@ impl Replay<'_> {
 
     fn enter(&mut self, segment: &OpenSegment) -> Result<(), OpenError> {
         if segment.header.wal_id != self.wal_id {
-            return Err(damaged(segment.path.clone(), 0, "it belongs to another log"));
+            return Err(damaged(
+                segment.path.clone(),
+                0,
+                "the segment file belongs to a different WAL",
+            ));
         }
         self.floor = segment.header.floor;
         Ok(())
@@ -266,7 +270,7 @@ impl Replay<'_> {
         traces: &TailScan,
     ) -> Result<Option<Cut>, OpenError> {
         if traces.synced >= self.next_frame {
-            let what = format!("{}, although it had been durable", broken.what);
+            let what = format!("{} (in data that had already been synced to disk)", broken.what);
             return Err(damaged(segment.path.clone(), broken.offset, what));
         }
         match broken.cause {
@@ -293,7 +297,7 @@ impl Replay<'_> {
             .get(offset, SECTOR)
             .while_trying(Operation::Read, &segment.path)?
         else {
-            return Ok(NextFrame::Broken(Broken::torn("a frame is missing", offset)));
+            return Ok(NextFrame::Broken(Broken::torn("a WAL frame is missing", offset)));
         };
         let Some(header) = FrameHeader::decode(place, sector) else {
             return Ok(NextFrame::Broken(without_header(place, sector)));
@@ -308,7 +312,7 @@ impl Replay<'_> {
             .while_trying(Operation::Read, &segment.path)?
         else {
             return Ok(NextFrame::Broken(Broken::torn(
-                "the file ends inside a frame",
+                "a WAL frame is truncated",
                 offset,
             )));
         };
@@ -345,15 +349,12 @@ impl Replay<'_> {
         let due = header.frame == self.next_frame && header.chain == self.chain;
         // Each position gets only one frame, so no crash explains a valid header with a wrong number.
         if !due || header.synced >= header.frame {
-            return Err(Broken::rotten(
-                "this frame does not follow the one before",
-                offset,
-            ));
+            return Err(Broken::rotten("a WAL frame is out of sequence", offset));
         }
         if fits {
             Ok(())
         } else {
-            Err(Broken::rotten("the length of a frame is wrong", offset))
+            Err(Broken::rotten("invalid WAL frame length", offset))
         }
     }
 
@@ -384,7 +385,9 @@ impl Replay<'_> {
                 .apply(effect(segment.id, offset, frame, record))
                 .map_err(|gap| {
                     let (group, index, last) = (record.header.group, gap.index, gap.last);
-                    let what = format!("group {group}: entry {index} leaves a gap after {last}");
+                    let what = format!(
+                        "Raft group {group}: log entries are missing between entry {last} and entry {index}"
+                    );
                     damaged(segment.path.clone(), offset, what)
                 })?;
         }
@@ -397,9 +400,9 @@ impl Replay<'_> {
 fn without_header(place: FilePosition, sector: &[u8]) -> Broken {
     let same_sector = |footer: &Footer| size(u64::from(footer.length)) == SECTOR;
     if footer_of(place, sector).as_ref().is_some_and(same_sector) {
-        return Broken::rotten("the header of a frame is wrong", place.offset);
+        return Broken::rotten("invalid WAL frame header", place.offset);
     }
-    Broken::torn("the header of a frame is missing or wrong", place.offset)
+    Broken::torn("missing or invalid WAL frame header", place.offset)
 }
 
 impl Broken {
@@ -427,5 +430,5 @@ fn effect(segment: SegmentId, offset: u64, frame: &[u8], record: &DecodedRecord)
 }
 
 fn missing(file: PathBuf) -> OpenError {
-    damaged(file, 0, "a segment is missing")
+    damaged(file, 0, "a WAL segment file is missing")
 }

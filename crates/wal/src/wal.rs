@@ -439,7 +439,7 @@ impl Wal {
 
 /// The number of the next segment. Fails if all numbers have been used.
 pub(crate) fn next_id(segment: SegmentId, dir: &SegmentDir) -> Result<SegmentId, DiskError> {
-    let none_left = || std::io::Error::other("all segment numbers have been used");
+    let none_left = || std::io::Error::other("WAL segment numbers are exhausted");
     segment
         .next()
         .ok_or_else(none_left)

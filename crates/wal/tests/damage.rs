@@ -95,7 +95,7 @@ fn a_flipped_byte_before_the_last_batch_is_damage_or_harmless() {
                     assert_eq!(
                         disk.contents(Path::new(FIRST)).unwrap(),
                         before,
-                        "nothing was changed"
+                        "no files were modified"
                     );
                     refused += 1;
                 }
@@ -356,10 +356,10 @@ fn the_message_names_file_offset_and_what_to_do() {
     for part in [
         "log/00000001.wal",
         "at byte 42",
-        "had been durable",
-        "nothing was changed",
-        "a copy taken after the node last stopped",
-        "or replace the member by a new one",
+        "already been synced",
+        "no files were modified",
+        "a copy taken after the member last stopped",
+        "or replace the member",
     ] {
         assert!(text.contains(part), "{text}");
     }

@@ -21,7 +21,7 @@ pub(crate) struct Builder<'a, F> {
 pub(crate) type Flaw = &'static str;
 
 /// The flaw of bytes that are no version.
-pub(crate) const MALFORMED: Flaw = "a version of a key is malformed";
+pub(crate) const MALFORMED: Flaw = "a key version is malformed";
 
 /// A walk through the rows of an index.
 struct Other<'a> {
@@ -165,7 +165,7 @@ impl<F: FnMut(&[u8], &Entry, Option<Entry>) -> Result<bool, Flaw>> Output<F> {
         let is_next_version =
             before == after && self.last.is_some_and(|(last, ..)| last.position < entry.position);
         if !is_next_version && before >= after {
-            return Err("versions are out of order");
+            return Err("key versions are out of order");
         }
         let mut shared = self
             .settle(is_next_version.then_some(entry))?

@@ -307,7 +307,7 @@ impl Listing {
         match reader.store.log.is(&self.pinned.log) {
             true => Ok(&reader.store),
             false => Err(Error::Unreadable(
-                "a snapshot has replaced this member's keys during the read".to_owned(),
+                "this member installed a Raft snapshot while the read was in progress".to_owned(),
             )),
         }
     }
@@ -334,7 +334,8 @@ fn weight(range: &Range, key: &[u8], entry: &Entry) -> usize {
 
 fn vanished() -> Error {
     Error::Unreadable(
-        "the reader lacks keys of the listing: it must not be older than the listing".to_owned(),
+        "keys are missing from the range result because the store view is older than the range request"
+            .to_owned(),
     )
 }
 

@@ -57,7 +57,7 @@ impl Frame {
     }
 
     pub(super) fn message<M: Message + Default>(&self) -> Result<M, RestoreError> {
-        M::decode(self.payload.clone()).map_err(|_| self.wrong("a message cannot be decoded"))
+        M::decode(self.payload.clone()).map_err(|_| self.wrong("cannot decode a protobuf message"))
     }
 }
 
@@ -94,20 +94,20 @@ impl<'a, 'b> Input<'a, 'b> {
         self.frames = 0;
         let frame = self.next_frame()?;
         if frame.kind != FrameKind::Head as u8 {
-            return Err(frame.wrong("its first frame is not its head"));
+            return Err(frame.wrong("the first frame is not a snapshot header"));
         }
         let message: HeadMessage = frame.message()?;
         let (revision, compacted) = (Revision(message.revision), Revision(message.compacted));
         // After the highest revision there would be none for the next write.
         let possible = revision >= Revision::FIRST && revision < Revision(i64::MAX);
         if !possible || compacted > revision || compacted < Revision::NOTHING_COMPACTED {
-            return Err(frame.wrong("its revisions are out of range"));
+            return Err(frame.wrong("the current or compacted revision is out of range"));
         }
         if message.last_lease_epoch > MAX_LEASE_EPOCH {
-            return Err(frame.wrong("its last lease epoch is out of range"));
+            return Err(frame.wrong("the last lease epoch is out of range"));
         }
         if message.since.is_some() != (format == FORMAT_OF_CHANGES) {
-            return Err(frame.wrong("its head does not fit its format"));
+            return Err(frame.wrong("the snapshot header does not match the format version"));
         }
         Ok(Head {
             format,
@@ -139,7 +139,7 @@ impl<'a, 'b> Input<'a, 'b> {
             let mut checksums = beside.as_ref().map(|message| &message.checksums[..]);
             frame.each_block(|block| builder.push_saved(block, &mut checksums))?;
             if let Some([_, ..]) = checksums {
-                return Err(frame.wrong("there are more checksums than versions"));
+                return Err(frame.wrong("there are more checksums than key versions"));
             }
         }
         Ok(self.frames > before)
@@ -149,7 +149,7 @@ impl<'a, 'b> Input<'a, 'b> {
     pub(super) fn expect_end(&mut self, records: usize) -> Result<(), RestoreError> {
         let (frames, frame) = (self.frames, self.next_frame()?);
         if frame.kind != FrameKind::End as u8 {
-            return Err(frame.wrong("its frames are out of order"));
+            return Err(frame.wrong("frames are out of order"));
         }
         let end: EndMessage = frame.message()?;
         match (end.frames, end.records) == (frames, records as u64) {
@@ -210,7 +210,7 @@ impl<'a, 'b> Input<'a, 'b> {
             Err(error) => Err(error),
             Ok(_) => Err(RestoreError::Inconsistent {
                 offset,
-                what: "there are bytes after its end",
+                what: "unexpected data after the end of the snapshot",
             }),
         }
     }

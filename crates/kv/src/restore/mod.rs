@@ -74,7 +74,9 @@ impl Keyspace {
             newer = with_changes(newer, &mut input)?;
             head = input.head()?;
             if head.revision != since || head.format < FORMAT_OF_INDEX {
-                return Err(input.wrong("its changes do not begin where the snapshot before them ends"));
+                return Err(input.wrong(
+                    "the incremental snapshot does not start at the revision of the preceding snapshot",
+                ));
             }
             while input.next_of_state(head)?.is_some() {}
         }
@@ -144,7 +146,7 @@ impl Building {
                 frame.each_block(|block| self.add_record(block))
             }
             kind if self.head.format >= FORMAT => self.add_auth(kind, &frame),
-            _ => Err(frame.wrong("the kind of a frame is unknown")),
+            _ => Err(frame.wrong("unknown frame type")),
         }
     }
 
@@ -157,7 +159,8 @@ impl Building {
             }
             // A renewal would take this epoch again, and a late expiry of the first one could end the lease.
             if lease.epoch > self.head.last_lease_epoch.0 {
-                return Err(frame.wrong("the epoch of a lease is above the last one"));
+                return Err(frame
+                    .wrong("a lease epoch is greater than the last epoch recorded in the snapshot header"));
             }
             self.saved_leases.push(lease.into());
         }
@@ -175,7 +178,7 @@ impl Building {
 
     fn add_alarm(&mut self, frame: &Frame) -> Result<(), RestoreError> {
         let alarm: AlarmMessage = frame.message()?;
-        let kind = alarm_from_wire(alarm.kind).map_err(|_| frame.wrong("an alarm's kind is unknown"))?;
+        let kind = alarm_from_wire(alarm.kind).map_err(|_| frame.wrong("unknown alarm type"))?;
         let member = MemberId(alarm.member);
         if let Some(resource) = resource_from_wire(alarm.resource) {
             self.shortages.insert(member, resource);
@@ -192,7 +195,7 @@ impl Building {
             }
             kind if kind == FrameKind::User as u8 => self.auth.add_user(frame.message()?),
             kind if kind == FrameKind::Role as u8 => self.auth.add_role(frame.message()?),
-            _ => Err("the kind of a frame is unknown"),
+            _ => Err("unknown frame type"),
         };
         added.map_err(|what| frame.wrong(what))
     }
@@ -209,10 +212,10 @@ impl Building {
             .last()
             .is_some_and(|last| last.order() >= record.order())
         {
-            return Err("versions are out of order");
+            return Err("key versions are out of order");
         }
         if record.revision() > self.head.revision || record.revision() <= Revision::FIRST {
-            return Err("a version has an impossible revision");
+            return Err("a key version has an out-of-range revision");
         }
         self.index.insert(record.key(), Entry::of(&record));
         self.records.push(record);
@@ -256,7 +259,7 @@ impl Building {
         let mut size = StoreSize::default();
         let mut builder = Builder::new(newer, |key, entry, next| -> Result<bool, Flaw> {
             if entry.revision() > revision || entry.revision() <= Revision::FIRST {
-                return Err("a version has an impossible revision");
+                return Err("a key version has an out-of-range revision");
             }
             // The snapshots before one of changes still have the versions that were removed after them.
             if self.head.since.is_some() && entry.is_superseded(next, compacted) && log.lacks(entry.position)
@@ -271,7 +274,7 @@ impl Building {
             {
                 self.leases
                     .get(lease)
-                    .ok_or("a key has a lease that does not exist")?;
+                    .ok_or("a key is attached to a lease that does not exist")?;
                 self.leases.reattach(key, None, entry.lease);
             }
             Ok(true)
@@ -285,7 +288,7 @@ impl Building {
 
     fn finish(mut self, store: Store, end: &Input<'_, '_>) -> Result<Keyspace, RestoreError> {
         if self.fill(&store.log, end)? != store.size().versions {
-            return Err(end.wrong("its index and its segments have different numbers of records"));
+            return Err(end.wrong("the key index and the segment files contain different numbers of records"));
         }
         // An index is written as it is, with compacted versions that were not removed yet.
         let mut sweep = Sweep::done_to(match self.is_whole() {
@@ -314,7 +317,7 @@ impl Building {
         let count = before + self.records.len();
         self.records.sort_by_cached_key(Record::position);
         if !self.records.is_sorted_by(|a, b| a.position() < b.position()) {
-            return Err(end.wrong("two versions have the same place in history"));
+            return Err(end.wrong("two key versions have the same revision and sub-revision"));
         }
         self.records
             .drain(..)

@@ -21,7 +21,7 @@ const WINDOW: i64 = 1000;
 /// A part of history that watchers need. Read it with [`crate::Keyspace::history`] and pass the result to
 /// [`WatchHub::catch_up`].
 #[derive(Debug)]
-#[must_use = "its watchers wait for it"]
+#[must_use = "watchers cannot catch up until this request is served"]
 pub struct CatchUp {
     watchers: Vec<WatcherKey>,
     keys: KeyRanges,

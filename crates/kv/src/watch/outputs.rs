@@ -55,7 +55,7 @@ impl SharedEvent {
 
 /// Everything that a stream has to send. See [`super::WatchHub::take`].
 #[derive(Default)]
-#[must_use = "the stream has handed them over"]
+#[must_use = "these outputs were removed from the stream and must be sent"]
 pub struct WatchOutputs {
     pub(super) outputs: Vec<WatchOutput>,
     /// The events in `outputs` that lack a previous value.

@@ -193,7 +193,7 @@ impl TryFrom<AuthMessage> for AuthCommand {
     type Error = DecodeError;
 
     fn try_from(message: AuthMessage) -> Result<Self, DecodeError> {
-        Ok(match message.body.ok_or(DecodeError::Field("change of users"))? {
+        Ok(match message.body.ok_or(DecodeError::Field("auth operation"))? {
             AuthBody::Enable(NothingMessage {}) => Self::Enable,
             AuthBody::Disable(NothingMessage {}) => Self::Disable,
             AuthBody::Login(login) => Self::Login(login.try_into()?),

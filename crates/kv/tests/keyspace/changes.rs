@@ -70,7 +70,10 @@ fn changes_are_refused_without_the_very_snapshot_before_them() {
         Err(RestoreError::CutOff { .. })
     ));
     let refusal = files.restore([changes, older].concat()).unwrap_err();
-    assert!(refusal.to_string().contains("do not begin where"), "{refusal}");
+    assert!(
+        refusal.to_string().contains("does not start at the revision"),
+        "{refusal}"
+    );
 }
 
 #[test]

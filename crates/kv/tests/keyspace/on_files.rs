@@ -33,7 +33,7 @@ fn watch(revision: Revision, prev_kv: bool) -> (WatchHub, StreamId) {
 fn a_damaged_value_is_named_and_never_served() {
     let keyspace = damaged();
     let refusal = keyspace.range(&Range::new(single("a"))).unwrap_err();
-    assert!(refusal.to_string().contains(".segment is damaged"), "{refusal}");
+    assert!(refusal.to_string().contains(".segment is corrupt"), "{refusal}");
     assert_eq!(keyspace.hash_kv(None), Err(refusal));
     assert_eq!(get(&keyspace, "b").unwrap().value, "2");
     let keys_only = Range {
@@ -349,7 +349,7 @@ fn history_ends_before_damage_and_a_backup_skips_it_only_if_told() {
 fn an_index_without_its_segments_is_refused() {
     let chunks = index_snapshot(&mut damaged());
     for refused in [Files::new().restore(chunks.clone()), restore(chunks)] {
-        assert!(refused.unwrap_err().to_string().contains("its segments"));
+        assert!(refused.unwrap_err().to_string().contains("the segment files"));
     }
 }
 
