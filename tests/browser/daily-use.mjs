@@ -80,7 +80,7 @@ await check("undoing a transaction, and undoing that undo, leaves all other keys
   assert.equal(await page.textContent(".plan h2"), "2 to restore, 0 to revert, 0 to delete");
   await see(`--prefix='' --changed-in ${revision} --to ${revision - 1}`, ".command");
   await screenshot(page, "daily-use-transaction");
-  await button("Write 2 changes").click();
+  await button("Apply 2 changes").click();
   const takeBack = await page.getAttribute(".notice a", "href");
   assert.deepEqual(await values("users/7", "index/ann", "orders/1", "orders/2"), ["old", "old", "later", null]);
   await cluster.put("orders/3", "later");
@@ -91,7 +91,7 @@ await check("undoing a transaction, and undoing that undo, leaves all other keys
 await check("undoing the deletion of a folder keeps the keys that were created in it since", async () => {
   await putAll(numbered("jobs/", 8));
   await open("keys?prefix=jobs/");
-  await button("Delete folder").click();
+  await button("Delete prefix").click();
   await page.click("dialog .danger");
   const undo = await page.getAttribute(".notice a", "href");
   await cluster.put("jobs/new", "later");
@@ -108,7 +108,7 @@ await check("old deletions and old changes under a prefix are found, and new one
   await see("orders/1", ".feed");
   assert.equal(await link("index/ann").count(), 1);
   await open("watch?prefix=config/");
-  await link("Look further back").click();
+  await link("Search older revisions").click();
   await see("config/db", ".feed");
 });
 
@@ -122,7 +122,7 @@ await check("pages of deletions neither skip nor repeat a revision, and end at t
   await see("Older changes");
   const firstPage = await listed();
   await link("Older changes").click();
-  await see("was compacted", ".feed");
+  await see("has been compacted", ".feed");
   assert.deepEqual([...firstPage, ...(await listed())], keys.toReversed());
 });
 
@@ -154,7 +154,7 @@ await check("the focus returns to Edit after editing, and moves to the heading w
   await see("version 2", ".current");
   await button("Delete").press("Enter");
   await page.press("dialog .danger", "Enter");
-  await see("This key does not exist now.");
+  await see("This key does not exist at the current revision.");
   await hasFocus(page.locator("h1"));
 });
 
@@ -184,7 +184,7 @@ await check("a continuous backup that cannot be written is not shown as current"
   writeFileSync(backup, "not a directory");
   await cluster.put("config/db", "not backed up");
   await open("health");
-  await see("the continuous backup has a problem", LAST_BACKUP);
+  await see("continuous backup is unhealthy", LAST_BACKUP);
   await see("unknown", LAST_BACKUP);
   assert.match(await quorate("ctl", "top"), /Last backup: unknown\.\nThe continuous backup has a problem: /);
   await assertContrast("degraded");

@@ -59,7 +59,7 @@ for (let batch = 0; batch < 20; batch += 1) {
 
 await check("the client port shows health in words, every member's disk, and plots", async () => {
   await page.goto(cluster.members[0].url);
-  await see("Writes are safe, and go on if 1 member fails.");
+  await see("It can tolerate 1 member failure.");
   await page.locator(".members td", { hasText: / ms$/ }).nth(2).waitFor();
   assert.equal(await page.locator("canvas").count(), 9);
 });
@@ -110,7 +110,7 @@ await check("a key is edited, deleted and undone, and its history shows it", asy
   await see("deleted", ".history");
   await has("config/db", null);
   await press("Undo…", ".history");
-  await press("Write 1 change");
+  await press("Apply 1 change");
   await has("config/db", edited);
   await see("changed", ".history");
   await look("key");
@@ -122,25 +122,25 @@ await check("an edit keeps its text, and does not overwrite another client's", a
   await cluster.put("config/db", "theirs");
   await see("theirs", ".history");
   await press("Save");
-  await see("Somebody changed this key");
+  await see("Another client modified this key");
   assert.equal(await page.inputValue("textarea"), "mine");
   await has("config/db", "theirs");
 });
 
 await check("a deleted folder comes back in one transaction, but not over a newer write", async () => {
   await open("keys?prefix=jobs/");
-  await press("Delete folder");
+  await press("Delete prefix");
   await see("2,000 keys");
   await answer();
   await press("Undo…", ".notice");
   await see("2,000 to restore");
   const revision = await cluster.put("jobs/2999", "newer");
-  await press("Write 2,000 changes");
+  await press("Apply 2,000 changes");
   await see("nothing was written");
   await has("jobs/1000", null);
   await press("Preview");
   await see("1,999 to restore, 1 to revert");
-  await press("Write 2,000 changes");
+  await press("Apply 2,000 changes");
   await has("jobs/2999", "queued");
   const { header, count } = await cluster.call("kv/range", {
     key: base64("jobs/"),
@@ -165,7 +165,7 @@ await check("a lease shows its keys; after its end they come back only on reques
   await page.click("[name=detach]");
   await see("1 to restore, 1 to revert");
   await look("undo");
-  await press("Write 2 changes");
+  await press("Apply 2 changes");
   await see("lock", ".entries");
 });
 
@@ -205,7 +205,7 @@ await check("an undo takes a time, and says why it cannot go back", async () => 
   for (const [to, reason] of [
     ["2", "was compacted"],
     ["9999", "does not exist yet"],
-    ["soon", "Give a revision from"],
+    ["soon", "Enter a revision number"],
   ]) {
     await open(`undo?to=${to}`);
     await see(reason, ".problem");
@@ -218,7 +218,7 @@ await check("without the flag the page is read-only; an alarm comes with command
   await see("Read-only");
   await see("theirs", ".current");
   assert.equal(await page.getByRole("button", { name: /Edit|Delete/ }).count(), 0);
-  await press("An alarm stops writes");
+  await press("An active alarm is blocking writes");
   await page.getByText(/quorate ctl.* (du|compaction)/).first().waitFor();
   await look("alarm");
 }).finally(() => cluster.call("maintenance/alarm", { action: "DEACTIVATE", alarm: "NOSPACE" }));
@@ -235,7 +235,7 @@ await check("users and roles are made in the page; a login has their rights", as
   await logIn("root", "secret");
   await press("Add role");
   await answer({ name: "readers" });
-  await press("Grant keys", ".item:has-text('readers')");
+  await press("Grant permission", ".item:has-text('readers')");
   await answer({ key: "config/" });
   await press("Add user");
   await answer({ name: "app", password: "secret" });
@@ -247,7 +247,7 @@ await check("users and roles are made in the page; a login has their rights", as
   await press("Log out");
   await logIn("app", "secret");
   await press("Watch");
-  await see("Your roles do not allow this view");
+  await see("You do not have permission to view this page");
   await press("config/*");
   await press("db", ".entries");
   await press("Edit");
@@ -270,19 +270,19 @@ await check("a watch goes on when the leader that served the page is killed", as
   await look("watch");
   await press("Health");
   await see(`${leader.name} is down`);
-  await see("one more failure stops them");
+  await see("One more member failure would cause quorum loss");
   await see(`${(await eventually(() => cluster.leader())).name} leads in term`, ".events");
   await look("degraded");
 });
 
 await check("without a majority the page says so, shows keys, and recovers", async () => {
   cluster.kill(await eventually(() => cluster.leader()));
-  await see("there is no majority");
+  await see("The cluster has lost quorum and cannot accept writes");
   await press("Keys");
   await see("config/", ".entries");
   await press("Health");
   cluster.startAll();
-  await see("3 of 3 voters in step");
+  await see("Available voting members: 3 of 3");
 });
 
 await check("the page threw no exception and broke no rule of its policy", () => assert.deepEqual(page.errors, []));

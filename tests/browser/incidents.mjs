@@ -73,7 +73,7 @@ for (const [kind, size] of Object.entries({ pods: 9000, secrets: 4000, configmap
 
 await check("a quiet cluster is well, and shows the age of its last backup", async () => {
   await open("health");
-  await see("All is well");
+  await see("The cluster is healthy");
   await see("none", ".figure:has-text('Last backup')");
   await ctl("snapshot", "save", join(cluster.directory, "backup.db"));
   await see(/\d+ s ago/, ".figure:has-text('Last backup')");
@@ -95,7 +95,7 @@ await check("a client that floods another member is named, with its prefix", () 
     await look("flood");
     const busiest = new RegExp(`WRITES/S.*CALLER.*\\n.* n2 +${address} +${MARKUP}/`);
     await eventually(async () => assert.match(await ctl("top"), busiest));
-    await press("Show the clients");
+    await press("View client activity");
     await see(address, "[aria-label='Busiest writers']");
     await see(MARKUP, "[aria-label='Busiest prefixes']");
     await look("clients");
@@ -112,7 +112,7 @@ await check("a watcher that has stalled is named, with its keys", () =>
     await see(`A watcher of /registry/pods/* on n3 has stalled: ${address}`, ".verdict");
     await look("watcher");
     stream.resume();
-    await see("all keep up", ".figures");
+    await see("none lagging", ".figures");
   }));
 
 await check("the prefix that fills the quota is named once, with its history, and can be opened", async () => {
@@ -121,13 +121,13 @@ await check("the prefix that fills the quota is named once, with its history, an
     for (let n = 0; n < 100; n += 1) await cluster.put(`/registry/events/shop/e${n % 10}`, "x".repeat(200_000));
   };
   await assert.rejects(fill, /space exceeded/);
-  await see("An alarm stops writes");
+  await see("An active alarm is blocking writes");
   await see(/^\/registry\/events\/shop\/ takes \d\d % of all keys and history: 2.0 MB live in 10 keys, and [\d.]+ MB of history/, ".verdict");
-  await see(/\d\d % of the space is history/, ".verdict");
+  await see(/\d\d% of the database is revision history/, ".verdict");
   assert.equal(await page.locator(".verdict .finding", { hasText: /NOSPACE|storage limit/ }).count(), 1);
   await look("quota");
   await seeEvent("has the alarm NOSPACE");
-  await press("Show what takes the space");
+  await press("View space usage");
   await see("shop/", ".treemap");
   await press("registry/", ".crumbs");
   await see(MARKUP, ".prefixes");
@@ -144,7 +144,7 @@ await check("the prefix that fills the quota is named once, with its history, an
   assert.ok(total.historyBytes > 2e6);
   await ctl("compaction", String(revision));
   await press("Health");
-  await see("All is well");
+  await see("The cluster is healthy");
 });
 
 await check("a frozen member is named, and the others still report", async () => {
@@ -159,7 +159,7 @@ await check("a frozen member is named, and the others still report", async () =>
   } finally {
     process.kill(n3.pid, "SIGCONT");
   }
-  await see("3 of 3 voters in step");
+  await see("Available voting members: 3 of 3");
 });
 
 // strace delays the syncs of a running process. Some systems allow that only to root.
@@ -183,11 +183,11 @@ if (isAttached) {
 
 await check("events and plots stay when all members are killed, and come back with them", async () => {
   cluster.members.forEach((member) => cluster.kill(member));
-  await see("No member answers");
+  await see("The dashboard cannot reach any member");
   assert.equal(await page.locator(".plots canvas").count(), 9);
   await page.locator(".events li").first().waitFor();
   cluster.startAll();
-  await see("3 of 3 voters in step");
+  await see("Available voting members: 3 of 3");
   await page.reload();
   for (const text of ["n2 ended without a clean stop", "has the alarm NOSPACE", "One client causes"]) await seeEvent(text);
   await see(/ ago/, ".figure:has-text('Last backup')");

@@ -164,14 +164,14 @@ spec:
 await check("the data of a Secret are hidden until they are asked for", async () => {
   await open("watch?prefix=/registry/");
   await see("(Secret)", ".feed");
-  await page.getByText("Searching the history").waitFor({ state: "detached" });
+  await page.getByText("Searching the revision history").waitFor({ state: "detached" });
   assert.equal(await showsSecret(), false);
   await open("key?name=/registry/secrets/shop/db");
   await see("password: (hidden, new)", ".history");
   assert.equal(await showsSecret(), false);
-  await see("Show and edit");
+  await see("Reveal and edit");
   await look("secret");
-  await press("Show the secret data");
+  await press("Show Secret data");
   await see(btoa(PASSWORD), ".current");
 });
 
@@ -190,7 +190,7 @@ await check("a namespace comes back without what is unticked", async () => {
     ctl(["del", "--prefix", `/registry/${kind}/`]);
   }
   await open("undo?prefix=/registry/");
-  await page.getByText("Bring back a whole namespace").click();
+  await page.getByText("Restore an entire namespace").click();
   await see("Undo changes to a namespace");
   await page.fill("[name=keys]", "shop");
   await press("Preview");
@@ -201,7 +201,7 @@ await check("a namespace comes back without what is unticked", async () => {
   assert.equal(await showsSecret(), false);
   await page.getByLabel("restore shop/staff").uncheck();
   await page.locator(".changes > label", { hasText: MARKUP }).click();
-  await page.getByLabel("Bring back deleted keys only").check();
+  await page.getByLabel("Restore deleted keys only").check();
   await see("--deleted-only", ".plan");
   const previewed = page.waitForResponse(/undo\/preview/);
   await press("Preview");
@@ -211,8 +211,8 @@ await check("a namespace comes back without what is unticked", async () => {
   assert.equal(await page.locator("main img").count(), 0);
   const command = await copiedCommand();
   assert.match(run("bash", ["-c", `${command} --dry-run`], { cwd: "/" }), /3 to restore/);
-  await press("Write 3 changes");
-  await see("Brought 3 keys back");
+  await press("Apply 3 changes");
+  await see("Reverted 3 keys to revision");
   assert.deepEqual(["namespaces/shop", "secrets/shop/db", "rolebindings/shop/staff"].map(exists), [true, true, false]);
 });
 
@@ -221,7 +221,7 @@ await check("only deleted keys come back if asked, and a copied command has no p
   const env = { ETCDCTL_USER: `root:${PASSWORD}`, ETCDCTL_CERT: "member.crt" };
   await open("undo?pattern=/registry/*s/shop/&to=7", await serve(["--key=member.key", "--read-only"], env));
   await see("2 to restore, 1 to revert");
-  await page.getByLabel("Bring back deleted keys only").check();
+  await page.getByLabel("Restore deleted keys only").check();
   await see("2 to restore, 0 to revert");
   await see("read-only", ".plan");
   const command = await copiedCommand();
@@ -240,7 +240,7 @@ await check("a namespace that came back in part gets a new preview", async () =>
   await open("undo?namespace=mall");
   await see("2 to restore");
   store("configmaps/mall/prices", ["v1", "ConfigMap"], field(2, "newer"));
-  await press("Write 2 changes");
+  await press("Apply 2 changes");
   await see("0 to restore, 1 to revert");
 });
 

@@ -21,7 +21,7 @@ export function Access({ status }) {
     ${
       !status.needsLogin &&
       html`<div class="note">
-      <p><b>Authentication is off.</b> Every client may read and write every key. To turn it on:</p>
+      <p><b>Authentication is disabled.</b> Any client can read and write all keys. To enable authentication, run:</p>
       <${Command} text=${["user add root", "user grant-role root root", "auth enable"].map((words) => `quorate ctl ${words}`)} />
     </div>`
     }
@@ -44,8 +44,11 @@ export function OwnPermissions() {
   const user = useLoad(() => auth("user/get", { name: session.login?.name }), []);
   return html`<section class="card flush">
     <p class="item">
-      Your roles do not allow this view.${" "}
-      ${user.data && (user.data.roles ? "They allow these keys:" : "You have no role; root can grant one.")}
+      You do not have permission to view this page.${" "}
+      ${user.data &&
+        (user.data.roles
+          ? "Your roles grant the following permissions:"
+          : "You have no roles. Ask a user with the root role to grant you a role.")}
     </p>
     <${Pending} of=${user} />
     ${user.data?.roles?.map((role) => html`<${Role} role=${role} />`)}
@@ -65,7 +68,7 @@ function List({ title, names, row, children }) {
     </div>
     <section class="card flush" aria-label=${title}>
       ${found.slice(0, shown).map(row)}
-      ${found.length === 0 && html`<p class="empty">There are no ${title.toLowerCase()}.</p>`}
+      ${found.length === 0 && html`<p class="empty">No ${title.toLowerCase()} found.</p>`}
     </section>
     ${found.length > shown && html`<button onClick=${() => setShown(shown + PAGE)}>Show more</button>`}`;
 }
@@ -80,7 +83,7 @@ function User({ name, lists, edit }) {
       ${held.map(
         (role) => html`<span class="chip" key=${role}>
         ${role}${edit &&
-          html`<${Ask} label="×" title="Revoke ${role} from ${name}" verb="Revoke" danger
+          html`<${Ask} label="×" title="Revoke role ${role} from user ${name}" verb="Revoke" danger
             action=${() => edit("user/revoke", { name, role })} />`}
       </span>`,
       )}
@@ -88,7 +91,7 @@ function User({ name, lists, edit }) {
     ${
       edit &&
       html`<div class="row">
-      <${Ask} label="Grant role" title="Grant a role to ${name}"
+      <${Ask} label="Grant role" title="Grant a role to user ${name}"
         action=${({ role }) => edit("user/grant", { user: name, role })}>
         <label>
           Role<select name="role" required>${others.map((role) => html`<option value=${role}>
@@ -96,9 +99,9 @@ function User({ name, lists, edit }) {
           </option>`)}</select>
         </label>
       <//>
-      <${Ask} label="Password" title="Change the password of ${name}" verb="Change"
+      <${Ask} label="Change password" title="Change password for user ${name}" verb="Change"
         action=${({ password }) => edit("user/changepw", { name, password })}><${Password} /><//>
-      <${Ask} label="Delete" title="Delete the user ${name}" danger action=${() => edit("user/delete", { name })}>
+      <${Ask} label="Delete" title="Delete user ${name}" danger action=${() => edit("user/delete", { name })}>
         <p>This cannot be undone.</p><//>
     </div>`
     }
@@ -118,28 +121,29 @@ function Role({ role, lists, edit }) {
   }) => html`<span class="chip" key="${key} ${range_end}">
     ${RIGHTS[permType]} <${RangeLink} from=${atob(key)} end=${atob(range_end)} />
     ${edit &&
-      html`<${Ask} label="×" title="Revoke ${printable(atob(key))} from ${role}" verb="Revoke" danger
+      html`<${Ask} label="×" title="Revoke permission on ${printable(atob(key))} from role ${role}" verb="Revoke" danger
         action=${() => edit("role/revoke", { role, key, range_end })} />`}
   </span>`;
   return html`<div class="item row">
     <div class="row grow">
       <b>${role}</b><${Problem} error=${error} />
-      ${role === "root" ? html`<span class="chip">everything</span>` : data?.perm?.map(permission)}
+      ${role === "root" ? html`<span class="chip">all permissions</span>` : data?.perm?.map(permission)}
     </div>
     ${
       edit &&
       html`<div class="row">
-      <${Ask} label="Grant keys" title="Grant keys to ${role}" action=${grant}>
+      <${Ask} label="Grant permission" title="Grant a permission to role ${role}" action=${grant}>
         <${Field} label="Key" name="key" />
-        <label class="row"><input type="checkbox" name="isPrefix" defaultChecked />And all that begin with it</label>
+        <label class="row"><input type="checkbox" name="isPrefix" defaultChecked />Include all keys with this prefix</label>
         <label>
-          Right<select name="permType">${Object.entries(RIGHTS).map(([value, text]) => html`<option value=${value}>
+          Permission
+          <select name="permType">${Object.entries(RIGHTS).map(([value, text]) => html`<option value=${value}>
             ${text}
           </option>`)}</select>
         </label>
       <//>
-      <${Ask} label="Delete" title="Delete the role ${role}" danger action=${() => edit("role/delete", { role })}>
-        <p>Its users lose its permissions. This cannot be undone.</p><//>
+      <${Ask} label="Delete" title="Delete role ${role}" danger action=${() => edit("role/delete", { role })}>
+        <p>Users with this role will lose the permissions that it grants. This cannot be undone.</p><//>
     </div>`
     }
   </div>`;

@@ -64,7 +64,7 @@ export async function timesOf(revisions) {
 export async function transact(txn, conflict) {
   const answer = await call("v3/kv/txn", txn).catch((error) => {
     if (error.code === CODE.unavailable)
-      error.message += " The change may have been written: look before you repeat it.";
+      error.message += " The change may have been applied. Check the affected keys before you retry.";
     throw error;
   });
   if (!answer.succeeded) throw new Error(conflict);
@@ -119,7 +119,7 @@ async function follow(request, position, signal, { onEvents, onState, onCaughtUp
     if (!result) return;
     if (result.canceled) {
       const compacted = Number(result.compact_revision ?? 0);
-      const reason = compacted ? `The history before revision ${compacted} was compacted.` : result.cancel_reason;
+      const reason = compacted ? `History before revision ${compacted} has been compacted.` : result.cancel_reason;
       throw Object.assign(failure({ message: reason ?? "The watch was canceled." }), { isFinal: true, compacted });
     }
     onState(WATCH_STATE.live);
@@ -161,11 +161,13 @@ async function post(
     body: [body].flat().map((message) => JSON.stringify(message)).join("\n"),
     signal,
   }).catch(() => {
-    const message = session.local ? "No answer has come through quorate dashboard" : `The member at ${origin} does not answer`;
+    const message = session.local
+      ? "No response from the quorate dashboard process"
+      : `No response from the member at ${origin}`;
     throw failure({ code: CODE.unavailable, message });
   });
   if (response.ok) return response;
-  const answer = await response.json().catch(() => ({ message: `The server answered with status ${response.status}` }));
+  const answer = await response.json().catch(() => ({ message: `The server returned HTTP status ${response.status}` }));
   throw failure(answer.message ? answer : answer.error);
 }
 

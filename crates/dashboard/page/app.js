@@ -41,8 +41,8 @@ const VIEWS = new Map(
 );
 const whyReadOnly = () =>
   session.local
-    ? "quorate dashboard was started with --read-only."
-    : "To edit here, turn authentication on, or start the member with --dashboard-edits.";
+    ? "Editing is disabled because the quorate dashboard command was started with --read-only."
+    : "Editing is disabled. To allow edits, enable authentication or start the member with --dashboard-edits.";
 
 let notice = null;
 
@@ -56,8 +56,8 @@ function App() {
     ${needsLogin && html`<${Login} />`}
     <main class="stack" hidden=${needsLogin}>
       ${status && error && html`<p class="problem" role="alert">
-        No member answers this page (${error.message}). It keeps trying. Members that it has no address for may still
-        serve: give <code>quorate dashboard</code> more of them in <code>--endpoints</code>.
+        The dashboard cannot reach any member and is retrying. Last error: ${error.message} The cluster may still be
+        available at other endpoints. To try them, run <code>quorate dashboard</code> with <code>--endpoints</code>.
       </p>`}
       ${view !== "health" && health?.level === "bad" && html`<a class="problem" href=${link("health")}>
         ${health.headline} ${health.detail}
@@ -86,7 +86,7 @@ function Header({ tab, status, level }) {
       status &&
       html`<nav onClick=${() => show(null)}>${Object.entries(TABS).map(item)}</nav>
       <div class="row">
-        <span class="dot ${level}" title="The member that this page reads from">
+        <span class="dot ${level}" title="The dashboard is connected to this member">
           ${status.members.find(({ id }) => id === status.id)?.name}
         </span>
         ${!status.mayEdit && html`<button class="badge" onClick=${() => show({ text: whyReadOnly() })}>Read-only</button>`}
@@ -100,11 +100,13 @@ function Header({ tab, status, level }) {
 const Login =
   () => html`<${Form} class="card stack login" action=${({ name, password }) => logIn(name, password).then(refresh)}>
   <h1>Log in</h1>
-  <p class="muted">${session.login ? "Your login has ended." : "This cluster has authentication on."}</p>
-  <${Field} label="User" name="name" autocomplete="username" defaultValue=${session.login?.name} required autofocus />
+  <p class="muted">
+    ${session.login ? "Your session has expired. Log in again." : "This cluster requires authentication."}
+  </p>
+  <${Field} label="Username" name="name" autocomplete="username" defaultValue=${session.login?.name} required autofocus />
   <${Field} label="Password" name="password" type="password" autocomplete="current-password" required />
   ${!isSecureContext && html`<p class="note">
-    This connection has no TLS: others on the network can read the password.
+    This connection does not use TLS. Your password will be sent over the network unencrypted.
   </p>`}
   <button class="primary">Log in</button>
 <//>`;

@@ -42,7 +42,7 @@ export const toHex = (bytes) => Array.from(bytes, hex).join(" ");
 export function fromHex(text) {
   const digits = text.replace(/\s/g, "");
   if (digits.length % 2 || /[^0-9a-f]/i.test(digits))
-    throw new Error("Write each byte as two hexadecimal digits, such as 00 ff.");
+    throw new Error("Invalid hexadecimal value. Enter two digits per byte, for example 00 ff.");
   return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16)));
 }
 

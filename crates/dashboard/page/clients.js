@@ -1,6 +1,6 @@
 // Who calls the members: the busiest callers and prefixes, watchers that lag, and slow and failed requests.
 
-import { clock, count, duration, millis, number, size } from "./format.js";
+import { clock, count, duration, memberList, millis, number, size } from "./format.js";
 import { TOP, topOf, useFeed } from "./reports.js";
 import { Choice, html, link, useState } from "./ui.js";
 
@@ -12,14 +12,14 @@ const CALL_BYTES = 16384;
 export function Clients({ status }) {
   const [span, setSpan] = useState("10 s");
   const feed = useFeed(SPANS[span], status.members);
-  if (feed.denied) return html`<p class="card empty">Only users with the role root see who calls the cluster.</p>`;
+  if (feed.denied) return html`<p class="card empty">Viewing client activity requires the root role.</p>`;
   const tops = feed.current;
   if (tops.length + feed.missing.length === 0) return html`<p class="empty">Loading…</p>`;
   const callers = (calls, bytes) =>
     rates(tops, "callers", calls, bytes).map((row) => ({
       ...row,
       title: html`<b>${callerName(row.caller)}</b>`,
-      note: html`on ${row.member.name}${row.prefix && html`, mostly under <span class="mono">${row.prefix}</span>`}`,
+      note: html`on member "${row.member.name}"${row.prefix && html`, top prefix <span class="mono">${row.prefix}</span>`}`,
     }));
   const others = callers(["others"], []).filter((row) => row.calls >= 1);
   return html`<div class="row">
@@ -28,18 +28,18 @@ export function Clients({ status }) {
     </div>
     <${Missing} names=${feed.missing} />
     <div class="panels">
-      <${Ranking} title="Busiest writers" none="Nobody writes." rows=${callers(["writes"], ["writeBytes"])} />
-      <${Ranking} title="Busiest readers" none="Nobody reads." rows=${callers(["reads"], ["readBytes"])} />
-      <${Ranking} title="Busiest prefixes" none="No key is used." rows=${prefixes(tops)} />
+      <${Ranking} title="Busiest writers" none="No recent writes." rows=${callers(["writes"], ["writeBytes"])} />
+      <${Ranking} title="Busiest readers" none="No recent reads." rows=${callers(["reads"], ["readBytes"])} />
+      <${Ranking} title="Busiest prefixes" none="No keys were accessed recently." rows=${prefixes(tops)} />
       <${Watchers} tops=${tops} />
-      ${others.length > 0 && html`<${Ranking} title="Other calls: leases, locks, logins, status" rows=${others} />`}
+      ${others.length > 0 && html`<${Ranking} title="Other requests (lease, lock, auth, status)" rows=${others} />`}
     </div>
-    <${Requests} title="Slow requests" none="No request was slow." rows=${rowsOf(feed.reports, "slow")} />
-    <${Requests} title="Failed requests" none="No request has failed." rows=${rowsOf(feed.reports, "failed")} />`;
+    <${Requests} title="Slow requests" none="No slow requests." rows=${rowsOf(feed.reports, "slow")} />
+    <${Requests} title="Failed requests" none="No failed requests." rows=${rowsOf(feed.reports, "failed")} />`;
 }
 
 export const Missing = ({ names }) =>
-  names.length > 0 && html`<p class="note">There is no current report from ${names.join(", ")}.</p>`;
+  names.length > 0 && html`<p class="note">Current usage statistics are unavailable for ${memberList(names)}.</p>`;
 
 export function callerName({ address, port, user, certificate }) {
   const place = port ? `${address.includes(":") ? `[${address}]` : address}:${port}` : address;
@@ -100,16 +100,18 @@ function Watchers({ tops }) {
   const item = (row) => html`<div class="item pair">
     <div>
       <b>${callerName(row.caller)}</b>
-      <div class="muted">on ${row.member.name}, watches <span class="mono">${row.keys ?? "nothing any more"}</span></div>
+      <div class="muted">
+        on member "${row.member.name}", watching <span class="mono">${row.keys ?? "no keys"}</span>
+      </div>
     </div>
     <div>
       <b>${count(row.revisionsBehind, "revision")} behind</b>
-      <div class="muted">${row.stalledSeconds > 1 ? `stalled for ${duration(row.stalledSeconds)}` : "reads slowly"}</div>
+      <div class="muted">${row.stalledSeconds > 1 ? `stalled for ${duration(row.stalledSeconds)}` : "slow consumer"}</div>
     </div>
   </div>`;
   const items = rows.sort((a, b) => b.revisionsBehind - a.revisionsBehind).slice(0, SHOWN).map(item);
-  const aside = `of ${number(watcherCounts(tops).watchers)}`;
-  return html`<${Panel} title="Watchers that lag" aside=${aside} none="All watchers keep up." children=${items} />`;
+  const aside = `(${count(watcherCounts(tops).watchers, "watcher")} in total)`;
+  return html`<${Panel} title="Lagging watchers" aside=${aside} none="No watchers are lagging." children=${items} />`;
 }
 
 function Requests({ title, none, rows }) {
@@ -120,8 +122,8 @@ function Requests({ title, none, rows }) {
       <b>${row.method}</b> <span class="mono">${row.key}</span>
       ${row.error !== null && html`<div class="error">${row.error || row.code}</div>`}
       <div class="muted">
-        ${callerName(row.caller)} on ${row.member.name}
-        ${row.count > 1 && `; the last of ${number(row.count)} since ${clock(row.firstTime + row.skew)}`}
+        ${callerName(row.caller)} on member "${row.member.name}"
+        ${row.count > 1 && `; latest of ${number(row.count)} occurrences since ${clock(row.firstTime + row.skew)}`}
       </div>
     </div>
     <div>

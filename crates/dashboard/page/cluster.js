@@ -75,7 +75,8 @@ async function askAt(origin, isNew = false) {
     // From the browser, a member's address may lead to another server. That one must not get the token.
     const hello = await call("hello", {}, { ...options, token: null });
     const isMember = cluster.status?.members.some(({ id }) => id === hello.id);
-    if (origin !== location.origin && !isMember) throw new Error(`Another server answers at ${origin}.`);
+    if (origin !== location.origin && !isMember)
+      throw new Error(`The server at ${origin} is not a member of this cluster.`);
     if (hello.needsLogin && !session.login) throw new Error("user name is empty");
     if (hello.local && !session.local) {
       session.local = hello.local;
@@ -97,7 +98,7 @@ async function askElsewhere(needsLeader) {
     const answer = await attempt;
     if (answer.report.leader) return answer;
     leaderless ??= answer;
-    throw new Error("It knows no leader.");
+    throw new Error("The member has no leader.");
   });
   // An origin that hangs must not hold back the report that is at hand.
   const limit = needsLeader ? [sleep(POLL_MILLIS / 2)] : [];

@@ -70,7 +70,8 @@ export function Events({ reports }) {
     </ul>
     ${events.length > shown && html`<p><button onClick=${() => setShown(Infinity)}>Show all ${events.length}</button></p>`}
     ${reports.map(({ member, notSaved }) => notSaved && html`<p class="note">
-      A restart of ${member.name} would lose its newest events, because it cannot store them: ${notSaved}.
+      Member "${member.name}" cannot save its event history: ${notSaved}. Recent events will be lost if the member
+      restarts.
     </p>`)}
   </section>`;
 }

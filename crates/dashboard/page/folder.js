@@ -24,7 +24,7 @@ import {
 
 /** A search pauses after this many calls, so that it never reads a large keyspace unasked. */
 const SEARCH_CALLS = 10;
-const SCOPES = { names: "in names", values: "in names and values", start: "at the start of names" };
+const SCOPES = { names: "in keys", values: "in keys and values", start: "by key prefix" };
 
 export function Folder({ query, status }) {
   const { prefix = "", text = "", within = "names" } = query;
@@ -33,7 +33,7 @@ export function Folder({ query, status }) {
   const { entries, next } = page.data ?? {};
   const search = (fields) =>
     go("keys", { ...query, at: undefined, text: fromText(fields.text), within: fields.within });
-  const nothing = text ? (next ? "No match so far." : "No key matches.") : "There are no keys here.";
+  const nothing = text ? (next ? "No matching keys found yet." : "No matching keys.") : "No keys under this prefix.";
   return html`<div class="row">
       <${Breadcrumbs} path=${prefix} />
       <div class="row">
@@ -44,7 +44,7 @@ export function Folder({ query, status }) {
       </div>
     </div>
     <${Form} class="row" role="search" action=${search}>
-      <input class="grow" type="search" name="text" aria-label="Search" placeholder="Search this folder"
+      <input class="grow" type="search" name="text" aria-label="Search" placeholder="Search this prefix"
         defaultValue=${toText(text)} />
       <${Scope} initial=${within} />
       <button>Search</button>
@@ -59,10 +59,10 @@ export function Folder({ query, status }) {
     </section>`
     }
     <div class="row">
-      <span class="muted grow">${read > 0 && `Searched ${count(read, "key")}${next ? "; more remain" : ""}.`}</span>
+      <span class="muted grow">${read > 0 && `Searched ${count(read, "key")}${next ? " so far" : ""}.`}</span>
       ${query.at && html`<a class="button" href=${link("keys", { ...query, at: undefined })}>First page</a>`}
       ${next && html`<a class="button" href=${link("keys", { ...query, at: atob(next) })}>
-        ${text ? "Search on" : "Next page"}
+        ${text ? "Continue search" : "Next page"}
       </a>`}
     </div>`;
 }
@@ -89,7 +89,7 @@ async function load({ prefix = "", text = "", within, from = "", end, at = "" },
 
 function Scope({ initial }) {
   const [value, setValue] = useState(initial);
-  return html`<select name="within" aria-label="Place of the text" value=${value}
+  return html`<select name="within" aria-label="Search mode" value=${value}
     onChange=${(event) => setValue(event.target.value)}>
     ${Object.entries(SCOPES).map(([name, label]) => html`<option value=${name}>${label}</option>`)}
   </select>`;
@@ -116,7 +116,7 @@ function NewKey({ prefix }) {
     go("key", { name: key });
   }
   return html`<${Ask} label="New key" verb="Create" action=${create}>
-    <${Field} label=${prefix ? `Name in ${printable(prefix)}` : "Name"} name="name" required />
+    <${Field} label=${prefix ? `Key (relative to ${printable(prefix)})` : "Key"} name="name" required />
     <label>Value<textarea name="value" rows="8" spellcheck=${false}></textarea></label>
   <//>`;
 }
@@ -126,17 +126,20 @@ function DeleteFolder({ prefix }) {
   if (prefix.startsWith("/registry/")) return null;
   async function remove() {
     const revision = await transact({ success: [{ request_delete_range: prefixRange(prefix) }] });
-    notify(`Deleted ${printable(prefix)}.`, link("undo", { prefix, changedIn: revision, to: revision - 1 }));
+    notify(
+      `Deleted all keys under ${printable(prefix)}.`,
+      link("undo", { prefix, changedIn: revision, to: revision - 1 }),
+    );
     refresh();
   }
-  return html`<${Ask} label="Delete folder" title="Delete ${printable(prefix)}" danger action=${remove}>
+  return html`<${Ask} label="Delete prefix" title="Delete all keys under ${printable(prefix)}" danger action=${remove}>
     <${KeyCount} prefix=${prefix} /><//>`;
 }
 
 function KeyCount({ prefix }) {
   const { data } = useLoad(() => call("v3/kv/range", { ...prefixRange(prefix), count_only: true }), []);
   return html`<p>
-    This deletes <b>${data ? count(Number(data.count ?? 0), "key") : "all its keys"}</b>.${" "}
-    You can undo it until the history is compacted.
+    This deletes <b>${data ? count(Number(data.count ?? 0), "key") : "all keys under the prefix"}</b>.${" "}
+    You can undo the deletion until the revision history is compacted.
   </p>`;
 }

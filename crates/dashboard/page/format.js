@@ -6,6 +6,10 @@ export const millis = (value) => `${number(Number(value.toPrecision(2)))} ms`;
 export const leaseName = (id) => BigInt(id).toString(16);
 export const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
 
+/** Member names for use in a sentence, such as: members "a", "b". */
+export const memberList = (names) =>
+  `${names.length === 1 ? "member" : "members"} ${names.map((name) => `"${name}"`).join(", ")}`;
+
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
   return `${Number((bytes / 1000 ** power).toPrecision(3))} ${["B", "kB", "MB", "GB", "TB"][power]}`;

@@ -1,13 +1,13 @@
 // Puts the server's verdict into the page's words, and adds commands. It judges nothing, and uses no network.
 
 import { folderOf, fromText, shellWord } from "./bytes.js";
-import { count } from "./format.js";
+import { count, memberList } from "./format.js";
 
 const LEVELS = { well: "good", unknown: "unknown", degraded: "warn", failing: "bad" };
 // These two strings are part of the protocol and must not be reworded: members of every release send them.
 const CAUSE_SEPARATOR = ": ";
 const SET_ASIDE = "set-aside";
-const CLIENT_TROUBLES = { watcher: "a watcher does not keep up", flood: "one client causes most of the load" };
+const CLIENT_TROUBLES = { watcher: "a watcher is lagging", flood: "one client is generating most of the load" };
 
 /**
  * The `level`, a `headline`, the `members`, and `findings` with advice and commands. The verdict is that of `status`.
@@ -42,15 +42,15 @@ export function withNotices(health, notices) {
   const space = notices.find(({ kind }) => kind === "space");
   const place = findings.findIndex(({ isAboutSpace }) => isAboutSpace);
   if (space && place >= 0) {
-    const more = { text: "Show what takes the space.", view: "space", query: { prefix: folderAbove(space) } };
+    const more = { text: "View space usage.", view: "space", query: { prefix: folderAbove(space) } };
     findings.splice(place, 0, { text: `${space.text}.`, advice: space.advice, more });
   }
   const clients = Object.keys(CLIENT_TROUBLES).flatMap((wanted) => notices.filter(({ kind }) => kind === wanted));
-  const more = { text: "Show the clients.", view: "clients" };
+  const more = { text: "View client activity.", view: "clients" };
   findings.push(...clients.map(({ text, advice }) => ({ text: `${text}.`, advice, more })));
   if (clients.length === 0 || health.level !== "good") return { ...health, findings };
-  const trouble = [...new Set(clients.map(({ kind }) => CLIENT_TROUBLES[kind]))].join(", and ");
-  return { ...health, level: "warn", headline: `The members are well, but ${trouble}.`, findings };
+  const trouble = [...new Set(clients.map(({ kind }) => CLIENT_TROUBLES[kind]))].join(" and ");
+  return { ...health, level: "warn", headline: `All members are healthy, but ${trouble}.`, findings };
 }
 
 const folderAbove = ({ prefixBase64 }) => folderOf(atob(prefixBase64).slice(0, -1));
@@ -80,34 +80,42 @@ function describe(member, status, reports) {
 
 function aboutFailure(status, members) {
   const has = (cause) => status.health.findings.some((finding) => finding.cause === cause);
-  const stale = "Keys shown here may be out of date.";
-  if (has("no_majority")) return ["Writes have stopped: there is no majority.", stale];
-  if (has("alarm")) return ["An alarm stops writes.", "It applies to all members."];
+  const stale = "The dashboard may show stale data.";
+  if (has("no_majority")) return ["The cluster has lost quorum and cannot accept writes.", stale];
+  if (has("alarm")) return ["An active alarm is blocking writes.", "The alarm affects the entire cluster."];
   if (members.length === 1 || status.health.findings.some(({ effect }) => effect === "writes_stop"))
-    return ["Writes have stopped.", stale];
-  const own = members.find(({ id }) => id === status.id)?.name ?? "this member";
-  return [`Writes through ${own} fail.`, `Other members may still take them. ${stale}`];
+    return ["The cluster cannot accept writes.", stale];
+  const own = members.find(({ id }) => id === status.id)?.name;
+  const target = own ? `member "${own}"` : "this member";
+  return [`Writes sent to ${target} are failing.`, `Other members may still accept writes. ${stale}`];
 }
 
 function aboutWrites(status, members) {
-  if (!status.leader) return ["Writes wait: the members are electing a leader.", "That usually takes a second or two."];
+  if (!status.leader)
+    return [
+      "A leader election is in progress.",
+      "Writes are delayed until a leader is elected, which usually takes one or two seconds.",
+    ];
   const voters = members.filter((member) => member.voter);
-  const leader = members.find((member) => member.id === status.leader)?.name ?? "A leaving member";
-  const leads = `${leader} leads in term ${status.term}.`;
+  const leader = members.find((member) => member.id === status.leader)?.name;
+  const leads = `The leader in term ${status.term} is ${leader ? `"${leader}"` : "a member that is being removed"}.`;
   const unknown = members.filter(({ level }) => level === "unknown").map(({ name }) => name);
   if (status.health.state === "unknown")
     return [
-      `The health of ${unknown.join(", ") || "the cluster"} is not known.`,
-      `${leads} A member has not reported for a moment, or its work is waiting. A cause is named within seconds, unless it runs an older release.`,
+      `The health status of ${unknown.length > 0 ? memberList(unknown) : "the cluster"} is unknown.`,
+      `${leads} A member has not sent a recent health report or is slow to complete pending operations. ` +
+        "If the problem persists, the cause appears here within seconds. " +
+        "Members that run a release before 0.2.0 do not send health reports.",
     ];
   const current = voters.filter((member) => member.stores).length;
   const spare = current - (Math.floor(voters.length / 2) + 1);
   const margin =
     spare > 0
-      ? `Writes are safe, and go on if ${count(spare, "member fails", "members fail")}.`
-      : `Writes are safe; one ${current < voters.length ? "more " : ""}failure stops them.`;
-  const detail = `${leads} ${current} of ${count(voters.length, "voter")} in step.`;
-  return [status.health.state === "well" ? `All is well. ${margin}` : margin, detail];
+      ? `It can tolerate ${count(spare, "member failure")}.`
+      : `One ${current < voters.length ? "more " : ""}member failure would cause quorum loss.`;
+  const detail = `${leads} Available voting members: ${current} of ${voters.length}.`;
+  const condition = status.health.state === "well" ? "healthy" : "degraded but accepts writes";
+  return [`The cluster is ${condition}. ${margin}`, detail];
 }
 
 function advise({ member: id, cause, text, advice }, status, lacksMajority) {
@@ -120,10 +128,12 @@ function advise({ member: id, cause, text, advice }, status, lacksMajority) {
   if (!member.voter && member.urls.length === 0)
     return {
       ...finding,
-      advice: "It was added, but has not started. Start it, or remove it:",
+      advice: "The member was added to the cluster but has not started. Start the member, or remove it:",
       commands: [`quorate ctl member remove ${member.id}`],
     };
-  return lacksMajority ? { ...finding, advice: "Start it." } : { ...finding, commands: [replacement(member)] };
+  return lacksMajority
+    ? { ...finding, advice: "Restart this member. Writes resume when a majority of the voting members is available." }
+    : { ...finding, commands: [replacement(member)] };
 }
 
 function aboutAlarm(alarms, view) {
@@ -131,25 +141,29 @@ function aboutAlarm(alarms, view) {
   const cause = (text) => text.slice(text.lastIndexOf(CAUSE_SEPARATOR));
   const others = same.map((alarm) => {
     const name = view.members.find(({ id }) => id === alarm.member)?.name;
-    return name && cause(alarm.source) === cause(source) ? name : alarm.source;
+    return name && cause(alarm.source) === cause(source) ? `"${name}"` : alarm.source;
   });
-  const text = `Alarm ${kind} for ${source}.${others.length > 0 ? ` Also for ${others.join(", ")}.` : ""}`;
+  const also = others.length > 0 ? ` The alarm is also active for ${others.join(", ")}.` : "";
+  const text = `The ${kind} alarm is active for ${source}.${also}`;
   if (alarms.every((alarm) => alarm.isForDisk && !doKeysFillDisk(alarm.member, view))) {
     const advice =
-      "Remove other files from the disk, or enlarge it. The alarm ends automatically when a quorum has space again.";
+      "Remove unrelated files from the disk, or expand the disk. " +
+      "The alarm clears automatically when a quorum of members has enough free space.";
     return { text, advice };
   }
   if (kind === "NOSPACE") {
     const advice =
-      `${isForDisk ? "Free its disk, or make the keys smaller. " : ""}${freeing(view)} ` +
-      "The alarm ends by itself when there is space again. Disarm it only if it was raised by hand.";
+      `${isForDisk ? "Free up disk space on the member, or reduce the database size. " : ""}${freeing(view)} ` +
+      "The alarm clears automatically when enough space is available. Disarm it only if it was raised manually.";
     // A compaction cannot be undone, so it is offered only when it helps.
     const first = isMostlyLive(view) ? "quorate ctl du" : compaction(view);
     return { text, advice, commands: [first, "quorate ctl alarm disarm"], isAboutSpace: true };
   }
   const damaged = view.members.filter(({ id }) => id === member && !view.managed);
-  const end = view.managed ? "start it again." : "replace it:";
-  const advice = `Compare the members. Stop the one that differs, move its data directory away, and ${end}`;
+  const end = view.managed ? "restart the member." : "replace the member:";
+  const advice =
+    "Compare the key-value hashes of all members. " +
+    `Stop the member whose hash differs and move its data directory to another location. Then ${end}`;
   return {
     text,
     advice,
@@ -163,10 +177,10 @@ function replacement(member) {
 }
 
 function freeing({ historyBytes = 0, bytes }) {
-  const history = `${Math.round((100 * historyBytes) / bytes)} % of the space is history`;
+  const history = `${Math.round((100 * historyBytes) / bytes)}% of the database is revision history`;
   return !isMostlyLive({ historyBytes, bytes })
-    ? `${history}, which a compaction frees. ${NO_UNDO}`
-    : `Only ${history}: delete keys and then compact, or give the members more space. ${NO_UNDO}`;
+    ? `${history}. Compact the history to reclaim that space. ${NO_UNDO}`
+    : `Only ${history}. Delete unneeded keys and then compact, or increase the members' storage capacity. ${NO_UNDO}`;
 }
 
 /** A compaction does not help a member whose old data is in the way. */
@@ -177,4 +191,4 @@ const doKeysFillDisk = (member, status) => healthOf(member, status)?.disk?.isDat
 
 const isMostlyLive = ({ historyBytes = 0, bytes }) => historyBytes < bytes / 4;
 const compaction = (view) => `quorate ctl compaction ${view.revision}`;
-const NO_UNDO = "Compacted changes cannot be undone.";
+const NO_UNDO = "After compaction, you can no longer revert keys to the compacted revisions.";

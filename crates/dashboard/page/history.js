@@ -38,10 +38,10 @@ export function History({ name, current, status }) {
       return html`<button onClick=${() => setLength(length + PAGE)}>Older versions</button>`;
     if (status.revision - depth > oldest && !(versions.at(-1)?.revision < oldest)) {
       return html`Deletions are shown for the last ${number(depth)} revisions. <button
-        onClick=${() => setDepth(depth * 10)}>Look further back</button>`;
+        onClick=${() => setDepth(depth * 10)}>Search older revisions</button>`;
     }
     return oldest > 1
-      ? `The history before revision ${status.compacted} was compacted.`
+      ? `History before revision ${status.compacted} has been compacted.`
       : "There are no older versions.";
   }
   return html`<h2>History</h2>
@@ -81,7 +81,7 @@ function Version({ name, version, before, isNewest, status }) {
       <span class="grow">revision ${revision} <span
         class="muted">${time && `· ${duration(Date.now() / 1000 - time)} ago`}</span></span>
       ${to >= status.compacted && html`<a class="button" href=${link("undo", { name, to })}>
-        ${isNewest ? "Undo…" : "Go back…"}
+        ${isNewest ? "Undo…" : "Revert to this version…"}
       </a>`}
     </div>
     <${Difference} before=${before?.value ?? ""} after=${value} />

@@ -29,15 +29,15 @@ export function Key({ query: { name = "" }, status }) {
         status.mayEdit &&
         kv &&
         !edited &&
-        html`<button ref=${editButton} onClick=${() => setEdited(kv)}>${isSecret(kv.value) ? "Show and edit" : "Edit"}</button>
+        html`<button ref=${editButton} onClick=${() => setEdited(kv)}>${isSecret(kv.value) ? "Reveal and edit" : "Edit"}</button>
         <${Ask} label="Delete" title="Delete ${printable(name)}" danger action=${() => writeKey(kv, null).then(close)}>
-          <p>You can undo this until the history is compacted.</p>
+          <p>You can undo the deletion until the revision history is compacted.</p>
         <//>`
       }
     </div>
     <section class="card stack current">
       <${Pending} of=${current} />
-      ${kv === null && html`<p class="empty">This key does not exist now.</p>`}
+      ${kv === null && html`<p class="empty">This key does not exist at the current revision.</p>`}
       ${
         edited
           ? html`<${Editor} kv=${edited} onClose=${close} />`
@@ -58,9 +58,9 @@ export async function writeKey({ key: name, revision, lease }, value) {
   const operation =
     value === null ? { request_delete_range: { key } } : { request_put: { key, value: btoa(value), lease } };
   const conflict = revision
-    ? "Somebody changed this key meanwhile, so nothing was written. Its history shows their change. " +
-      "To write over it, copy your text, cancel, and begin again."
-    : "This key exists already.";
+    ? "Another client modified this key, so your change was not applied. The key's history shows the modification. " +
+      "To overwrite it, copy any text that you want to keep, select Cancel, and try again."
+    : "This key already exists.";
   const written = await transact({ compare, success: [operation] }, conflict);
   notify(`${value === null ? "Deleted" : "Saved"} ${printable(name)}.`, link("undo", { name, to: written - 1 }));
   refresh();
@@ -73,11 +73,13 @@ function Editor({ kv, onClose }) {
   const save = () => writeKey(kv, original === null ? fromHex(text) : fromText(text)).then(onClose);
   return html`<${Form} class="stack" action=${save}>
     <label>
-      ${original === null ? "Value, in hexadecimal" : "Value"}
+      ${original === null ? "Value (hexadecimal)" : "Value"}
       <textarea rows="12" spellcheck=${false} ref=${focus} value=${text}
         onInput=${(event) => setText(event.target.value)}></textarea>
     </label>
-    ${isJson(original) && !isJson(text) && html`<p class="note">The value was JSON, and this text is not.</p>`}
+    ${isJson(original) && !isJson(text) && html`<p class="note">
+      The original value was JSON, but the edited value is not a valid JSON object or array.
+    </p>`}
     <div class="row end">
       <button type="button" onClick=${onClose}>Cancel</button><button class="primary">Save</button>
     </div>

@@ -23,7 +23,7 @@ export function Leases({ query, status }) {
       <${Pending} of=${page} />
       ${ids?.map((id) => html`<${Lease} key="${id} ${round}" id=${id} status=${status} />`)}
       ${ids?.length === 0 && html`<p class="empty">
-        There are no leases. A lease deletes its keys when its owner stops renewing it.
+        There are no active leases. When a client stops renewing a lease, the lease expires and its keys are deleted.
       </p>`}
     </section>
     <div class="row end">
@@ -45,24 +45,27 @@ function Lease({ id, status }) {
   return html`<div class="item lease">
     <div class="row">
       <b class="mono grow">${leaseName(id)}</b>
-      ${left < 0 && html`<span class="badge bad">ended</span>`}
+      ${left < 0 && html`<span class="badge bad">expired or revoked</span>`}
       ${
         granted > 0 &&
-        html`<span class="muted">${duration(left)} of ${duration(granted)} left</span>
-        <progress class="wide" max=${granted} value=${left} aria-label="Time left"></progress>
+        html`<span class="muted">TTL ${duration(granted)}, ${duration(left)} remaining</span>
+        <progress class="wide" max=${granted} value=${left} aria-label="Remaining TTL"></progress>
         ${
           status.mayEdit &&
           html`<${Ask} label="Revoke" title="Revoke lease ${leaseName(id)}" danger action=${revoke}>
-          <p>This deletes its ${count(keys.length, "key")}. An undo can bring back the keys, but not the lease.</p>
+          <p>
+            Revoking this lease deletes ${count(keys.length, "attached key")}. Undo can restore deleted keys, but it
+            cannot restore the lease.
+          </p>
         <//>`
         }`
       }
     </div>
     <${Pending} of=${attached} />
     ${keys.slice(0, shown).map((key) => html`<p><${KeyLink} name=${atob(key)} /></p>`)}
-    ${attached.data && keys.length === 0 && html`<p class="muted">No keys.</p>`}
+    ${attached.data && keys.length === 0 && html`<p class="muted">No attached keys.</p>`}
     ${keys.length > shown && html`<button onClick=${() => setShown(shown + 200)}>
-      ${count(keys.length - shown, "more key")}
+      Show more (${count(keys.length - shown, "key")} remaining)
     </button>`}
   </div>`;
 }

@@ -3,7 +3,7 @@
 import { callerName, perSecond, rates, watcherCounts } from "./clients.js";
 import { cluster } from "./cluster.js";
 import { Events, useEvents } from "./events.js";
-import { count, duration, millis, number, size } from "./format.js";
+import { count, duration, memberList, millis, number, size } from "./format.js";
 import { withNotices } from "./health.js";
 import { Plots } from "./plots.js";
 import { TOP, useFeed } from "./reports.js";
@@ -36,12 +36,12 @@ const Figure = ({ name, value, note, view, level = "" }) =>
   </a>`;
 
 function Figures({ status, tops }) {
-  const limit = status.quota < 2 ** 60 ? `of ${size(status.quota)}, ` : "";
+  const limit = status.quota < 2 ** 60 ? `${size(status.quota)} quota, ` : "";
   const history = Math.round((100 * (status.historyBytes ?? 0)) / status.bytes);
   return html`<div class="figures">
     <${Figure} name="Keys" view="keys" value=${number(status.keys)}
       note="at revision ${number(status.revision)}" />
-    <${Figure} name="Size" view="space" value=${size(status.bytes)} note="${limit}${history} % history" />
+    <${Figure} name="Database size" view="space" value=${size(status.bytes)} note="${limit}${history}% history" />
     ${tops.current.length > 0 && html`<${ClientFigures} ...${tops} />`}
   </div>`;
 }
@@ -56,9 +56,9 @@ function ClientFigures({ reports, current, missing }) {
     <${Figure} name="Busiest client" view="clients" value=${busiest ? perSecond(busiest.calls) : "none"}
       note=${busiest && callerName(busiest.caller)} />
     <${Figure} name="Watchers" view="clients" value=${number(watchers)} level=${lagging > 0 ? "warn" : ""}
-      note=${lagging > 0 ? count(lagging, "stream lags", "streams lag") : watchers > 0 && "all keep up"} />
+      note=${lagging > 0 ? count(lagging, "lagging stream") : watchers > 0 && "none lagging"} />
     <${Figure} name="Last failed request" view="clients" value=${ago(latest("failed"))}
-      level=${now - latest("failed") < 60 ? "warn" : ""} note="slow: ${ago(latest("slow"))}" />`;
+      level=${now - latest("failed") < 60 ? "warn" : ""} note="last slow request: ${ago(latest("slow"))}" />`;
 }
 
 function LastBackup({ reports, current, missing }) {
@@ -70,10 +70,10 @@ function LastBackup({ reports, current, missing }) {
     .sort((a, b) => a.age - b.age);
   const unasked = missing.filter((name) => !reports.some(({ member }) => member.name === name));
   function note() {
-    if (hasProblem) return "the continuous backup has a problem";
+    if (hasProblem) return "continuous backup is unhealthy";
     if (newest?.continuous) return "continuous backup";
-    if (unasked.length > 0) return `not counting ${unasked.join(", ")}`;
-    return newest && "sent to a client";
+    if (unasked.length > 0) return `no data from ${memberList(unasked)}`;
+    return newest && "snapshot sent to a client";
   }
   const absent = hasProblem ? "unknown" : "none";
   return html`<${Figure} name="Last backup" value=${newest ? `${duration(newest.age)} ago` : absent}
@@ -96,10 +96,12 @@ function Members({ members }) {
     <table>
       <thead><tr>
         ${["Member", "Role", "Lag", "Disk sync"].map((name) => html`<th>${name}</th>`)}
-        ${["Free space", "Up for", "Version", "Address"].map((name) => html`<th class="wide">${name}</th>`)}
+        ${["Free disk space", "Uptime", "Version", "Client URLs"].map((name) => html`<th class="wide">${name}</th>`)}
       </tr></thead>
       <tbody>${members.map(row)}</tbody>
     </table>
-    ${silent.map(({ id, name }) => html`<p class="item muted">There is no report from ${name}. ${cluster.silent.get(id)}</p>`)}
+    ${silent.map(({ id, name }) => html`<p class="item muted">
+      Failed to fetch the status of member "${name}": ${cluster.silent.get(id)}
+    </p>`)}
   </section>`;
 }

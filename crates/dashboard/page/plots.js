@@ -61,13 +61,13 @@ export function Plots({ members }) {
     <div class="plots">
       ${Object.entries(KINDS).map(
         ([kind, name]) => html`<section class="card">
-        ${plot(`${name}s a second`, (sample) => sample[kind][0] / sample.seconds, rate)}
+        ${plot(`${name}s per second`, (sample) => sample[kind][0] / sample.seconds, rate)}
         ${plot(`${name} latency`, (sample) => latency(sample[kind]), millis)}
       </section>`,
       )}
-      <section class="card">${plot("Keys and history", (sample) => sample.sizeBytes, size)}</section>
-      <section class="card">${plot("Client bytes a second", (sample) => sample.trafficBytes / sample.seconds, size)}</section>
-      <section class="card">${plot("Memory", (sample) => sample.memoryBytes, size)}</section>
+      <section class="card">${plot("Database size", (sample) => sample.sizeBytes, size)}</section>
+      <section class="card">${plot("Client traffic per second", (sample) => sample.trafficBytes / sample.seconds, size)}</section>
+      <section class="card">${plot("Memory usage", (sample) => sample.memoryBytes, size)}</section>
     </div>`;
 }
 

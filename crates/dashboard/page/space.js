@@ -18,23 +18,23 @@ export function Space({ query: { prefix = "" }, status }) {
   return html`<div class="row">
       <h1 class="crumbs grow"><a href=${link("space")}>Space</a>${folders}</h1>
       <a class="button" href=${link("keys", { prefix })}>Show keys</a>
-      <button onClick=${sizes.loading ? null : sizes.reload} aria-disabled=${sizes.loading}>Count again</button>
+      <button onClick=${sizes.loading ? null : sizes.reload} aria-disabled=${sizes.loading}>Refresh</button>
     </div>
     ${sizes.error?.code === CODE.denied
-      ? html`<p class="card empty">Only users who may read all these keys see their sizes.</p>`
+      ? html`<p class="card empty">Viewing space usage requires read permission on all keys under this prefix.</p>`
       : html`<${Pending} of=${sizes} />`}
     ${sizes.data && html`<${Prefixes} prefix=${prefix} report=${sizes.data} />`}
     <${Resources} members=${status.members} />`;
 }
 
 function Prefixes({ prefix, report: { total, parts, others, quotaBytes } }) {
-  if (total.versions === 0) return html`<p class="card empty">There are no keys here, and no history.</p>`;
+  if (total.versions === 0) return html`<p class="card empty">No keys or revision history under this prefix.</p>`;
   const rows = parts.map((part) => {
     const name = atob(part.nameBase64);
     const label = printable(name.slice(prefix.length) || name) + (part.isPrefix && !name.endsWith("/") ? "…" : "");
     return { ...part, label, href: part.isPrefix ? link("space", { prefix: name }) : link("key", { name }) };
   });
-  if (others.versions > 0) rows.push({ ...others, label: "all smaller ones" });
+  if (others.versions > 0) rows.push({ ...others, label: "All other keys" });
   const largest = Math.max(...rows.map(bytesOf));
   const item = (row) => html`<div class="item pair">
     <div>
@@ -51,10 +51,10 @@ function Prefixes({ prefix, report: { total, parts, others, quotaBytes } }) {
       <div class="row shares">
         <span class="grow">
           <b>${size(bytesOf(total))}</b> in ${count(total.keys, "key")}
-          ${quotaBytes < 2 ** 60 && html`<span class="muted">; the limit is ${size(quotaBytes)}</span>`}
+          ${quotaBytes < 2 ** 60 && html`<span class="muted"> (storage quota: ${size(quotaBytes)})</span>`}
         </span>
-        <span class="dot live">${size(total.liveBytes)} live</span>
-        <span class="dot past">${size(total.historyBytes)} of history, which a compaction frees</span>
+        <span class="dot live">${size(total.liveBytes)} of live data</span>
+        <span class="dot past">${size(total.historyBytes)} of history (reclaimable by compaction)</span>
       </div>
       <${Treemap} rows=${rows} />
     </section>
@@ -67,7 +67,7 @@ function Treemap({ rows }) {
   const tile = ({ x, y, w, h }, place) => {
     const row = sorted[place];
     const style = { left: percent(x, width), top: percent(y, 1), width: percent(w, width), height: percent(h, 1) };
-    const title = `${row.label}: ${size(row.liveBytes)} live, ${size(row.historyBytes)} of history`;
+    const title = `${row.label}: ${size(row.liveBytes)} of live data, ${size(row.historyBytes)} of history`;
     return html`<a href=${row.href} style=${style} title=${title} tabindex="-1">
       <span class="past" style=${{ height: percent(row.historyBytes, bytesOf(row)) }}></span>
       <span class="label"><b class="mono">${row.label}</b><br />${size(bytesOf(row))}</span>
@@ -108,12 +108,12 @@ function Resources({ members }) {
     <h2>${member.name}</h2>
     <${Uses} title="Memory" ...${memory} note=${memory.limitBytes && `of ${size(memory.limitBytes)}`} />
     ${disk
-      ? html`<${Uses} title="Disk" ...${disk} note=${disk.freeBytes !== null && `and ${size(disk.freeBytes)} free`} />`
-      : html`<p class="note">Its disk does not answer.</p>`}
+      ? html`<${Uses} title="Disk" ...${disk} note=${disk.freeBytes !== null && `(${size(disk.freeBytes)} free)`} />`
+      : html`<p class="note">Disk usage is unavailable because the member's disk is not responding.</p>`}
   </section>`;
   return (
     !feed.denied &&
-    html`<h2>Memory and disk</h2>
+    html`<h2>Memory and disk usage</h2>
       <${Missing} names=${feed.missing} />
       <div class="resources">${feed.current.map(card)}</div>`
   );

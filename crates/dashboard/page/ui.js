@@ -118,8 +118,8 @@ export function Command({ text: command }) {
   const text = [command].flat().map(withConnection).join(" && ");
   const copy = () =>
     navigator.clipboard.writeText(text).then(
-      () => notify("Copied."),
-      () => notify("The browser does not allow copying."),
+      () => notify("Copied to the clipboard."),
+      () => notify("The browser denied clipboard access. Select the command and copy it manually."),
     );
   return html`<div class="command">
     <code>${text}</code>${navigator.clipboard && html`<button type="button" onClick=${copy}>Copy</button>`}

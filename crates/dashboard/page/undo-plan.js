@@ -20,12 +20,14 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
   const ticked = changes.filter(({ key }) => !except.has(key));
   const counts = Object.keys(TONES).map((verb) => `${number(ticked.filter((change) => change.verb === verb).length)} to ${verb}`);
   const obstacle = tooLarge
-    ? "These changes are too many for the page. Choose fewer keys, or undo in parts from a terminal."
-    : !status.mayEdit && "This dashboard is read-only. Undo from a terminal.";
+    ? "There are too many changes to undo in the dashboard. Select fewer keys, or run quorate ctl undo with --in-parts."
+    : !status.mayEdit && "This dashboard is read-only. To apply these changes, run quorate ctl undo in a terminal.";
   const hasObjects = changes.some(({ kind }) => kind);
   const manner = hasObjects
-    ? `The keys go back to revision ${target}. Each object is written alone, as Kubernetes expects: owners first, a deleted namespace last.`
-    : `One transaction brings these keys back to revision ${target}.`;
+    ? `The selected keys will be reverted to revision ${target}. ` +
+      "Each Kubernetes object is written in a separate transaction, because Kubernetes expects one object per " +
+      "revision. Owners are restored before their dependents, and a deleted namespace is restored last."
+    : `The selected keys will be reverted to revision ${target} in a single transaction.`;
   const command = commandOf(plan, asked, request, except);
   function tick(some, isTicked) {
     const next = new Set(except);
@@ -39,10 +41,10 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
   }
   return html`<${Form} class="card stack plan" action=${apply}>
       <h2>${tooLarge && "At least "}${counts.join(", ")}</h2>
-      <p class=${obstacle ? "note" : "muted"}>${obstacle || `${manner} You can undo that too.`}</p>
+      <p class=${obstacle ? "note" : "muted"}>${obstacle || `${manner} This operation can also be undone.`}</p>
       ${warnings.map(({ topic, text }) => html`<p class="note"><b>${topic}.</b> ${printable(fromText(text))}</p>`)}
       ${!obstacle && ticked.length > 0 && html`<div class="row">
-        <button class="primary">Write ${count(ticked.length, "change")}</button>
+        <button class="primary">Apply ${count(ticked.length, "change")}</button>
       </div>`}
       ${command && html`<${Command} text=${command} />`}
     <//>
@@ -53,14 +55,18 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
 async function write(request, { by, keys, hasObjects }, onStale) {
   const signal = AbortSignal.timeout(WRITE_MILLIS);
   const { written, before, left } = await call("undo/write", request, { signal }).catch((error) => {
-    if (error.code === CODE.unavailable) error.message += " Changes may have been written: press Preview to see the rest.";
+    if (error.code === CODE.unavailable)
+      error.message += " Some or all of the changes may have been applied. Select Preview to see which remain.";
     throw error;
   });
-  const rest = left.length > 0 ? ` ${count(left.length, "object")} had changed since the preview: this is the new one.` : "";
+  const rest =
+    left.length > 0
+      ? ` Skipped ${count(left.length, "object")} that changed after the preview. The preview has been refreshed.`
+      : "";
   // Ordinary keys were written in one revision, so taking this undo back need not touch any other key.
   const changedIn = by === "prefix" && !hasObjects ? before + 1 : request.changedIn;
   notify(
-    `Brought ${count(written, "key")} back to revision ${request.target}.${rest}`,
+    `Reverted ${count(written, "key")} to revision ${request.target}.${rest}`,
     before && link("undo", { [by]: keys, changedIn, to: before }),
   );
   refresh();
@@ -98,13 +104,15 @@ function Group({ kind, changes, plan, except, onTick }) {
         onChange=${(event) => onTick(changes, event.target.checked)} />
       <b>${kind ? printable(fromText(kind)) : "Keys"}</b>
       <span class="muted grow">${ticked < changes.length && `${number(ticked)} of `}${number(changes.length)}</span>
-      ${changes[0].rights && html`<span class="badge warn">rights</span>`}
+      ${changes[0].rights && html`<span class="badge warn">affects access control</span>`}
     </label>
     ${changes.slice(0, shown).map((change, place) =>
       html`<${Change} key=${change.key} change=${change} plan=${plan} isOpen=${!kind && place < 5}
         isTicked=${!except.has(change.key)} onTick=${(isTicked) => onTick([change], isTicked)} />`)}
     ${changes.length > shown && html`<div class="item">
-      <button onClick=${() => setShown(shown + 500)}>${count(changes.length - shown, "more change")}</button>
+      <button onClick=${() => setShown(shown + 500)}>
+        Show more (${count(changes.length - shown, "change")} remaining)
+      </button>
     </div>`}
   </section>`;
 }
@@ -116,8 +124,9 @@ function Change({ change: { key, verb, name, lease }, plan, isOpen, isTicked, on
     <input type="checkbox" aria-label="${verb} ${label}" checked=${isTicked} onChange=${() => onTick(!isTicked)} />
     <details open=${open} onToggle=${(event) => setOpen(event.target.open)}>
       <summary>
-        <span class="badge ${TONES[verb]}">${verb}</span> <span class="mono">${label}</span> <span
-          class="muted">${lease && (lease === "0" ? "loses its lease" : `gets lease ${leaseName(lease)}`)}</span>
+        <span class="badge ${TONES[verb]}">${verb}</span> <span class="mono">${label}</span> <span class="muted">
+          ${lease && (lease === "0" ? "will be detached from its lease" : `will be attached to lease ${leaseName(lease)}`)}
+        </span>
       </summary>
       ${open && html`<div class="stack">
         ${name && html`<span class="mono muted">${printable(atob(key))}</span>`}

@@ -8,10 +8,10 @@ import { Plan } from "./undo-plan.js";
 
 /** The ways to name keys, which are also the parameters of the view's address. */
 const SCOPES = {
-  prefix: { title: "Keys that begin with", hint: "all keys" },
-  name: { title: "The key", hint: "" },
-  pattern: { title: "Keys that begin like", hint: "/registry/*/shop/" },
-  namespace: { title: "The Kubernetes namespace", hint: "shop" },
+  prefix: { title: "Key prefix", hint: "all keys" },
+  name: { title: "Single key", hint: "" },
+  pattern: { title: "Prefix with wildcards", hint: "/registry/*/shop/" },
+  namespace: { title: "Kubernetes namespace", hint: "shop" },
 };
 const TIMEOUT_MILLIS = 120_000;
 
@@ -52,16 +52,16 @@ export function Undo({ query, status }) {
       <${Question} form=${form} onInput=${(fields) => setForm({ ...form, ...fields })}
         onSubmit=${(fields) => choose({ ...form, ...fields })} />
       <p class="muted">
-        The history has the revisions ${Math.max(1, status.compacted)} to ${status.revision}.${" "}
+        You can revert to any revision from ${Math.max(1, status.compacted)} to ${status.revision}.${" "}
         <a href=${recent}>Choose from recent changes.</a>
       </p>
       ${form.by === "prefix" && form.keys.startsWith("/registry/") && html`<p class="muted">
-        A deleted namespace has keys in many folders.${" "}
-        <a href=${link("undo", { namespace: "" })}>Bring back a whole namespace.</a>
+        Kubernetes stores the objects in a namespace under many different prefixes.${" "}
+        <a href=${link("undo", { namespace: "" })}>Restore an entire namespace.</a>
       </p>`}
     </section>
     <${Problem} error=${preview.error} />
-    ${isComplete && preview.loading && html`<p class="empty">Comparing the two revisions…</p>`}
+    ${isComplete && preview.loading && html`<p class="empty">Comparing the current and target revisions…</p>`}
     ${plan?.leaseEnded > 0 && html`<${EndedLeases} keys=${plan.leaseEnded} detach=${detach} onChange=${setDetach} />`}
     ${plan && html`<${Plan} plan=${plan} asked=${asked} request=${request} status=${status} except=${except}
       onExcept=${setExcept} onWrite=${() => setFound(String(plan.target))} onStale=${preview.reload} />`}`;
@@ -72,10 +72,10 @@ const isNamespace = ({ by, keys }) =>
   (by === "namespace" && keys !== "") || (by === "pattern" && /^\/registry\/\*\/[a-z0-9-]+\/$/.test(keys));
 
 function subject({ by, keys, changedIn }) {
-  if (changedIn) return html`the keys of revision ${changedIn}${keys && html` in ${subject({ by, keys })}`}`;
+  if (changedIn) return html`keys modified in revision ${changedIn}${keys && html` under ${subject({ by, keys })}`}`;
   if (!keys) return by === "namespace" ? "a namespace" : "all keys";
   const name = html`<span class="mono">${printable(keys)}${["prefix", "pattern"].includes(by) && "*"}</span>`;
-  return by === "namespace" ? html`the namespace ${name}` : name;
+  return by === "namespace" ? html`namespace ${name}` : name;
 }
 
 function Question({ form, onInput, onSubmit }) {
@@ -83,7 +83,7 @@ function Question({ form, onInput, onSubmit }) {
   const text = toText(form.keys);
   return html`<${Form} class="stack question" action=${async () => onSubmit({})}>
     <div class="row">
-      <select aria-label="Choice of keys" value=${form.by}
+      <select aria-label="Select keys by" value=${form.by}
         onChange=${(event) => onInput({ by: event.target.value, changedIn: "" })}>
         ${Object.entries(SCOPES).map(([name, { title }]) => html`<option value=${name}>${title}</option>`)}
       </select>
@@ -92,29 +92,32 @@ function Question({ form, onInput, onSubmit }) {
         value=${text ?? printable(form.keys)} onInput=${(event) => onInput({ keys: fromText(event.target.value) })} />
     </div>
     <div class="row">
-      <label for="to">Back to</label>
+      <label for="to">Revert to</label>
       <input id="to" name="to" size="20" required=${!needsNoRevision} value=${form.to}
-        placeholder=${needsNoRevision ? "just before its deletion" : "revision, or 5m"}
+        placeholder=${needsNoRevision ? "just before deletion" : "revision or age (5m)"}
         onInput=${(event) => onInput({ to: event.target.value.trim() })} />
       <button>Preview</button>
       <${Choice} options=${["1m", "5m", "15m", "1h"]} value=${form.to} onChange=${(to) => onSubmit({ to })} />
     </div>
     ${form.changedIn && html`<label class="row">
       <input type="checkbox" name="changedIn" checked
-        onChange=${() => onSubmit({ changedIn: "" })} />Only the keys that revision ${form.changedIn} wrote or deleted
+        onChange=${() => onSubmit({ changedIn: "" })} />Only keys written or deleted in revision ${form.changedIn}
     </label>`}
     <label class="row">
       <input type="checkbox" name="deletedOnly" checked=${form.deletedOnly}
-        onChange=${() => onSubmit({ deletedOnly: !form.deletedOnly })} />Bring back deleted keys only
+        onChange=${() => onSubmit({ deletedOnly: !form.deletedOnly })} />Restore deleted keys only
     </label>
   <//>`;
 }
 
 const EndedLeases = ({ keys, detach, onChange }) => html`<div class="note stack">
-  <p>${count(keys, "key")} had a lease that has ended since. Such keys are often locks, and come back only if you ask.</p>
+  <p>
+    ${count(keys, "key was", "keys were")} attached to a lease that has since expired or been revoked. Undo skips such
+    keys by default, because they are often locks that no client would release.
+  </p>
   <label class="row">
     <input type="checkbox" name="detach" checked=${detach}
-      onChange=${() => onChange(!detach)} />Bring them back without a lease, never to expire
+      onChange=${() => onChange(!detach)} />Restore these keys without a lease (they will never expire)
   </label>
 </div>`;
 
@@ -126,6 +129,7 @@ async function previewOf(request, to, canceled) {
 async function revisionOf(to) {
   if (/^[1-9]\d{0,14}$/.test(to)) return Number(to);
   const secondsAgo = parseDuration(to);
-  if (!secondsAgo) throw new Error("Give a revision from 1 on, or a time ago such as 90s, 5m or 1h30m.");
+  if (!secondsAgo)
+    throw new Error("Enter a revision number (1 or higher), or how far back to revert, such as 90s, 5m or 1h30m.");
   return call("revision", { secondsAgo });
 }

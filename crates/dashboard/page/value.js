@@ -8,7 +8,7 @@ import { Choice, html, useMemo, useState } from "./ui.js";
 
 const SHOWN_CHARACTERS = 50_000;
 const SHOWN_LINES = 30;
-const HIDDEN = "This Secret cannot be decoded, and is hidden.";
+const HIDDEN = "This Kubernetes Secret could not be decoded, so its entire value is hidden.";
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
 
 /** Each format returns a text, or null if the value is not of its kind. The first that fits is the default. */
@@ -62,7 +62,7 @@ export function Value({ bytes, revision, children }) {
     </div>
     ${bytes ? html`<pre class=${format === "Hex" ? "hex" : ""} tabindex="0">${shown}</pre>`
       : html`<p class="empty">The value is empty.</p>`}
-    ${text.length > limit && html`<button onClick=${() => setLimit(Infinity)}>Show the whole value</button>`}`;
+    ${text.length > limit && html`<button onClick=${() => setLimit(Infinity)}>Show full value</button>`}`;
 }
 
 /** Says if one of the values is a Secret that the user has not asked for, and gives the button to ask. */
@@ -72,7 +72,7 @@ function useSecrecy(values) {
   const toggle =
     hasSecret &&
     html`<button type="button" class="reveal" onClick=${() => setRevealed(!isRevealed)}>
-      ${isRevealed ? "Hide" : "Show"} the secret data
+      ${isRevealed ? "Hide" : "Show"} Secret data
     </button>`;
   return { isHidden: hasSecret && !isRevealed, toggle };
 }
@@ -89,7 +89,7 @@ const colored = (json) =>
 
 /** The beginning of a value, on one line. */
 export function excerpt(bytes) {
-  if (bytes.startsWith("k8s\0")) return `(${printable(fromText(decodeKubernetes(bytes)?.kind ?? "a Kubernetes object"))})`;
+  if (bytes.startsWith("k8s\0")) return `(${printable(fromText(decodeKubernetes(bytes)?.kind ?? "Kubernetes object"))})`;
   if (isSecret(bytes)) return "(Secret)";
   const start = bytes.length > 100 ? `${bytes.slice(0, 100).replace(/[\xc0-\xff][\x80-\xbf]*$/, "")}...` : bytes;
   return printable(start.replace(/[ \t\r\n]+/g, " ").trim());
@@ -100,15 +100,15 @@ export function Difference({ before, after }) {
   const { isHidden, toggle } = useSecrecy([before, after]);
   const lines = useMemo(() => differingLines(before, after, isHidden), [before, after, isHidden]);
   if (lines.length === 0) {
-    const same = before ? "The value is the same." : "The value is empty.";
-    return html`<p class="muted">${before === after ? same : "The difference is hidden."}</p>${toggle}`;
+    const same = before ? "The value is unchanged." : "The value is empty.";
+    return html`<p class="muted">${before === after ? same : "Changes to this Secret are hidden."}</p>${toggle}`;
   }
   const line = (text) =>
     html`<div class=${{ "+": "added", "-": "removed" }[text[0]]}>${text[0]} ${text.slice(1).replace(/(?<! ) +$/, (spaces) => "␣".repeat(spaces.length))}</div>`;
   return html`<pre class="difference">${lines.slice(0, limit).map(line)}</pre>
     ${toggle}
     ${lines.length > limit && html`<button type="button" onClick=${() => setLimit(limit * 10)}>
-      ${count(lines.length - limit, "more line")}
+      Show more (${count(lines.length - limit, "line")} remaining)
     </button>`}`;
 }
 

@@ -50,7 +50,7 @@ export function Watch({ query, status }) {
       <button onClick=${() => setPaused(!paused)}>${paused ? "Resume" : "Pause"}</button>
     </div>
     <${Form} class="row" action=${(fields) => filter({ prefix: fromText(fields.prefix) })}>
-      <input class="grow mono" name="prefix" aria-label="Prefix" placeholder="Prefix; empty for all keys"
+      <input class="grow mono" name="prefix" aria-label="Prefix" placeholder="Prefix (empty for all keys)"
         defaultValue=${printable(prefix)} />
       <button>Watch</button>
       <label class="row">
@@ -63,9 +63,9 @@ export function Watch({ query, status }) {
       ${shown.map((group) => html`<${Revision} key=${group.revision} ...${group} only=${only} />`)}
       ${!error && html`<p class="item muted">
         ${search.loading
-          ? "Searching the history…"
+          ? "Searching the revision history…"
           : html`<${Coverage} query=${query} status=${status} shown=${shown} end=${end} depth=${depth} />`}
-        ${before && html` <a href=${link("watch", { ...query, before: undefined })}>Back to the newest</a>`}
+        ${before && html` <a href=${link("watch", { ...query, before: undefined })}>Back to latest changes</a>`}
       </p>`}
     </section>`;
 }
@@ -74,13 +74,13 @@ export function Watch({ query, status }) {
 function Coverage({ query, status, shown, end, depth }) {
   if (shown.length === KEPT_REVISIONS) {
     const older = link("watch", { ...query, before: shown.at(-1).revision });
-    return html`A page shows ${KEPT_REVISIONS} revisions. <a href=${older}>Older changes</a>`;
+    return html`Showing ${KEPT_REVISIONS} revisions per page. <a href=${older}>Older changes</a>`;
   }
   if (end - depth > oldestRevision(status)) {
     const further = link("watch", { ...query, depth: depth * 10 });
-    return html`Changes from revision ${end - depth} on appear here. <a href=${further}>Look further back</a>`;
+    return html`Showing changes starting at revision ${end - depth}. <a href=${further}>Search older revisions</a>`;
   }
-  if (status.compacted > 0) return `The history up to revision ${status.compacted} was compacted.`;
+  if (status.compacted > 0) return `History up to revision ${status.compacted} has been compacted.`;
   return `There are no older ${query.only ? "deletions" : "changes"}.`;
 }
 

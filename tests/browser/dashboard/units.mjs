@@ -26,16 +26,19 @@ export async function checkUnits(page) {
     };
     const hung = { member: 2, cause: "disk_hung", effect: "not_storing", text: "n2 hangs", advice: "Look." };
     const degraded = await shown("degraded", ["well", "failing", "well"], [hung]);
-    assert.equal(degraded.headline, "Writes are safe; one more failure stops them.");
+    assert.equal(
+      degraded.headline,
+      "The cluster is degraded but accepts writes. One more member failure would cause quorum loss.",
+    );
     assert.deepEqual(degraded.findings, [{ text: "n2 hangs.", advice: "Look." }]);
     assert.deepEqual(
       degraded.members.map(({ level }) => level),
       ["good", "bad", "good"],
     );
     const unknown = await shown("unknown", ["well", "well", "unknown"], []);
-    assert.equal(unknown.headline, "The health of n3 is not known.");
+    assert.equal(unknown.headline, 'The health status of member "n3" is unknown.');
     const failing = await shown("failing", ["failing", "well", "well"], [{ ...hung, member: 1 }]);
-    assert.equal(failing.headline, "Writes through n1 fail.");
+    assert.equal(failing.headline, 'Writes sent to member "n1" are failing.');
   });
 
   await check("a compaction is advised for a full disk only if the keys fill it", async () => {
@@ -54,7 +57,7 @@ export async function checkUnits(page) {
       return JSON.stringify(shown.findings);
     };
     assert.match(await adviceFor(false), /quorate ctl compaction 9/);
-    assert.match(await adviceFor(true), /Remove other files/);
+    assert.match(await adviceFor(true), /Remove unrelated files/);
     assert.doesNotMatch(await adviceFor(true), /compact/);
   });
 
