@@ -117,7 +117,7 @@ impl Connection {
         connection.dial().await.map_err(|status| {
             let (address, reason) = (connection.target().address(), status.message());
             anyhow!(
-                "cannot open connection {} to {address}: {reason}; try fewer --conns",
+                "cannot open connection {} to {address}: {reason}; try reducing --conns",
                 number + 1
             )
         })?;
@@ -143,7 +143,7 @@ impl Connection {
             let mut messages = Messages::of(response).await?;
             match messages.next().await? {
                 Some(answer) if messages.next().await?.is_none() => Ok(answer),
-                Some(_) | None => Err(Status::internal("the answer is not one message")),
+                Some(_) | None => Err(Status::internal("expected exactly one response message")),
             }
         };
         answer.await.inspect_err(|status| {
@@ -220,10 +220,10 @@ async fn reachable(endpoints: &[Target]) -> anyhow::Result<(Vec<Target>, Channel
     }
     let Some(first) = first else {
         let reason = failures.into_iter().next();
-        return Err(reason.context("there is no endpoint to send requests to")?);
+        return Err(reason.context("no endpoints specified; set --endpoints")?);
     };
     for error in failures {
-        output::print_error(&format!("the run goes on without one endpoint: {error}"));
+        output::print_error(&format!("skipping unreachable endpoint: {error}"));
     }
     Ok((living, first))
 }

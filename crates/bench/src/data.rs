@@ -61,7 +61,8 @@ impl Keys {
         let least = self.clients * width;
         ensure!(
             self.count >= least,
-            "each client needs keys of its own: give --key-space {least} or more, or fewer --clients"
+            "this workload requires separate keys for each client; set --key-space to at least {least} or \
+             reduce --clients"
         );
         Ok(())
     }
@@ -78,9 +79,7 @@ impl Keys {
         let last_place = self.count - 1;
         let first = String::from_utf8_lossy(&self.at(0)).into_owned();
         let last = String::from_utf8_lossy(&self.at(last_place)).into_owned();
-        let note = format!(
-            "The keys that this run wrote remain in the cluster, in the range {first:?} to {last:?}."
-        );
+        let note = format!("The benchmark keys remain in the cluster, in the range {first:?} to {last:?}.");
         let shared = &last[..last.len() - last_place.to_string().len()];
         // Any other prefix, above all an empty one, is likely to match an application's keys too.
         let is_distinctive = shared.starts_with("_qb/") || shared.ends_with("0000");
@@ -88,7 +87,8 @@ impl Keys {
             return note;
         }
         format!(
-            "{note}\nTo delete all keys with their prefix, add your connection flags to: quorate ctl del --prefix '{}'",
+            "{note}\nTo delete all keys that share their prefix, run the following command with your connection \
+             flags: quorate ctl del --prefix '{}'",
             shared.replace('\'', r"'\''")
         )
     }

@@ -145,7 +145,7 @@ impl Deframer {
                 return Ok(Some(bytes));
             }
             if bytes.get_u8() != 0 {
-                return Err(Status::internal("the answer is compressed"));
+                return Err(Status::internal("compressed responses are not supported"));
             }
             self.length = Some(bytes.get_u32() as usize);
         }
@@ -170,7 +170,8 @@ fn check_status(headers: &HeaderMap) -> Result<(), Status> {
     if headers.get(&STATUS).is_some_and(|code| code == "0") {
         return Ok(());
     }
-    Err(Status::from_header_map(headers).unwrap_or_else(|| Status::internal("the answer has no gRPC status")))
+    Err(Status::from_header_map(headers)
+        .unwrap_or_else(|| Status::internal("the response has no gRPC status")))
 }
 
 pub(crate) fn broken(error: impl std::error::Error) -> Status {

@@ -76,4 +76,4 @@ async fn measure_with_note(
     printed
 }
 
-const NOT_RUN: &str = "the benchmark could not run";
+const NOT_RUN: &str = "failed to run the benchmark";

@@ -243,7 +243,7 @@ impl Run {
                 answer = session.request(Turn { index, client, sequence }) => answer,
                 () = &mut deadline => {
                     session.timed_out(sent);
-                    Err("DeadlineExceeded: no answer within --timeout".to_owned())
+                    Err("DeadlineExceeded: no response within --timeout".to_owned())
                 }
             };
             let (now, is_answered) = (Instant::now(), answer.is_ok());
@@ -286,9 +286,9 @@ impl Run {
 const TICK: Duration = Duration::from_millis(100);
 /// Keeps clients that nothing else limits from taking the CPU of a cluster that is electing a leader.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(2);
-const DIED: &str = "a client of the benchmark died";
-const NO_THREAD: &str = "cannot start a thread: give fewer --threads";
-pub(crate) const INTERRUPTED: &str = "it was interrupted";
+const DIED: &str = "a benchmark client terminated unexpectedly";
+const NO_THREAD: &str = "cannot start a thread; reduce --threads";
+pub(crate) const INTERRUPTED: &str = "interrupted by SIGINT";
 
 #[cfg(test)]
 mod tests {

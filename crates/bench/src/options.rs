@@ -15,79 +15,85 @@ pub struct Options {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Write values
+    /// Benchmark put requests
     #[command(after_help = "Example:\n  quorate bench put --clients 100 --conns 10 --total 100000")]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Put {
         #[command(flatten)]
         writes: Writes,
-        /// Choose the keys at random instead of in turn
+        /// Select keys randomly instead of sequentially
         #[arg(long)]
         random: bool,
     },
-    /// Read single keys, as `bench put` with the same --key-size and --key-space wrote them
+    /// Benchmark single-key reads. First write the keys with `quorate bench put`, using the same --key-size and
+    /// --key-space
     #[command(after_help = "Example:\n  quorate bench range --clients 100 --total 100000 --serializable")]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Range {
         #[command(flatten)]
         common: Common,
-        /// Let each node answer from its own data, which may be old, instead of linearizable reads
+        /// Use serializable instead of linearizable reads. Each member responds from its local data, which may be
+        /// stale
         #[arg(long)]
         serializable: bool,
-        /// Choose the keys at random instead of in turn
+        /// Select keys randomly instead of sequentially
         #[arg(long)]
         random: bool,
     },
-    /// Read and write random keys, and check that no read is stale
+    /// Benchmark a mix of reads and writes on random keys, and verify that no read returns stale data
     #[command(after_help = "Example:\n  quorate bench mixed --clients 1000 --conns 30 --duration 10s")]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Mixed {
         #[command(flatten)]
         writes: Writes,
-        /// Share of linearizable reads among the requests
+        /// Percentage of requests that are linearizable reads. The remaining requests are puts
         #[arg(long, value_name = "PERCENT", default_value_t = 90, value_parser = clap::value_parser!(u8).range(..=100))]
         reads: u8,
     },
-    /// Compare and write two keys in each transaction
+    /// Benchmark compare-and-swap transactions that each update two keys
     #[command(after_help = "Example:\n  quorate bench txn --clients 100 --duration 10s")]
     Txn(Writes),
-    /// Grant a lease, attach a key, renew the lease and revoke it; the four calls count as one request
+    /// Benchmark leases. Each measured request consists of four RPCs: grant a lease, attach a key, renew the lease
+    /// and revoke it
     #[command(after_help = "Example:\n  quorate bench lease --clients 100 --duration 10s")]
     Lease(Writes),
-    /// Write a key that many watch; a request ends when the last watcher has its event
+    /// Benchmark watch fan-out. Latency is measured from sending a put until every watcher has received the event
     #[command(after_help = "Example:\n  quorate bench watch --watchers 10000 --conns 10 --duration 10s")]
     #[command(mut_arg("key_space", |arg| arg.default_value("1")))]
     Watch {
         #[command(flatten)]
         writes: Writes,
-        /// Watchers of all keys, on one stream for each connection
+        /// Number of watchers, distributed over one watch stream per connection. Each watcher watches all benchmark
+        /// keys
         #[arg(long, value_name = "N", default_value = "1000", value_parser = parse_count)]
         watchers: NonZeroU64,
     },
-    /// Renew the leases of Kubernetes' nodes as kube-apiserver does, one key for each node
+    /// Benchmark Kubernetes node heartbeats by updating one Lease object per node, as kube-apiserver does
     #[command(after_help = "Example:\n  quorate bench node-leases --duration 30s")]
     #[command(mut_args(with_kubernetes_default))]
     NodeLeases {
         #[command(flatten)]
         writes: Writes,
-        /// Watchers of all keys, which get the previous values too
+        /// Number of watchers. Each watcher watches all benchmark keys and also requests their previous values
         #[arg(long, value_name = "N", default_value = "5", value_parser = parse_count)]
         watchers: NonZeroU64,
     },
-    /// Write all keys, up to 100 in a transaction
+    /// Populate the benchmark key space, writing up to 100 keys per transaction
     #[command(after_help = "Example:\n  quorate bench fill --key-space 1000000 --clients 16")]
     #[command(mut_arg("total", |arg| arg.help("Total number of transactions [default: enough for all keys]")))]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     Fill {
         #[command(flatten)]
         writes: Writes,
-        /// Write the keys in scattered order, with values of which only a fifth is random, as Kubernetes' objects are
+        /// Simulate Kubernetes objects by writing keys in non-sequential order, with compressible values that are
+        /// 20% random data
         #[arg(long)]
         objects: bool,
     },
-    /// List all keys, as `bench fill` with the same --key-size and --key-space wrote them; all pages count as one request
+    /// Benchmark listing all keys. A paginated list counts as one request. First write the keys with
+    /// `quorate bench fill`, using the same --key-size and --key-space
     #[command(after_help = "Example:\n  quorate bench list --key-space 1000000 --page 500 --total 3")]
-    #[command(mut_arg("total", |arg| arg.help("Total number of lists [default: 1, or no limit with --duration]")))]
+    #[command(mut_arg("total", |arg| arg.help("Total number of list requests [default: 1, or no limit with --duration]")))]
     #[command(mut_arg("prefix", |arg| arg.default_value("")))]
     List {
         #[command(flatten)]
@@ -99,13 +105,14 @@ pub(crate) enum Command {
 
 #[derive(Args, Clone, Copy)]
 pub(crate) struct Lists {
-    /// Keys in each response [default: all in one]
+    /// Maximum number of keys per page [default: no pagination]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) page: Option<NonZeroU64>,
-    /// Ask only for the number of keys
+    /// Request only the key count instead of the keys and values
     #[arg(long, conflicts_with = "page")]
     pub(crate) count_only: bool,
-    /// Read single keys on the connection of each list while it runs, and report their latency too
+    /// While each list request runs, send single-key reads on the same connection and report their latency
+    /// separately
     #[arg(long)]
     pub(crate) small_reads: bool,
 }
@@ -114,7 +121,7 @@ pub(crate) struct Lists {
 pub(crate) struct Writes {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Bytes in each value
+    /// Value size in bytes
     #[arg(long, value_name = "BYTES", default_value = "256", value_parser = parse_value_size)]
     pub(crate) val_size: usize,
 }
@@ -130,40 +137,41 @@ pub(crate) struct Common {
 /// The settings of a run that all workloads have.
 #[derive(Args, Clone)]
 pub struct Load {
-    /// Clients that send requests at the same time
+    /// Number of concurrent clients
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_count)]
     pub(crate) clients: NonZeroU64,
     /// Total number of requests [default: 10000, or no limit with --duration]
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(crate) total: Option<NonZeroU64>,
-    /// Time after which no more requests are sent, such as 10s
+    /// How long to send requests, such as 10s
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) duration: Option<Duration>,
-    /// TCP connections that the clients share, spread over the endpoints that can be reached
+    /// Number of TCP connections shared by the clients. Connections are distributed across the reachable endpoints
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_count)]
     pub(crate) conns: NonZeroU64,
-    /// Threads that share the connections [default: one for four cores]
+    /// Number of load generator threads [default: one per four CPU cores]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
-    /// Beginning of all keys. A number follows it, and such keys are overwritten. They are not deleted after the run
+    /// Prefix for the benchmark keys, each of which ends in a number. Write workloads overwrite existing keys with
+    /// the same names. The keys are not deleted after the run
     #[arg(long, value_name = "TEXT", default_value = "_qb/")]
     pub(crate) prefix: String,
-    /// Bytes in each key, or more if its prefix and number need more; at least 8
+    /// Key size in bytes, at least 8. Keys are longer if the prefix and key number do not fit
     #[arg(long, value_name = "BYTES", default_value = "16", value_parser = parse_key_size)]
     pub(crate) key_size: usize,
-    /// Number of different keys
+    /// Number of distinct keys that the benchmark uses
     #[arg(long, value_name = "N", default_value = "10000", value_parser = positive)]
     pub(crate) key_space: NonZeroU64,
-    /// Requests per second, of all clients together [default: as fast as they are answered]
+    /// Target request rate across all clients, in requests per second [default: unlimited]
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(crate) rate: Option<NonZeroU64>,
-    /// Time after which a request without an answer has failed
+    /// Timeout for each request. A request that times out counts as failed
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_time)]
     pub(crate) timeout: Duration,
-    /// Format of the result
+    /// Output format
     #[arg(long, value_enum, default_value = "text")]
     pub(crate) output: Format,
-    /// Format of the progress on standard error; text is shown on terminals only
+    /// Format of the progress updates on standard error. Text progress is displayed only on a terminal
     #[arg(long, value_enum, default_value = "text")]
     pub(crate) progress: Format,
 }
@@ -178,9 +186,9 @@ impl Load {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object in a line
+    /// One JSON object per line
     Json,
 }
 
@@ -199,12 +207,12 @@ fn with_kubernetes_default(arg: clap::Arg) -> clap::Arg {
 
 fn positive(text: &str) -> Result<NonZeroU64, String> {
     text.parse()
-        .map_err(|_| format!("it must be a whole number from 1 to {}", u64::MAX))
+        .map_err(|_| format!("must be an integer between 1 and {}", u64::MAX))
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
     let time = duration::parse(text).ok().filter(|time| !time.is_zero());
-    time.ok_or_else(|| "it must be a time above zero with its unit, such as 10s or 500ms".to_owned())
+    time.ok_or_else(|| "must be a positive duration such as 10s or 500ms".to_owned())
 }
 
 /// Parses the size of a key. It needs 8 bytes at least for the number of its place in the key space.
@@ -221,14 +229,14 @@ fn size_from(least: usize, text: &str) -> Result<usize, String> {
         .parse()
         .ok()
         .filter(|size| (least..=MAX_BYTES).contains(size));
-    size.ok_or_else(|| format!("it must be a number of bytes from {least} to {MAX_BYTES}"))
+    size.ok_or_else(|| format!("must be between {least} and {MAX_BYTES} bytes"))
 }
 
 /// Parses a number of clients or connections. It is limited, since each takes memory before the first request
 /// is sent.
 fn parse_count(text: &str) -> Result<NonZeroU64, String> {
     let count = text.parse().ok().filter(|count| *count <= MAX_COUNT);
-    count.ok_or_else(|| format!("it must be a whole number from 1 to {MAX_COUNT}"))
+    count.ok_or_else(|| format!("must be an integer between 1 and {MAX_COUNT}"))
 }
 
 /// More than any server takes in one request.
@@ -246,12 +254,12 @@ mod tests {
         assert_eq!(parse_count("1000000").map(NonZeroU64::get), Ok(1_000_000));
         for text in ["7", "67108865", "18446744073709551615", "-1", "x", ""] {
             let error = parse_key_size(text).unwrap_err();
-            assert_eq!(error, "it must be a number of bytes from 8 to 67108864", "{text}");
+            assert_eq!(error, "must be between 8 and 67108864 bytes", "{text}");
         }
         assert!(parse_value_size("67108865").is_err());
         for text in ["0", "1000001", "18446744073709551615"] {
             let error = parse_count(text).unwrap_err();
-            assert_eq!(error, "it must be a whole number from 1 to 1000000", "{text}");
+            assert_eq!(error, "must be an integer between 1 and 1000000", "{text}");
         }
     }
 }

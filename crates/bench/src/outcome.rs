@@ -91,13 +91,13 @@ impl Outcome {
     /// Fails if a watcher or any request failed. The error names the most frequent reason.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         if let Err(error) = &self.events {
-            bail!("the watchers failed: {error}");
+            bail!("watch verification failed: {error}");
         }
         let Some((error, count)) = self.errors.iter().max_by_key(|(_, count)| **count) else {
             return Ok(());
         };
         let (failed, all) = (self.failed(), self.requests());
-        bail!("{failed} of {all} requests failed, {count} of them with {error}")
+        bail!("{failed} of {all} requests failed; most frequent error ({count} times): {error}")
     }
 }
 

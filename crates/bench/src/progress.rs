@@ -42,8 +42,9 @@ impl<'a> Progress<'a> {
             .duration
             .map(|time| micros(elapsed) * STEPS / micros(time).max(1));
         let rate = per_second(answered, elapsed);
-        self.bar
-            .set_message(format!("{phase}: {answered}, {rate:.0}/s, {failed} failed"));
+        self.bar.set_message(format!(
+            "{phase}: {answered} succeeded ({rate:.0}/s), {failed} failed"
+        ));
         self.bar
             .set_position(by_count.max(by_time).unwrap_or(0).min(STEPS));
     }

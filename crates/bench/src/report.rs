@@ -25,18 +25,18 @@ pub(crate) fn to_text(name: &str, load: &Load, outcome: &Outcome) -> String {
         text += "\n";
     }
     text += &format!(
-        "\nlongest time without an answer: {} ms\n",
+        "\nlongest interval without a successful response: {} ms\n",
         millis(outcome.longest_gap)
     );
     for (error, count) in &outcome.errors {
-        text += &format!("failed {count} times: {error}\n");
+        text += &format!("{count} requests failed: {error}\n");
     }
     text
 }
 
 fn summary(name: &str, load: &Load, outcome: &Outcome) -> String {
     let mut text = format!(
-        "{name}: {} requests by {} clients over {} connections in {:.2} s: {:.0} per second, {} failed\n",
+        "{name}: {} requests from {} clients over {} connections in {:.2} s: {:.0} requests/s, {} failed\n",
         outcome.requests(),
         load.clients,
         load.conns,
@@ -46,13 +46,14 @@ fn summary(name: &str, load: &Load, outcome: &Outcome) -> String {
     );
     if outcome.missing > 0 {
         text += &format!(
-            "{} reads found no key: run `quorate bench put` first, with the same --prefix\n",
+            "{} reads found no key; run `quorate bench put` first with the same --prefix\n",
             outcome.missing
         );
     }
     if let Ok(events @ 1..) = outcome.events {
         text += &format!(
-            "the watchers got all {events} events, {:.0} per second, the last {} ms after the last answer\n",
+            "watchers received all {events} events ({:.0} events/s); the last event arrived {} ms after \
+             the last write response\n",
             per_second(events, outcome.elapsed + outcome.watch_lag),
             millis(micros(outcome.watch_lag)),
         );
@@ -60,7 +61,7 @@ fn summary(name: &str, load: &Load, outcome: &Outcome) -> String {
     if let Some([p50, p99, max]) = small_reads(outcome).map(|all| all.map(millis)) {
         let count = outcome.small_reads.len();
         text += &format!(
-            "{count} small reads took {p50} ms in the median, {p99} ms at p99, and {max} ms at most\n"
+            "latency of {count} concurrent single-key reads: p50 {p50} ms, p99 {p99} ms, max {max} ms\n"
         );
     }
     text

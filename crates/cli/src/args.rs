@@ -31,7 +31,7 @@ use std::num::NonZeroU64;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-/// A replicated store that etcd's own clients use, with its tools.
+/// A distributed key-value store that is compatible with the etcd v3 API.
 #[derive(Parser)]
 #[command(name = "quorate", version, styles = Styles::plain(), after_help = EXAMPLES)]
 #[command(disable_help_subcommand = true, args_override_self = true)]
@@ -42,66 +42,66 @@ struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate dev                                     a three-node cluster to try, on 127.0.0.1:2379
-  quorate start --name a --data-dir /var/lib/a    one real node
-  quorate member list                             list the members
-  quorate snapshot save backup.db                 a backup in etcd's format
-  quorate backup list s3://bucket/folder          what a continuous backup can restore
-  quorate ctl put hello world                     write a key, as etcdctl does
-  quorate dashboard                               look at a cluster, in a browser
-  quorate bench put --clients 100 --total 100000  measure a running cluster
+  quorate dev                                     run a local three-member cluster on 127.0.0.1:2379
+  quorate start --name a --data-dir /var/lib/a    run one cluster member
+  quorate member list                             list the cluster members
+  quorate snapshot save backup.db                 save a snapshot in etcd's format
+  quorate backup list s3://bucket/prefix          list the restorable revisions in a backup
+  quorate ctl put hello world                     write a key, using etcdctl syntax
+  quorate dashboard                               inspect a cluster in a browser
+  quorate bench put --clients 100 --total 100000  benchmark a running cluster
   quorate docs quickstart                         read a page of the manual
-  quorate lab                                     watch Raft work, in a browser
-  quorate sim run --seeds 100 --seed 1            look for bugs in simulated time";
+  quorate lab                                     explore Raft interactively in a browser
+  quorate sim run --seeds 100 --seed 1            run deterministic simulation tests";
 
 /// The commands of `quorate`.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster in this process, to try things out
+    /// Run a local development cluster in a single process
     Dev(dev::Options),
-    /// Run one node of a real cluster, with etcd's flags and environment variables
+    /// Run a cluster member, configured with etcd-compatible flags and environment variables
     Start(Box<start::Options>),
-    /// Show and change the members of a running cluster
+    /// List, add, remove, promote or replace cluster members
     Member(member::Options),
-    /// Save, check and restore backups
+    /// Save, verify and restore snapshot files
     Snapshot(snapshot::Options),
     /// List, verify and restore a continuous backup
     Backup(Box<backup::Options>),
-    /// Read and change the data of a cluster, with etcdctl's commands
+    /// Read and write keys and administer a cluster, using etcdctl-compatible commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
-    /// Serve the dashboard of a cluster on this machine, with the certificates and the login of `ctl`
+    /// Serve a cluster's web dashboard locally, using the same certificates and credentials as `quorate ctl`
     Dashboard(Box<quorate_ctl::dashboard::Options>),
-    /// Check and restore backups, with etcdutl's commands
+    /// Verify and restore snapshot files, using etcdutl-compatible commands
     #[command(hide = true)]
     Utl(utl::Options),
-    /// Do the work of the Helm chart's Jobs
+    /// Run the setup tasks for the Helm chart's Kubernetes Jobs
     #[command(hide = true, after_help = "Example:\n  quorate kubernetes setup")]
     Kubernetes {
         #[command(subcommand)]
         action: kubernetes::Action,
     },
-    /// Measure a running cluster
+    /// Benchmark the throughput and latency of a running cluster
     Bench(quorate_bench::Options),
-    /// Run the simulator: the real code on simulated time, network and disks
+    /// Test Quorate in a deterministic simulator, with simulated clocks, network and disks
     Sim(sim::Options),
-    /// Serve the laboratory: watch, steer and break a cluster in a browser
+    /// Serve the Raft laboratory, a web application for observing a simulated cluster and injecting faults
     Lab(lab::Options),
-    /// Learn Raft in a terminal, step by step
+    /// Learn Raft through interactive lessons in the terminal
     Learn(learn::Options),
     /// Read or search the built-in manual
     Docs(docs::Options),
-    /// Print a script that completes commands and flags in a shell
+    /// Generate a shell completion script
     Completion(completion::Options),
-    /// Write the manual pages of all commands into a folder
+    /// Generate man pages for all commands
     Man(man::Options),
-    /// Show the help of a command
+    /// Print the help for a command
     #[command(after_help = "Example:\n  quorate help snapshot save")]
     Help {
-        /// The command
+        /// Command to print the help for, such as `snapshot save`
         #[arg(value_name = "COMMAND")]
         words: Vec<OsString>,
     },
-    /// Show the version of this program
+    /// Print the Quorate version
     #[command(after_help = "Example:\n  quorate version")]
     Version,
 }
@@ -208,7 +208,8 @@ fn misplaced(command: &clap::Command, words: &[OsString]) -> Option<String> {
     let inner = command.find_subcommand("ctl")?.find_subcommand(words.get(1)?)?;
     let name = inner.get_name();
     Some(format!(
-        "`{name}` is a command of `quorate ctl`: type `quorate ctl {name}` (see `quorate ctl {name} --help`)"
+        "`{name}` is a subcommand of `quorate ctl`; run `quorate ctl {name}` instead (see \
+         `quorate ctl {name} --help`)"
     ))
 }
 
@@ -229,11 +230,11 @@ fn no_text(path: &str, words: &[OsString], lookup: &impl Fn(&str) -> Option<OsSt
     let words = words.iter().enumerate().filter(|(_, word)| !is_text(word));
     let words = words.map(|(place, word)| match word.to_string_lossy().split_once('=') {
         Some((flag, _)) if flag.starts_with('-') => flag.to_owned(),
-        _ => format!("word {place} of the command line"),
+        _ => format!("command-line argument {place}"),
     });
     let found: Vec<String> = words.chain(variables).collect();
     let found = found.join(", ");
-    format!("these must be text in UTF-8: {found} (see `{path} --help`)")
+    format!("invalid UTF-8 in {found} (see `{path} --help`)")
 }
 
 /// True if clap's error is about the word after `--user NAME`. That may be a password, which clap would
@@ -281,7 +282,7 @@ fn read_file(
     let is_given = |flag: &&Arg| given.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine);
     if let Some(flag) = flags.iter().find(is_given).and_then(Arg::get_long) {
         return Err(format!(
-            "--config-file replaces all other flags: set {flag} in {}, or leave --{flag} out",
+            "--config-file cannot be combined with other flags; remove --{flag} and set {flag} in {} instead",
             file.display()
         ));
     }
@@ -318,7 +319,7 @@ fn shadowed(flags: &[Arg], lookup: &impl Fn(&str) -> Option<OsString>, file: &Pa
     let is_any = !set.is_empty();
     is_any.then(|| {
         format!(
-            "ignoring environment variables, since all settings are in {}: {}",
+            "ignoring environment variables because configuration file {} is in use: {}",
             file.display(),
             set.join(", ")
         )
@@ -328,7 +329,7 @@ fn shadowed(flags: &[Arg], lookup: &impl Fn(&str) -> Option<OsString>, file: &Pa
 /// Parses a whole number from 1 on.
 pub(crate) fn positive(text: &str) -> Result<NonZeroU64, String> {
     let number = whole(text).and_then(NonZeroU64::new);
-    number.ok_or_else(|| format!("it must be a whole number from 1 to {}", u64::MAX))
+    number.ok_or_else(|| format!("must be an integer between 1 and {}", u64::MAX))
 }
 
 /// Parses a whole number, which may be written as in Go: `10_000`, `0x2710`.
@@ -401,7 +402,9 @@ fn overruled(flag: &Arg, lookup: &impl Fn(&str) -> Option<OsString>) -> Option<S
     let mut given = variables.filter_map(|name| Some((set(lookup, &name)?, name)));
     let (value, winner) = given.next()?;
     let (_, loser) = given.find(|(other, _)| *other != value)?;
-    Some(format!("{loser} has no effect: {winner} is set too, and wins"))
+    Some(format!(
+        "ignoring environment variable {loser} because {winner} takes precedence"
+    ))
 }
 
 /// `arg`, which accepts all of Go's spellings of true and false if it is a boolean.
@@ -480,7 +483,7 @@ fn path(command: &clap::Command, words: &[OsString]) -> String {
 }
 
 const PASSWORD_APART: &str =
-    "the word after the user is not a command; give a password as --user NAME:PASSWORD, or with --password";
+    "unexpected argument after the user name; to pass a password, use --user NAME:PASSWORD or --password";
 /// The exit code of a wrong command line.
 const USAGE: i32 = 2;
 

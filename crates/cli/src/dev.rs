@@ -22,35 +22,39 @@ Examples:
   quorate dev
   quorate dev --nodes 5 --data-dir /tmp/try --listen-client 127.0.0.1:4001
 
-Node 1 serves clients at --listen-client. Node 2 uses the port 20000 above it, node 3 the one
-30000 above it, and so on. If a port would exceed 65535, the ports are 10 apart instead.
-Each node listens for the other nodes one port above its client port. If clients are served on
-0.0.0.0, those ports are open on loopback only. The data stays in --data-dir until you delete it.
-To start the cluster again, give the same addresses as the first time.
+The first member serves clients on the --listen-client address. The second member adds 20000 to that
+port, the third adds 30000, and so on. If a port would exceed 65535, the client ports are spaced 10
+apart instead. Each member's peer port is its client port plus 1. If the client address is 0.0.0.0,
+the peer ports are bound to the loopback interface only.
 
-On a loopback address, HTTP requests must name the host localhost or a loopback address, so that
-web pages cannot use the cluster. To reach it by another name, listen on 0.0.0.0.";
+Data is kept in --data-dir until you delete it. To restart the cluster, use the same --listen-client
+and --nodes values as for the first start.
+
+When the cluster listens on a loopback address, the Host header of HTTP requests must be localhost or
+a loopback address. This prevents websites from reaching the cluster through DNS rebinding. To use
+another host name, listen on 0.0.0.0.";
 
 /// The arguments of `quorate dev`.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Options {
-    /// Number of nodes
+    /// Number of cluster members, from 1 to 9
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// Directory for the data of all nodes
+    /// Parent directory for the members' data directories
     #[arg(long, value_name = "DIR", default_value = "quorate-dev")]
     data_dir: PathBuf,
-    /// Address at which the first node serves clients
+    /// Address on which the first member listens for client traffic. The ports of the other members are derived
+    /// from this address
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2379", value_parser = parse_address)]
     listen_client: SocketAddr,
-    /// Let the dashboard change data while authentication is off
+    /// Allow data to be modified from the dashboard while authentication is disabled
     #[arg(long)]
     dashboard_edits: bool,
-    /// Lowest level of log lines that are written
+    /// Minimum severity of log messages
     #[arg(long, value_enum, default_value = "error")]
     log_level: logging::Level,
-    /// Format of log lines, on standard error
+    /// Log format. Logs are written to standard error
     #[arg(long, value_enum, default_value = "console")]
     log_format: logging::Format,
 }
@@ -81,7 +85,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let outcome = tokio::select! {
         outcome = running => outcome,
         () = stop => {
-            output::print_with_timeout(|| drop(output::print_if_read("\nStopping.\n")));
+            output::print_with_timeout(|| drop(output::print_if_read("\nStopping the cluster.\n")));
             Ok(())
         }
     };
@@ -93,18 +97,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 /// between two nodes does not look like a smaller cluster.
 fn prepare(configs: &[ServerConfig], is_new: bool) -> anyhow::Result<()> {
     let otherwise = match is_new {
-        true => "choose other ports with --listen-client",
-        false => "begin another cluster with --listen-client and --data-dir",
+        true => "choose a different address with --listen-client",
+        false => "create a new cluster with a different --listen-client and --data-dir",
     };
     for config in configs {
         for url in config.listen_client_urls.iter().chain(&config.listen_peer_urls) {
             if let Err(error) = url.resolve().and_then(TcpListener::bind) {
                 let remedy = match error.kind() == ErrorKind::AddrInUse {
-                    true => format!("stop what uses it, or {otherwise}"),
+                    true => format!("stop the process that is using the port, or {otherwise}"),
                     false => otherwise.to_owned(),
                 };
                 bail!(
-                    "cannot start {}: cannot listen on {url}: {error}; {remedy}",
+                    "cannot start member {:?}: cannot listen on {url}: {error}; {remedy}",
                     config.name
                 );
             }
@@ -128,7 +132,7 @@ async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyh
             Ok(server) => servers.push(server),
             Err(error) => {
                 stop_all(servers).await;
-                return Err(with_dev_flag(error)).with_context(|| format!("cannot start {name}"));
+                return Err(with_dev_flag(error)).with_context(|| format!("cannot start member {name:?}"));
             }
         }
     }
@@ -138,7 +142,7 @@ async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyh
 /// The error of a start, without the flags of `quorate start`.
 fn with_dev_flag(error: StartError) -> anyhow::Error {
     if let StartError::Listen { url, source, .. } = error {
-        return anyhow!("cannot listen on {url}: {source}; stop what uses it");
+        return anyhow!("cannot listen on {url}: {source}; stop the process that is using the port");
     }
     error.into()
 }
@@ -154,7 +158,7 @@ async fn stop_all(servers: Vec<Server>) {
 async fn first_failure(servers: &[Server]) -> anyhow::Result<()> {
     let failures = servers.iter().map(|server| Box::pin(server.failed()));
     let (reason, place, _) = select_all(failures).await;
-    bail!("{} stopped: {reason}", member(place))
+    bail!("member {:?} stopped: {reason}", member(place))
 }
 
 /// The configurations of all nodes, first to last.
@@ -202,7 +206,8 @@ fn check_owner(config: &ServerConfig) -> anyhow::Result<()> {
     let found = id.and_then(|id| u64::from_str_radix(id.trim(), 16).ok());
     ensure!(
         found.is_none_or(|found| found == ours),
-        "{} belongs to a cluster with other addresses: give the --listen-client it was made with, or another --data-dir",
+        "data directory {} belongs to a cluster with different addresses; use the original --listen-client \
+         value or a different --data-dir",
         config.data_dir.display(),
     );
     Ok(())
@@ -229,7 +234,7 @@ fn check_size(data_dir: &Path, nodes: u16) -> anyhow::Result<()> {
         .count();
     ensure!(
         found == 0 || found == usize::from(nodes),
-        "{} holds a cluster of {found} nodes: give --nodes {found}, or another --data-dir",
+        "data directory {} contains a {found}-member cluster; use --nodes {found} or a different --data-dir",
         data_dir.display(),
     );
     Ok(())
@@ -237,13 +242,13 @@ fn check_size(data_dir: &Path, nodes: u16) -> anyhow::Result<()> {
 
 /// Parses an address to listen on. Port 0 is refused, since the other nodes' ports are counted from this one.
 fn parse_address(text: &str) -> Result<SocketAddr, String> {
-    let form = "it must be a host and a port, as in 127.0.0.1:2379";
+    let form = "must be a host and port, such as 127.0.0.1:2379";
     let url: Url = format!("http://{text}").parse().map_err(|_| form.to_string())?;
     if url.port() == 0 {
-        return Err("the port cannot be 0, since those of the other nodes are counted from it".to_string());
+        return Err("the port cannot be 0 because the other ports are derived from it".to_string());
     }
     url.resolve()
-        .map_err(|error| format!("cannot find the address of the host: {error}"))
+        .map_err(|error| format!("cannot resolve the host name: {error}"))
 }
 
 /// The addresses of each node: one for clients, and one port above it one for peers.
@@ -260,7 +265,11 @@ fn addresses(first: SocketAddr, nodes: u16) -> anyhow::Result<Vec<(SocketAddr, S
         }
     });
     let found = wide.or_else(|| spread(|place| place * 10));
-    found.with_context(|| format!("there are too few ports above {first}: give --listen-client a lower port"))
+    found.with_context(|| {
+        format!(
+            "the member ports derived from {first} would exceed 65535; use a lower port in --listen-client"
+        )
+    })
 }
 
 fn pair(first: SocketAddr, offset: u16) -> Option<(SocketAddr, SocketAddr)> {
@@ -278,22 +287,22 @@ fn print_instructions(configs: &[ServerConfig], options: &Options) -> anyhow::Re
     let data_dir = std::path::absolute(&options.data_dir).unwrap_or_else(|_| options.data_dir.clone());
     let endpoints: Vec<String> = configs.iter().map(client_endpoint).collect();
     output::print_if_read(&format!(
-        "\nQuorate {version}: {nodes} in this process, ready.\n\n{members}\n\n\
-         Data  {data}\n\n\
-         Dashboard  http://{one}/dashboard/{edits}\n\n\
-         Try, in another terminal:\n\n\
+        "\nQuorate {version} development cluster is ready ({nodes}).\n\n{members}\n\n\
+         Data directory: {data}\n\n\
+         Dashboard: http://{one}/dashboard/{edits}\n\n\
+         Try these commands in another terminal:\n\n\
          \x20 export ETCDCTL_ENDPOINTS={all}\n\
          \x20 {program} ctl put hello world\n\
          \x20 {program} ctl get hello\n\
          \x20 {program} ctl endpoint status -w table\n\
          \x20 curl http://{one}/health\n\n\
-         Ctrl-C stops the cluster. Its data stays, and the next start finds it.\n",
+         Press Ctrl-C to stop the cluster. Data is preserved across restarts.\n",
         version = env!("CARGO_PKG_VERSION"),
         program = program(),
         edits = if options.dashboard_edits {
             ""
         } else {
-            "  (--dashboard-edits lets it edit without a login)"
+            "  (editing requires authentication or --dashboard-edits)"
         },
         nodes = number(configs.len()),
         members = members(configs).trim_fmt(),
@@ -314,8 +323,8 @@ fn program() -> String {
 
 fn number(nodes: usize) -> String {
     match nodes {
-        1 => "1 node".to_string(),
-        more => format!("{more} nodes"),
+        1 => "1 member".to_string(),
+        more => format!("{more} members"),
     }
 }
 
@@ -323,7 +332,7 @@ fn members(configs: &[ServerConfig]) -> Table {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
-        .set_header(["member", "for clients", "for peers"]);
+        .set_header(["NAME", "CLIENT ADDRESS", "PEER ADDRESS"]);
     for config in configs {
         let peer = first_authority(&config.listen_peer_urls);
         table.add_row([config.name.clone(), client_endpoint(config), peer]);
@@ -389,7 +398,7 @@ mod tests {
 
     #[test]
     fn one_node_is_one() {
-        assert_eq!([number(1), number(3)], ["1 node", "3 nodes"]);
+        assert_eq!([number(1), number(3)], ["1 member", "3 members"]);
     }
 
     #[test]

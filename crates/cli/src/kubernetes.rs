@@ -18,14 +18,15 @@ use tonic::{Status, codegen::Service, transport::Channel};
 /// The commands of `quorate kubernetes`.
 #[derive(Subcommand)]
 pub(crate) enum Action {
-    /// Fill Secrets with certificates of one new authority, unless they have such
+    /// Generate a CA and store certificates signed by it in Kubernetes Secrets, unless the Secrets already share a
+    /// CA
     #[command(after_help = "Example:\n  quorate kubernetes certificates server-tls=a,localhost client-tls=")]
     Certificates {
-        /// The Secrets, each with the hosts of its certificate
+        /// Name of each Secret, with the comma-separated host names for its certificate
         #[arg(value_name = "SECRET=HOSTS", required = true)]
         secrets: Vec<String>,
     },
-    /// Wait until the cluster answers, record that it has begun, and turn authentication on
+    /// Wait for the cluster to become available, then optionally mark it as bootstrapped and enable authentication
     #[command(after_help = "Example:\n  quorate kubernetes setup --config-map quorate-begun")]
     Setup(Box<Setup>),
 }
@@ -34,10 +35,11 @@ pub(crate) enum Action {
 pub(crate) struct Setup {
     #[command(flatten)]
     cluster: ClusterFlags,
-    /// The ConfigMap that gets `state: existing`
+    /// ConfigMap in which to set `state: existing` after the cluster has bootstrapped
     #[arg(long, value_name = "NAME")]
     config_map: Option<String>,
-    /// The password that root gets if authentication is off
+    /// File containing the root password. If authentication is disabled, the command sets this password and enables
+    /// authentication
     #[arg(long, value_name = "FILE")]
     root_password_file: Option<PathBuf>,
 }
@@ -50,12 +52,13 @@ pub(crate) async fn run(action: Action) -> anyhow::Result<()> {
             Action::Certificates { secrets } => tokio::time::timeout(TIMEOUT, fill(secrets)).await,
             Action::Setup(setup) => tokio::time::timeout(TIMEOUT, set_up(setup)).await,
         };
-        let error = match outcome.context("the cluster or Kubernetes' API does not answer") {
-            Ok(Ok(())) => return output::print("done\n"),
-            Ok(Err(error)) | Err(error) => crate::describe(&error),
-        };
+        let error =
+            match outcome.context("timed out waiting for the Quorate cluster or the Kubernetes API server") {
+                Ok(Ok(())) => return output::print("done\n"),
+                Ok(Err(error)) | Err(error) => crate::describe(&error),
+            };
         if error != said {
-            output::print_to_stderr(&format!("waiting: {error}"));
+            output::print_to_stderr(&format!("retrying: {error}"));
             said = error;
         }
         tokio::time::sleep(PAUSE).await;
@@ -64,9 +67,13 @@ pub(crate) async fn run(action: Action) -> anyhow::Result<()> {
 
 async fn set_up(setup: &Setup) -> anyhow::Result<()> {
     let targets = setup.cluster.targets(|endpoint| endpoint)?;
-    ensure!(!targets.is_empty(), "no endpoint is given");
+    ensure!(!targets.is_empty(), "no endpoints specified; set --endpoints");
     let served = select_ok(targets.iter().map(|it| it.connect_served(TIMEOUT))).await;
-    let mut auth = AuthClient::new(served.context("no member serves, and their logs say why")?.0);
+    let mut auth = AuthClient::new(
+        served
+            .context("no member is ready to serve client requests (check the member logs)")?
+            .0,
+    );
     let refused = |status| anyhow!(reason(&status));
     // This call needs a majority, and no login.
     let status = auth.auth_status(pb::AuthStatusRequest {}).await;
@@ -127,7 +134,9 @@ async fn fill(secrets: &[String]) -> anyhow::Result<()> {
 /// Calls Kubernetes' API about one object in the namespace of this pod.
 async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Result<Value> {
     let account = Path::new("/var/run/secrets/kubernetes.io/serviceaccount");
-    let read = |file| fs::read_to_string(account.join(file)).context("this is no pod with a service account");
+    let read = |file| {
+        fs::read_to_string(account.join(file)).context("cannot read the pod's service account credentials")
+    };
     let (namespace, token) = (read("namespace")?, read("token")?);
     let (host, port) = (env::var(HOST).context(HOST)?, env::var(PORT).context(PORT)?);
     let address = match host.contains(':') {
@@ -141,7 +150,12 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
         name: None,
     };
     let api = target(&address, &tls, |it| it.connect_timeout(TIMEOUT / 2))?;
-    let unreached = || format!("cannot reach Kubernetes' API at {address}: allow that, or see setup.env");
+    let unreached = || {
+        format!(
+            "cannot connect to the Kubernetes API server at {address} (check network policies and the Helm \
+         value setup.env)"
+        )
+    };
     let mut channel = api.connect().await.with_context(unreached)?;
     let request = hyper::Request::builder()
         .method(method)
@@ -152,7 +166,10 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
     let response = channel.call(request.body(tonic::body::Body::new(body))?).await?;
     let status = response.status();
     // The text of a refusal can quote the patch, which has a key.
-    let refusal = format!("Kubernetes answers {status} for {name}: apply the chart again if this lasts");
+    let refusal = format!(
+        "the Kubernetes API server returned {status} for {name:?}; if the error persists, reapply the Helm \
+         chart"
+    );
     ensure!(status.is_success(), refusal);
     let answer = response.into_body().collect().await?;
     Ok(serde_json::from_slice(&answer.to_bytes())?)
@@ -160,6 +177,7 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
 
 const HOST: &str = "KUBERNETES_SERVICE_HOST";
 const PORT: &str = "KUBERNETES_SERVICE_PORT";
-const NO_PASSWORD: &str = "there is no password for root: check auth.secret and auth.key";
+const NO_PASSWORD: &str =
+    "the root password is missing or empty; check the Helm values auth.secret and auth.key";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(250);

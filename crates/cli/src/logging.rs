@@ -32,16 +32,16 @@ use tracing_subscriber::util::SubscriberInitExt;
 /// The least severe lines that are written. The names are etcd's; `panic` and `fatal` mean `error` here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Level {
-    /// Details for debugging
+    /// All messages, including debugging details
     Debug,
-    /// Normal operation
+    /// Informational messages, warnings and errors
     Info,
-    /// Possible problems
+    /// Warnings and errors
     Warn,
-    /// Errors
+    /// Errors only
     #[value(aliases = ["dpanic", "panic", "fatal"])]
     Error,
-    /// Nothing
+    /// No logging
     #[value(hide = true)]
     Off,
 }
@@ -49,10 +49,10 @@ pub(crate) enum Level {
 /// The form of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// One line of text for people
+    /// Human-readable text
     #[value(alias = "text")]
     Console,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
@@ -72,7 +72,7 @@ impl FromStr for Output {
 
     fn from_str(text: &str) -> Result<Output, String> {
         match text {
-            "" => Err("it is empty: give stderr, stdout or the path of a file".to_owned()),
+            "" => Err("log output must be stderr, stdout or a file path".to_owned()),
             // systemd keeps what a service writes to standard error.
             "default" | "stderr" | "systemd/journal" => Ok(Output::Stderr),
             "stdout" => Ok(Output::Stdout),
@@ -166,7 +166,7 @@ impl Outputs {
                 Output::Stderr => Opened::stream(&io::stderr())?,
                 Output::Stdout => Opened::stream(&io::stdout())?,
                 Output::File(path) => Opened::file(path, rotation)
-                    .with_context(|| format!("--log-outputs: {}", path.display()))?,
+                    .with_context(|| format!("--log-outputs: cannot open {}", path.display()))?,
             });
         }
         Ok(Outputs(opened))

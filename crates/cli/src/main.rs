@@ -78,7 +78,7 @@ fn help(words: &[OsString]) -> anyhow::Result<()> {
     let text = args::help(words).with_context(|| {
         let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
         format!(
-            "there is no command {:?}: `quorate help` lists all",
+            "unknown command {:?}; run `quorate help` to list the commands",
             words.join(" ")
         )
     })?;

@@ -8,11 +8,9 @@ use std::path::PathBuf;
 
 /// The arguments of `quorate man`.
 #[derive(Args)]
-#[command(
-    after_help = "Example:\n  quorate man ~/.local/share/man/man1    then: man quorate, man quorate-snapshot-save"
-)]
+#[command(after_help = "Example:\n  quorate man ~/.local/share/man/man1\n  man quorate-snapshot-save")]
 pub(crate) struct Options {
-    /// The folder to write the pages into, one file a command
+    /// Output directory for the man pages, with one file per command
     directory: PathBuf,
 }
 
@@ -27,5 +25,5 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         fs::create_dir_all(directory)?;
         clap_mangen::generate_to(args::definition(), directory)
     };
-    write().with_context(|| format!("cannot write manual pages into {}", directory.display()))
+    write().with_context(|| format!("cannot write man pages to {}", directory.display()))
 }

@@ -37,7 +37,7 @@ fn keep_memory_in() {
     // The limit has no effect if the system pipes core dumps to a program (core(5)). The second call has.
     let done = setrlimit(Resource::Core, none).and_then(|()| forbid_dumps());
     if let Err(error) = done {
-        tracing::warn!(%error, "cannot turn off core dumps: they may contain keys, values and tokens");
+        tracing::warn!(%error, "failed to disable core dumps; a core dump may expose keys, values and auth tokens");
     }
 }
 
@@ -61,7 +61,7 @@ fn raise_open_files() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, ?current, "cannot raise the limit of open files (ulimit -n): it limits the number of connections");
+        tracing::warn!(%error, ?current, "failed to raise the open file limit (ulimit -n), which limits the number of connections");
     }
 }
 

@@ -32,7 +32,7 @@ impl SystemdNotifier {
         let socket = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty());
         let socket = socket.and_then(|name| {
             let connected = connect(&name);
-            let warn = |error| tracing::warn!("cannot notify systemd of the state of this node: {error:#}");
+            let warn = |error| tracing::warn!("failed to open the systemd notification socket: {error:#}");
             connected.map_err(warn).ok()
         });
         let variable = |name| env::var(name).ok();
@@ -55,8 +55,8 @@ impl SystemdNotifier {
         let sent = tokio::time::timeout(NOTIFY_TIMEOUT, socket.send(state.as_bytes())).await;
         match sent {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "cannot notify systemd of {state:?}"),
-            Err(_elapsed) => tracing::warn!("cannot notify systemd of {state:?}: it accepts no messages"),
+            Ok(Err(error)) => tracing::warn!(%error, "failed to send systemd notification {state:?}"),
+            Err(_elapsed) => tracing::warn!("timed out sending systemd notification {state:?}"),
         }
     }
 
@@ -115,7 +115,7 @@ fn connect(name: &OsString) -> anyhow::Result<UnixDatagram> {
     let socket = StdDatagram::unbound()?;
     socket
         .connect_addr(&address)
-        .with_context(|| format!("cannot reach {}", name.display()))?;
+        .with_context(|| format!("cannot connect to {}", name.display()))?;
     socket.set_nonblocking(true)?;
     Ok(UnixDatagram::from_std(socket)?)
 }

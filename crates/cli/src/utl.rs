@@ -11,10 +11,10 @@ use std::path::PathBuf;
 #[derive(Args)]
 #[command(after_help = "Example:\n  etcdutl snapshot restore backup.db --data-dir /var/lib/etcd")]
 pub(crate) struct Options {
-    /// Format of the output
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value = "simple")]
     write_out: StatusOutput,
-    /// Accepted for compatibility with etcdutl, without effect: no command waits for a lock
+    /// Ignored, and accepted only for compatibility with etcdutl. No command waits for a file lock
     #[arg(long, global = true, value_name = "TIME")]
     timeout: Option<String>,
     #[command(subcommand)]
@@ -23,30 +23,31 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Check and restore backups
+    /// Verify and restore snapshot files
     #[command(subcommand, after_help = "Example:\n  etcdutl snapshot status backup.db")]
     Snapshot(Snapshot),
-    /// Check that a directory is Quorate's, whose files need no defragmentation
+    /// Check that the path is a Quorate data directory. Makes no changes, because Quorate does not need
+    /// defragmentation
     #[command(after_help = "Example:\n  etcdutl defrag --data-dir /var/lib/etcd")]
     Defrag {
-        /// Data directory of a member
+        /// Path to the member's data directory
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Show the version of etcd that this program stands for
+    /// Print the etcd version that Quorate is compatible with
     #[command(after_help = "Example:\n  etcdutl version")]
     Version,
 }
 
 #[derive(Subcommand)]
 enum Snapshot {
-    /// Check a backup of Quorate or etcd, and show a summary
+    /// Verify a Quorate or etcd snapshot file and print a summary
     #[command(after_help = "Example:\n  etcdutl snapshot status backup.db -w table")]
     Status {
-        /// The backup
+        /// Path to the snapshot file
         file: PathBuf,
     },
-    /// Create the data directory of a member of a new cluster from a backup of Quorate or etcd
+    /// Restore a Quorate or etcd snapshot file to a member data directory for a new cluster
     Restore(Box<snapshot::RestoreOptions>),
 }
 
@@ -63,7 +64,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             let directory = data_dir.display();
             ensure!(
                 data_dir.join("IDENTITY").exists(),
-                "{directory} is not a data directory of Quorate: give one with --data-dir, or use etcd's own etcdutl"
+                "{directory} is not a Quorate data directory; check --data-dir, or use etcd's etcdutl for \
+                 an etcd data directory"
             );
             output::print(&format!("{directory} needs no defragmentation\n"))
         }

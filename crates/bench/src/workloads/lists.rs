@@ -76,8 +76,8 @@ fn check_page(page: &RangeResponse, request: &RangeRequest, keys: &Keys, listed:
     let left = keys.count() - listed;
     if page.count.cast_unsigned() != left {
         return Err(Status::data_loss(format!(
-            "a list counts {} keys instead of {left}: run `quorate bench fill` first, with the same --prefix, \
-             --key-size and --key-space",
+            "range response reported {} keys, expected {left}; run `quorate bench fill` first with the \
+             same --prefix, --key-size and --key-space",
             page.count
         )));
     }
@@ -91,7 +91,7 @@ fn check_page(page: &RangeResponse, request: &RangeRequest, keys: &Keys, listed:
         && page.kvs.is_sorted_by(|a, b| a.key < b.key);
     is_right
         .then_some(())
-        .ok_or_else(|| Status::data_loss("a list did not return each key once and in order"))
+        .ok_or_else(|| Status::data_loss("range response has missing, duplicate or out-of-order keys"))
 }
 
 const PAUSE_BETWEEN_READS: Duration = Duration::from_millis(5);

@@ -135,7 +135,7 @@ impl EtcdWorkload {
     async fn fill(&mut self, load: &Load) -> anyhow::Result<()> {
         ensure!(
             self.keys.count() <= MAX_REVISIONS,
-            "this workload remembers each key: give --key-space {MAX_REVISIONS} or less"
+            "this workload tracks every key in memory; set --key-space to at most {MAX_REVISIONS}"
         );
         self.revisions = (0..self.keys.count()).map(|_| AtomicI64::new(0)).collect();
         let load = Load {
@@ -152,7 +152,9 @@ impl EtcdWorkload {
             ..self.clone()
         };
         let outcome = load::run(&load, Arc::new(fill), "fill").await?;
-        outcome.check().context("cannot write the keys")?;
+        outcome
+            .check()
+            .context("failed to write the initial benchmark keys")?;
         ensure!(outcome.answered() == self.batches(), INTERRUPTED);
         Ok(())
     }

@@ -142,11 +142,13 @@ impl EtcdSession {
                 }
             }
             return Err(Status::aborted(
-                "a key has changed since its last acknowledged write",
+                "transaction comparison failed: a key has changed since its last acknowledged write",
             ));
         }
         if response.responses.len() != request.success.len() {
-            return Err(Status::data_loss("a transaction did not answer each operation"));
+            return Err(Status::data_loss(
+                "transaction response has the wrong number of results",
+            ));
         }
         let revision = revision_after(response.header, known)?;
         places.for_each(|place| self.workload.remember(place, revision));
@@ -179,7 +181,7 @@ impl EtcdSession {
         let renewed: LeaseKeepAliveResponse =
             decode(self.connection.call(Method::LeaseKeepAlive, renew).await?)?;
         if renewed.id != id || renewed.ttl <= 0 {
-            return Err(Status::data_loss("a lease that was just granted was not renewed"));
+            return Err(Status::data_loss("keepalive failed for a newly granted lease"));
         }
         let revoke = encode(&LeaseRevokeRequest { id });
         let revoked: LeaseRevokeResponse = decode(self.connection.call(Method::LeaseRevoke, revoke).await?)?;
@@ -217,7 +219,7 @@ fn revision_after(header: Option<ResponseHeader>, known: i64) -> Result<i64, Sta
     let revision = header
         .map(|header| header.revision)
         .filter(|revision| *revision > known);
-    revision.ok_or_else(|| Status::data_loss("a write made no new revision"))
+    revision.ok_or_else(|| Status::data_loss("a write did not increase the revision"))
 }
 
 const CATCH_UP: Duration = Duration::from_secs(10);

@@ -26,7 +26,8 @@ impl Digest {
         };
         is_right.then_some(()).ok_or_else(|| {
             format!(
-                "{} events do not match the {} acknowledged writes; does another run use the same --prefix?",
+                "the {} watch events do not match the {} acknowledged writes; check whether another \
+                 benchmark is using the same --prefix",
                 self.count, acknowledged.count
             )
         })
@@ -55,10 +56,12 @@ impl Tally {
     pub(super) fn add(&mut self, watcher: i64, revision: i64) -> Result<(), String> {
         let index = usize::try_from(watcher.saturating_sub(1)).ok();
         let Some(next) = index.and_then(|index| self.next.get_mut(index)) else {
-            return Err(format!("an event came for the unknown watcher {watcher}"));
+            return Err(format!("received an event for unknown watcher {watcher}"));
         };
         if revision < *next {
-            return Err(format!("a watcher got revision {revision} twice or out of order"));
+            return Err(format!(
+                "a watcher received revision {revision} twice or out of order"
+            ));
         }
         *next = revision.saturating_add(1);
         let seen = self.partial.entry(revision).or_default();

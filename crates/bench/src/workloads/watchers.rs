@@ -104,7 +104,7 @@ impl Watchers {
         let mut state = stream.state.subscribe();
         while state.borrow().failure.is_none() && !is_done(&state.borrow()) {
             if timeout(self.timeout, state.changed()).await.is_err() {
-                return Err("a watcher got nothing within --timeout".to_owned());
+                return Err("a watcher received no response within --timeout".to_owned());
             }
         }
         state.borrow().failure.clone().map_or(Ok(()), Err)
@@ -156,26 +156,26 @@ impl Watchers {
                 });
             }
         }
-        Err(Status::unavailable("the server ended the stream"))
+        Err(Status::unavailable("the server closed the watch stream"))
     }
 
     fn count(&self, response: &WatchResponse, tally: &mut Tally) -> Result<(), Status> {
         if response.canceled {
             return Err(Status::cancelled(match response.compact_revision {
                 0 => &response.cancel_reason,
-                _ => "a watcher fell behind a compaction",
+                _ => "watch canceled because its next revision was compacted",
             }));
         }
         for event in &response.events {
             let Some(written) = event.kv.as_ref().filter(|kv| kv.value.len() == self.value_size) else {
-                return Err(Status::data_loss("an event lacks the value that was written"));
+                return Err(Status::data_loss("a watch event is missing the written value"));
             };
             let has_previous = event.prev_kv.as_ref().is_some_and(|previous| {
                 previous.key == written.key && previous.version.checked_add(1) == Some(written.version)
             });
             if self.request.prev_kv && !has_previous {
                 return Err(Status::data_loss(
-                    "an event lacks the previous version of its key",
+                    "a watch event has a missing or incorrect previous key-value pair (prev_kv)",
                 ));
             }
             tally

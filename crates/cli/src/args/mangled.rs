@@ -140,7 +140,7 @@ proptest! {
         }
         let words = for_clap(&words);
         if let Some(message) = refusal(read(&words, |_| None)) {
-            let is_about_more = ["--config-file", "etcd's", "No such file", "--user NAME:PASSWORD"];
+            let is_about_more = ["--config-file", "etcd flag", "No such file", "--user NAME:PASSWORD"];
             let is_whole = message.ends_with("--help`)") || is_about_more.iter().any(|part| message.contains(part));
             prop_assert!(is_whole, "{}", message);
         }

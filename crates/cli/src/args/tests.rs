@@ -79,7 +79,7 @@ fn a_flag_wins_over_our_variable_which_wins_over_etcds() {
     let notes = start_options("quorate start", &[etcd, ours]).notes;
     assert_eq!(
         notes,
-        ["ETCD_NAME has no effect: QUORATE_NAME is set too, and wins"]
+        ["ignoring environment variable ETCD_NAME because QUORATE_NAME takes precedence"]
     );
     assert_eq!(start_name("quorate start --name flag", &[etcd, ours]), "flag");
     assert_eq!(start_name("quorate start", &[("QUORATE_NAME", ""), etcd]), "etcd");
@@ -162,7 +162,7 @@ fn flags_of_etcds_that_are_not_served_are_noted_or_refused() {
         assert!(notes[0].contains(flag), "{flag}: {notes:?}");
     }
     let outcome = parse_with("quorate start --discovery d", &[]);
-    assert_refused(outcome, &["--discovery is a flag of etcd's"]);
+    assert_refused(outcome, &["unsupported etcd flag --discovery"]);
     let outcome = parse_with("quorate dev --wal-dir a", &[]);
     assert_refused(outcome, &["unexpected argument"]);
 }
@@ -212,7 +212,7 @@ fn what_is_wrong_in_a_file_is_told_with_its_place() {
         ("nmae: a\n", ["q.yml: line 1", "\"name\""]),
         (
             "force-new-cluster: true\n",
-            ["q.yml: line 1: force-new-cluster", "a flag of etcd's"],
+            ["q.yml: line 1: force-new-cluster", "unsupported etcd flag"],
         ),
         (
             "client-transport-security:\n  auto-tls: maybe\n",
@@ -250,7 +250,7 @@ fn a_number_that_cannot_be_zero_says_so() {
         "quorate bench put --rate 0",
     ] {
         let message = parse_with(line, &[]).err().expect(line);
-        assert!(message.contains("a whole number from 1 to"), "{message}");
+        assert!(message.contains("an integer between 1 and"), "{message}");
     }
 }
 
@@ -321,7 +321,7 @@ fn flags_of_etcds_that_would_do_harm_are_refused_however_they_are_given() {
     for flag in etcds_flags().filter(|(flag, _)| REFUSED.contains(flag)) {
         for outcome in outcomes(&[flag]) {
             let message = outcome.err().expect(flag.0);
-            assert!(message.contains("a flag of etcd's"), "{message}");
+            assert!(message.contains("unsupported etcd flag"), "{message}");
         }
     }
 }

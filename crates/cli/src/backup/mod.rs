@@ -25,12 +25,13 @@ use tracing_subscriber::{filter::Targets, prelude::*};
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  quorate backup list s3://bucket/folder
+  quorate backup list s3://bucket/prefix
   quorate backup verify /mnt/backups/quorate --key-file backup.key
-  quorate backup restore s3://bucket/folder --data-dir /var/lib/quorate
+  quorate backup restore s3://bucket/prefix --data-dir /var/lib/quorate
 
-`quorate start --backup-url URL` writes such a backup. Credentials come from the environment, such as \
-AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. docs/3-run/backups.md has the details.")]
+To enable continuous backup, start the members with `quorate start --backup-url URL`. Object storage
+credentials are read from environment variables such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+For details, see `quorate docs backups`.")]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Action,
@@ -38,19 +39,22 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Show the revisions and times that can be restored
-    #[command(after_help = "Example:\n  quorate backup list s3://bucket/folder")]
+    /// List the revision and time ranges that can be restored from a continuous backup
+    #[command(after_help = "Example:\n  quorate backup list s3://bucket/prefix")]
     List(Source),
-    /// Read and check every object, and name gaps and what damage has cost; the exit code is 1 if there is damage
-    #[command(after_help = "Example:\n  quorate backup verify s3://bucket/folder --max-age 5m")]
+    /// Verify every object in a continuous backup, and report gaps and unrecoverable revisions. Exits with code 1
+    /// if the backup is corrupt
+    #[command(after_help = "Example:\n  quorate backup verify s3://bucket/prefix --max-age 5m")]
     Verify {
         #[command(flatten)]
         source: Source,
-        /// Also fail if the backup was last known to be current longer ago than this; an idle cluster shows that every 40s
-        #[arg(long, value_name = "DURATION", value_parser = |text: &str| with_days(text).ok_or("write it as in 5m or 1d"))]
+        /// Fail if the backup was last confirmed up to date more than this duration ago. An idle cluster confirms
+        /// its backup every 40s
+        #[arg(long, value_name = "DURATION", value_parser = |text: &str| with_days(text).ok_or("must be a duration such as 5m or 1d"))]
         max_age: Option<Duration>,
     },
-    /// Create the data directory of a member of a new cluster, or a file in etcd's format, at any kept revision or time
+    /// Restore a continuous backup to any retained revision or time (point-in-time recovery). Creates either a
+    /// member data directory for a new cluster or a snapshot file in etcd's format
     #[command(after_help = restore::EXAMPLES)]
     Restore(Box<restore::Options>),
 }
@@ -58,10 +62,10 @@ enum Action {
 /// The arguments of all three commands.
 #[derive(Args)]
 struct Source {
-    /// The backup: a path, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER
+    /// Backup location: a directory path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
     #[arg(env = "QUORATE_BACKUP_URL", hide_env_values = true)]
     url: String,
-    /// File with the key of an encrypted backup
+    /// Path to the key file for decrypting an encrypted backup
     #[arg(
         long,
         alias = "backup-key-file",
@@ -70,7 +74,7 @@ struct Source {
         hide_env_values = true
     )]
     key_file: Option<PathBuf>,
-    /// Format of the result
+    /// Output format
     #[arg(long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -90,23 +94,26 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 .await?;
             ensure!(
                 survey.damage.is_empty() || !survey.damage.iter().all(Damage::is_key_mismatch),
-                "a part of the backup needs another key, and only what is listed above was verified: add that key to the \
-                 key file, or delete the folder of an old lineage that you no longer need"
+                "part of the backup is encrypted with a different key, so only the revisions listed above \
+                 were verified; add that key to the key file, or delete the directory of the old backup \
+                 lineage (timeline) if you no longer need it"
             );
             ensure!(
                 survey.damage.is_empty() && survey.losses.is_empty(),
-                "the backup is damaged, and only what is listed above can be restored: if the latest state is not, see \
-                 docs/3-run/backups.md#repairing-a-backup"
+                "the backup is corrupt, and only the revisions listed above can be restored; if the latest \
+                 revision is missing, repair the backup (see `quorate docs backups repairing-a-backup`)"
             );
             let until = survey.spans.last().ok_or(ArchiveError::Empty)?.until;
             ensure!(
                 survey.open.len() < 2,
-                "more than one cluster writes to this folder, so a restore needs --lineage: stop those that do not \
-                 belong here, and delete the folders of their lineages"
+                "multiple clusters are writing to this backup location, so a restore requires --lineage; \
+                 stop the clusters that should not use this location and delete their backup lineage \
+                 (timeline) directories"
             );
             ensure!(
                 max_age.is_none_or(|most| until.elapsed().unwrap_or_default() <= most),
-                "the backup is older than --max-age, and ends at {}: check that the cluster runs, and ask for its health",
+                "the backup is older than --max-age (last confirmed up to date at {}); check that the \
+                 cluster is running and healthy",
                 rfc3339(until)
             );
             Ok(())
@@ -146,7 +153,7 @@ pub(crate) async fn read_keys(query: BackupQuery) -> anyhow::Result<(i64, Vec<Ke
 fn temporary_scratch() -> anyhow::Result<Scratch> {
     let name = format!("quorate-restore-{:016x}", RandomState::new().hash_one(()));
     Scratch::at(std::env::temp_dir().join(name))
-        .context("cannot create a temporary folder: name a place for it in TMPDIR")
+        .context("cannot create a temporary directory; set TMPDIR to a writable directory")
 }
 
 /// Shows the requests that are repeated, and that a restored state is not the last one that was written.
@@ -167,7 +174,9 @@ impl Source {
     async fn show(&self, survey: fn(&Archive) -> Result<Survey, ArchiveError>) -> anyhow::Result<Survey> {
         let archive = self.archive()?.open()?;
         let surveying = tokio::task::spawn_blocking(move || survey(&archive));
-        let survey = surveying.await.context("cannot wait for the backup")??;
+        let survey = surveying
+            .await
+            .context("the backup scan terminated unexpectedly")??;
         output::print(&show::survey(&survey, self.output))?;
         Ok(survey)
     }

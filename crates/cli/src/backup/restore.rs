@@ -14,33 +14,40 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  quorate backup restore s3://bucket/folder --data-dir /var/lib/quorate
-  quorate backup restore s3://bucket/folder --time 2026-01-31T12:00:00Z --file backup.db
-  quorate backup restore s3://bucket/folder --revision 1042 --name a --data-dir /var/lib/quorate \\
+  quorate backup restore s3://bucket/prefix --data-dir /var/lib/quorate
+  quorate backup restore s3://bucket/prefix --time 2026-01-31T12:00:00Z --file backup.db
+  quorate backup restore s3://bucket/prefix --revision 1042 --name a --data-dir /var/lib/quorate \\
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-Stop the old cluster first. Then restore each member on its own machine, before you start any. \
-Use the same --revision and the same other flags, except for --name, --initial-advertise-peer-urls and --data-dir. \
-In a managed cluster, restore only one member, without --initial-cluster: the others join it. \
-The new cluster may use the same --backup-url. If clients have seen later revisions, as Kubernetes has, add \
---bump-revision 1000000000 --mark-compacted.";
+Stop the old cluster first. Then restore each member on its own machine before you start any member.
+All flags, including --revision, must be identical on every member, except for --name,
+--initial-advertise-peer-urls and --data-dir.
+
+In a managed cluster (one that uses --members-file), restore only one member and omit
+--initial-cluster. The other members join the restored member automatically.
+
+The new cluster can reuse the same --backup-url. If clients such as Kubernetes have seen revisions
+newer than the restored revision, add --bump-revision 1000000000 --mark-compacted.";
 
 /// The arguments of `quorate backup restore`.
 #[derive(Args)]
 pub(super) struct Options {
     #[command(flatten)]
     source: Source,
-    /// Restore this revision [default: the latest]
+    /// Revision to restore [default: the latest revision]
     #[arg(long, value_name = "REVISION", conflicts_with = "time")]
     revision: Option<u64>,
-    /// Restore the state at this time, as in 2026-01-31T12:00:00Z, or this long ago, as in 15m
+    /// Point in time to restore: a timestamp such as 2026-01-31T12:00:00Z, or a duration such as 15m for 15 minutes
+    /// ago
     #[arg(long, value_name = "TIME", value_parser = Time::parse)]
     time: Option<Time>,
-    /// Use this lineage of `quorate backup list` [default: the only one that has the revision or the time]
+    /// Backup lineage (timeline) to restore from, as shown by `quorate backup list` [default: the only lineage that
+    /// contains the requested revision or time]
     #[arg(long, value_name = "NUMBER")]
     lineage: Option<u64>,
-    /// Write a file in etcd's format, or - for the standard output, and no data directory; an existing one is replaced once the new one is complete
+    /// Write a snapshot file in etcd's format instead of a data directory. Use - for standard output. An existing
+    /// file is replaced only after the new snapshot is complete
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "name", "initial_cluster", "bump_revision"])]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -64,7 +71,7 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
         let key = options.source.key_file.and_then(|key| key.canonicalize().ok());
         ensure!(
             key.is_none() || key != file.canonicalize().ok(),
-            "--file names the key file: name another"
+            "--file would overwrite the backup key file; choose a different output path"
         );
         return output::print(&interruptible(move |stop| save(&archive, goal, &file, output, stop)).await?);
     }
@@ -79,7 +86,8 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
     {
         let time = rfc3339(time.time());
         bail!(
-            "a duration means another time on each member, which would make several clusters: give all of them --time {time}"
+            "a relative --time would restore each member to a different point in time and create separate \
+             clusters; use --time {time} on every member"
         );
     }
     let restore = ArchiveRestore::new(archive, goal, bump, member.clone());
@@ -105,15 +113,15 @@ fn save(
     let mut partial = TemporaryFile::begin(file)?.unguarded();
     // The lock on that file keeps other processes out of this folder.
     let folder = file.with_added_extension("part-work");
-    let scratch =
-        Scratch::at(folder).with_context(|| format!("cannot create a folder beside {}", file.display()))?;
+    let scratch = Scratch::at(folder)
+        .with_context(|| format!("cannot create a temporary directory next to {}", file.display()))?;
     let archived = read(&scratch)?;
     partial.write_with(|out| archived.state.write(out))?;
-    ensure!(!stop.load(Ordering::Relaxed), "the restore was stopped");
+    ensure!(!stop.load(Ordering::Relaxed), "the restore was interrupted");
     let (status, revision, file) = (partial.finish()?, archived.state.revision(), file.display());
     let text = match output {
         Output::Text => format!(
-            "{file} has the state at revision {revision}: {}\n",
+            "Saved snapshot {file} at revision {revision}: {}\n",
             verified(&status)
         ),
         Output::Json => {
@@ -134,7 +142,7 @@ fn dated(text: String, origin: Origin, output: Output) -> String {
             format!("{value}\n")
         }
         (Output::Json | Output::Text, _) => {
-            let first = point.map(|point| format!("The restored state is that of {point}.\n"));
+            let first = point.map(|point| format!("Restored the backup to {point}.\n"));
             first.unwrap_or_default() + &text
         }
     }

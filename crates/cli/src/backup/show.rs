@@ -14,7 +14,7 @@ pub(super) fn survey(survey: &Survey, output: Output) -> String {
 }
 
 pub(super) fn progress(done: u64, total: u64) -> String {
-    format!("{} of about {} are read", size(done), size(total))
+    format!("read {} of about {} from the backup", size(done), size(total))
 }
 
 fn text(survey: &Survey) -> String {
@@ -31,24 +31,24 @@ fn text(survey: &Survey) -> String {
     let table = Table {
         header: vec![
             "LINEAGE",
-            "CLUSTER",
+            "CLUSTER ID",
             "REVISIONS",
             "FROM",
             "LAST WRITE",
-            "FULL COPIES",
+            "FULL BACKUPS",
         ],
         rows: survey.spans.iter().map(row).collect(),
     };
     let mut text = match survey.spans.is_empty() {
         true if survey.objects == 0 => {
-            return "This folder has no backup: check that the URL is the cluster's --backup-url.\n"
+            return "No backup found at this location. Check that the URL matches the cluster's --backup-url.\n"
                 .to_owned();
         }
-        true => "Nothing can be restored from this folder.\n".to_owned(),
+        true => "This backup location contains no restorable revisions.\n".to_owned(),
         false => table.draw(),
     };
     text += &format!(
-        "The backup has {} objects with {}.\n",
+        "The backup contains {} objects ({} in total).\n",
         survey.objects,
         size(survey.bytes)
     );
@@ -56,20 +56,24 @@ fn text(survey: &Survey) -> String {
         survey
             .damage
             .iter()
-            .map(|damage| format!("The object {damage}.\n")),
+            .map(|damage| format!("Backup object {damage}.\n")),
     );
-    text.extend(survey.losses.iter().map(|loss| format!("Lost: {loss}.\n")));
+    text.extend(survey.losses.iter().map(|loss| format!("Data loss: {loss}.\n")));
     for (after, before) in survey.gaps.iter().filter_map(|gap| gap.after.zip(gap.before)) {
-        text += &format!("Gap: no state is kept between {after} and {before}.\n");
+        text += &format!("Gap: the backup has no restore points between {after} and {before}.\n");
     }
     if let Some(span) = survey.spans.last() {
-        text += &format!("It was last known to be current at {}.\n", rfc3339(span.until));
+        text += &format!(
+            "The backup was last confirmed up to date at {}.\n",
+            rfc3339(span.until)
+        );
     }
     if survey.damage.iter().any(Damage::is_key_mismatch) {
-        text += "To restore what was encrypted with another key, add that key to the key file.\n";
+        text += "To restore data that is encrypted with a different key, add that key to the key file.\n";
     }
     if !survey.damage.is_empty() && survey.losses.is_empty() {
-        text += "No revision is lost, because other objects cover the damaged ones.\n";
+        text +=
+            "No revisions are lost: intact backup objects cover the same revisions as the corrupt objects.\n";
     }
     text
 }

@@ -100,10 +100,7 @@ impl Queue {
         }
         if dropped > 0 {
             // Logged as an error, so that it shows at every level. The line goes through this queue too.
-            tracing::error!(
-                dropped,
-                "log lines were dropped: the outputs of the log were too slow"
-            );
+            tracing::error!(dropped, "dropped log messages because the log output is too slow");
         }
     }
 

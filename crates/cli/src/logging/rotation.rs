@@ -44,7 +44,7 @@ impl FromStr for Rotation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        serde_json::from_str(text).map_err(|error| format!("it must be JSON of etcd's form: {error}"))
+        serde_json::from_str(text).map_err(|error| format!("invalid log rotation configuration: {error}"))
     }
 }
 
@@ -52,7 +52,8 @@ impl Rotation {
     /// A note for the log about settings that have no effect.
     pub(crate) fn note(&self) -> Option<&'static str> {
         (self.localtime || self.compress).then_some(
-            "--log-rotation-config-json: old log files are not compressed, and the times in their names are UTC",
+            "ignoring compress and localtime in --log-rotation-config-json: rotated log files are not \
+             compressed, and their names use UTC timestamps",
         )
     }
 

@@ -203,10 +203,10 @@ impl Cluster {
         let mut found = members.iter().filter(is_meant);
         match (found.next(), found.next()) {
             (Some(member), None) => Ok(member.clone()),
-            (Some(_), Some(_)) => bail!("more than one member is called {text}: give its id"),
+            (Some(_), Some(_)) => bail!("multiple members match {text:?}; specify the member ID instead"),
             (None, _) => {
                 let names: Vec<String> = members.iter().map(|member| unstarted.describe(member)).collect();
-                bail!("there is no member {text}; the members are {}", names.join(", "))
+                bail!("member {text:?} not found; current members: {}", names.join(", "))
             }
         }
     }
@@ -218,7 +218,7 @@ impl Cluster {
     /// If it is refused, or no endpoint answers.
     pub(super) async fn add(&self, new: &NewMember, dead: Option<u64>) -> anyhow::Result<MemberAddResponse> {
         let name = AsciiMetadataValue::try_from(new.name.as_str())
-            .with_context(|| format!("a member cannot be called {:?}", new.name))?;
+            .with_context(|| format!("invalid member name {:?}", new.name))?;
         let add = async |mut client: ClusterClient<AuthenticatedChannel>| {
             let mut request = Request::new(MemberAddRequest {
                 peer_ur_ls: vec![new.peer_url.to_string()],
@@ -270,8 +270,8 @@ impl Cluster {
         {
             None => error,
             Some(member) => anyhow!(
-                "no voter can be removed until the new member {} has caught up: start it, or remove it with \
-                 `quorate member remove {:016x}` ({text})",
+                "cannot remove a voting member until new member {} has caught up with the leader; start \
+                 the new member, or remove it with `quorate member remove {:016x}` ({text})",
                 unstarted.describe(member),
                 member.id
             ),
@@ -297,10 +297,10 @@ impl Cluster {
     ///
     /// If none answers.
     pub(super) async fn status(&self) -> anyhow::Result<StatusResponse> {
-        let mut last = anyhow!("there is no endpoint to ask");
+        let mut last = anyhow!("no endpoints specified; set --endpoints");
         for (endpoint, channel) in &self.endpoints {
             if timeout(CONNECT, wait_until_served(channel)).await.is_err() {
-                last = anyhow!("{endpoint} does not serve yet");
+                last = anyhow!("{endpoint} is not ready to serve client requests");
                 continue;
             }
             let asked = async {
@@ -336,7 +336,10 @@ impl Cluster {
         }));
         while let Some((endpoint, channel, target, is_served)) = waiting.next().await {
             if !is_served {
-                refusals.add(endpoint, &Status::unavailable("it does not serve yet"));
+                refusals.add(
+                    endpoint,
+                    &Status::unavailable("not ready to serve client requests"),
+                );
                 continue;
             }
             let asked = async { request(ClusterClient::new(self.identified(channel).await?)).await };
@@ -388,8 +391,8 @@ impl UnstartedNames {
     fn describe(&self, member: &Member) -> String {
         match (member.name.as_str(), self.name(member)) {
             ("", None) => format!("{:016x} (not started)", member.id),
-            ("", Some(name)) => format!("{name} ({:016x}, not started)", member.id),
-            (name, _) => name.to_owned(),
+            ("", Some(name)) => format!("{name:?} ({:016x}, not started)", member.id),
+            (name, _) => format!("{name:?}"),
         }
     }
 }
@@ -423,21 +426,28 @@ impl fmt::Display for EndpointErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (answers, connection_errors) = (self.answers.join("; "), self.connection_errors.join("; "));
         match (self.answers.is_empty(), self.connection_errors.is_empty()) {
-            (true, true) => f.write_str("there is no endpoint to ask"),
+            (true, true) => f.write_str("no endpoints specified; set --endpoints"),
             (true, false) => write!(
                 f,
-                "{connection_errors}; is a node running there? Give other endpoints with --endpoints"
+                "{connection_errors}; check that the cluster is running and that --endpoints is correct"
             ),
             (false, is_all) => {
                 if self.is_leaderless {
-                    f.write_str("the cluster has no leader, probably since a majority of the voters is down: start them. ")?;
+                    f.write_str(
+                        "the cluster has no leader, probably because of quorum loss; start any voting \
+                         members that are down; endpoint errors: ",
+                    )?;
                 } else if self.is_late {
-                    f.write_str("the request timed out: a majority of the voters is down, or a change waits for a new member that has not been started (see `quorate member list`). ")?;
+                    f.write_str(
+                        "the request timed out; either the cluster has lost quorum, or a membership change \
+                         is waiting for a new member to start (check `quorate member list`); endpoint \
+                         errors: ",
+                    )?;
                 }
                 f.write_str(&answers)?;
                 match is_all {
                     true => Ok(()),
-                    false => write!(f, "; no answer from {connection_errors}"),
+                    false => write!(f, "; no response from {connection_errors}"),
                 }
             }
         }
@@ -474,11 +484,11 @@ mod tests {
     #[test]
     fn each_endpoint_that_was_asked_is_named_with_what_it_said() {
         let mut refusals = EndpointErrors::default();
-        assert_eq!(refusals.to_string(), "there is no endpoint to ask");
+        assert_eq!(refusals.to_string(), "no endpoints specified; set --endpoints");
         refusals.add("c:1", &Status::unavailable("tcp connect error"));
         assert_eq!(
             refusals.to_string(),
-            "c:1: tcp connect error; is a node running there? Give other endpoints with --endpoints"
+            "c:1: tcp connect error; check that the cluster is running and that --endpoints is correct"
         );
         refusals.add("d:1", &Status::unavailable("etcdserver: server stopped"));
         assert!(!refusals.to_string().contains("majority"), "{refusals}");
@@ -490,8 +500,8 @@ mod tests {
         refusals.add("a:1", &Status::unavailable("etcdserver: no leader"));
         let text = refusals.to_string();
         for part in [
-            "no leader, probably since a majority of the voters is down",
-            "d:1: etcdserver: server stopped; b:1: etcdserver: request timed out; a:1: etcdserver: no leader; no answer from c:1: tcp connect error",
+            "no leader, probably because of quorum loss",
+            "d:1: etcdserver: server stopped; b:1: etcdserver: request timed out; a:1: etcdserver: no leader; no response from c:1: tcp connect error",
         ] {
             assert!(text.contains(part), "{text}");
         }

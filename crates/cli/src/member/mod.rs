@@ -29,56 +29,57 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Show the members
+    /// List the cluster members
     #[command(after_help = "Example:\n  quorate member list --output json")]
     List {
         #[command(flatten)]
         common: Common,
     },
-    /// Add a member, and show how to start it; it votes once it has caught up
+    /// Add a member and print the command to start it. By default, the member is promoted from learner to voting
+    /// member once it has caught up with the leader
     #[command(after_help = "Example:\n  quorate member add --name d --peer-url http://10.0.0.4:2380")]
     Add {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
         new: New,
-        /// Add a witness: a member that votes, but keeps no data
+        /// Add the member as a witness, which votes but stores no key-value data
         #[arg(long)]
         witness: bool,
     },
-    /// Remove a member permanently
+    /// Permanently remove a member from the cluster
     #[command(after_help = "Example:\n  quorate member remove c")]
     Remove {
         #[command(flatten)]
         common: Common,
-        /// Name or id of the member
+        /// Member name or hexadecimal member ID
         member: String,
     },
-    /// Promote a learner to a voting member, if that is not automatic
+    /// Promote a learner to a voting member. Needed only when learners are not promoted automatically
     #[command(after_help = "Example:\n  quorate member promote d")]
     Promote {
         #[command(flatten)]
         common: Common,
-        /// Name or id of the member
+        /// Member name or hexadecimal member ID
         member: String,
     },
-    /// Replace a dead member by a new node, and wait until that votes
+    /// Replace a failed member and wait until the replacement is a voting member
     #[command(after_help = "\
 Examples:
   quorate member replace --dead c --name d --peer-url http://10.0.0.4:2380
   quorate member replace --dead c --name c --peer-url http://10.0.0.3:2380
 
-The second example is for a member whose data is lost or damaged. That member rejoins at its old
-address, with an empty data directory.")]
+The second example replaces a member whose data is lost or corrupt. The member rejoins the cluster at
+its previous address with an empty data directory.")]
     Replace {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
         new: New,
-        /// Name or id of the dead member
+        /// Name or hexadecimal ID of the failed member to replace
         #[arg(long, value_name = "MEMBER")]
         dead: String,
-        /// Replace the member even if it answers
+        /// Replace the member even if it is still responding to requests
         #[arg(long)]
         force: bool,
     },
@@ -88,7 +89,7 @@ address, with an empty data directory.")]
 struct Common {
     #[command(flatten)]
     cluster: ClusterFlags,
-    /// Format of the result
+    /// Output format
     #[arg(long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -98,13 +99,15 @@ struct New {
     /// Name of the new member
     #[arg(long, value_name = "NAME")]
     name: String,
-    /// URL at which the other members will reach the new one
+    /// Peer URL that the other members will use to connect to the new member
     #[arg(long, value_name = "URL")]
     peer_url: Url,
-    /// Client URL in the printed start command [default: port 2379 of the same host]
+    /// Client URL of the new member, used in the `quorate start` command that is printed [default: port 2379 on the
+    /// host in --peer-url]
     #[arg(long, value_name = "URL")]
     client_url: Option<Url>,
-    /// Data directory in the printed start command [default: NAME.quorate]
+    /// Data directory of the new member, used in the `quorate start` command that is printed
+    /// [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }

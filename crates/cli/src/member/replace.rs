@@ -31,7 +31,7 @@ pub(super) async fn check_dead(cluster: &Cluster, dead: &Member) -> anyhow::Resu
         && status.header.is_some_and(|header| header.member_id == dead.id)
     {
         bail!(
-            "{} answers at {}, so it is not dead: stop it first, or give --force",
+            "member {:?} is still responding at {}; stop it before replacing it, or use --force",
             dead.name,
             dead.client_ur_ls.join(",")
         );
@@ -69,17 +69,18 @@ pub(super) async fn replace(
             check_name(cluster, &dead, &new).await?;
             begin(cluster, &dead, &mut new).await?
         }
-        (None, None) => bail!("the new member was removed meanwhile"),
+        (None, None) => bail!("the new member was removed from the cluster before the replacement completed"),
     };
     let members = cluster.members().await?;
     output::print_error(&format!(
-        "start the new node with: {}",
+        "start the new member with: {}",
         show::start_command(&new, &members)
     ));
     let members = tokio::select! {
         members = follow(cluster, id, dead_id, &new) => members?,
         _ = tokio::signal::ctrl_c() => bail!(
-            "the change goes on, and is complete once {id:016x} has caught up; to cancel it: quorate member remove {id:016x}"
+            "interrupted; the member replacement continues in the background until member {id:016x} has \
+             caught up; to cancel it, run `quorate member remove {id:016x}`"
         ),
     };
     Ok(Replaced {
@@ -95,7 +96,7 @@ async fn check_name(cluster: &Cluster, dead: &Member, new: &NewMember) -> anyhow
     let is_named = |member: &&Member| member.name == new.name && member.id != dead.id && !member.is_learner;
     match members.iter().find(is_named) {
         Some(member) => bail!(
-            "a member is called {} already, {:016x}: give another --name",
+            "the name {:?} is already used by member {:016x}; choose a different --name",
             new.name,
             member.id
         ),
@@ -124,12 +125,16 @@ async fn begin(cluster: &Cluster, dead: &Member, new: &mut NewMember) -> anyhow:
         Some(_) => added?,
         None => added.with_context(|| {
             format!(
-                "{:016x} was removed, but the new member was not added; add it with: quorate member add --name {} --peer-url {url}",
+                "removed member {:016x} but failed to add its replacement (retry with \
+                 `quorate member add --name {} --peer-url {url}`)",
                 dead.id, new.name
             )
         })?,
     };
-    Ok(added.member.context("the answer names no new member")?.id)
+    Ok(added
+        .member
+        .context("the MemberAdd response does not contain the new member")?
+        .id)
 }
 
 /// Waits until `new` votes and `dead` is not a member any more, and prints each step.
@@ -147,7 +152,7 @@ async fn follow(
                 last_answer = Instant::now();
                 let member = members.iter().find(|member| member.id == id);
                 let Some(member) = member else {
-                    bail!("the new member was removed meanwhile");
+                    bail!("the new member was removed from the cluster before the replacement completed");
                 };
                 if !member.is_learner && members.iter().all(|member| Some(member.id) != dead) {
                     return Ok(members);
@@ -168,14 +173,14 @@ async fn follow(
 /// The progress of the new member, or what it waits for, in one line.
 async fn progress(cluster: &Cluster, member: &Member, new: &NewMember) -> String {
     if !member.is_learner {
-        return "the new node votes; the dead one is leaving".to_string();
+        return "the new member is now a voting member; removing the failed member".to_string();
     }
     let address = new.peer_url.authority();
     // An open peer port shows that the node has been started.
     let reached = tokio::time::timeout(ALIVE, TcpStream::connect(&address)).await;
     if !matches!(reached, Ok(Ok(_))) {
         return format!(
-            "waits for the new node to be started: nobody answers at {}",
+            "waiting for the new member to start: {} is not reachable yet",
             new.peer_url
         );
     }
@@ -189,12 +194,14 @@ async fn progress(cluster: &Cluster, member: &Member, new: &NewMember) -> String
     };
     match (applied, cluster.status().await) {
         (Some(new), Ok(cluster)) if new.raft_applied_index > 0 => format!(
-            "the new node has applied {} of {} entries",
+            "the new member has applied {} of {} log entries",
             new.raft_applied_index.min(cluster.raft_index),
             cluster.raft_index
         ),
-        _ => "the new node runs, and waits for data from the leader; if that takes long, the new node's log says why"
-            .to_string(),
+        _ => {
+            "the new member is waiting for data from the leader; check the new member's log if this persists"
+                .to_string()
+        }
     }
 }
 

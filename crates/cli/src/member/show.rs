@@ -26,7 +26,8 @@ pub(super) fn added(
     let start = start_command(new, &added.members);
     match output {
         Output::Text => format!(
-            "{} is member {id:016x}. It votes once it has caught up. Start it with:\n\n  {start}\n",
+            "Added member {:?} with ID {id:016x}. It can become a voting member once it has caught up with \
+             the leader. Start it with:\n\n  {start}\n",
             new.name
         ),
         Output::Json => {
@@ -51,11 +52,11 @@ pub(super) fn replaced(replaced: &Replaced, witnesses: &Witnesses, output: Outpu
     match output {
         Output::Text => {
             let of_whom = match dead {
-                Some(dead) => format!("{dead:016x}"),
-                None => "the dead one".to_string(),
+                Some(dead) => format!("member {dead:016x}"),
+                None => "the failed member".to_string(),
             };
             format!(
-                "{new:016x} has taken the place of {of_whom} after {:.1} s.\n\n{}\n",
+                "Member {new:016x} replaced {of_whom} in {:.1} s.\n\n{}\n",
                 took.as_secs_f64(),
                 table(members, witnesses).trim_fmt()
             )
@@ -101,9 +102,9 @@ fn table(members: &[Member], witnesses: &Witnesses) -> Table {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
-        .set_header(["id", "name", "for peers", "for clients", "votes"]);
+        .set_header(["ID", "NAME", "PEER URLS", "CLIENT URLS", "VOTING"]);
     for member in members {
-        let votes = if member.is_learner { "no, learns" } else { "yes" };
+        let votes = if member.is_learner { "no (learner)" } else { "yes" };
         let is_witness = witnesses.contains(member) == Some(true);
         let kind = if is_witness { " (witness)" } else { "" };
         table.add_row([

@@ -36,21 +36,21 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Save the state of a member, running or stopped, to a file that etcd's tools read too
+    /// Save a snapshot of a running or stopped member to a file in etcd's format
     #[command(after_help = save::EXAMPLES)]
     Save(save::Options),
-    /// Check a backup of Quorate or etcd, or a member's data directory, and show a summary
+    /// Verify a Quorate or etcd snapshot file, or a member's data directory, and print a summary
     #[command(after_help = "\
 Examples:
   quorate snapshot status backup.db --output table
   quorate snapshot status --data-dir /var/lib/quorate")]
     Status {
-        /// The backup, or the file member/snap/db of a stopped etcd
+        /// Path to a snapshot file, or to the member/snap/db file of a stopped etcd member
         #[arg(required_unless_present = "data_dir", conflicts_with = "data_dir")]
         file: Option<PathBuf>,
         #[command(flatten)]
         offline: offline::Flags,
-        /// Format of the result
+        /// Output format
         #[arg(
             long,
             short = 'w',
@@ -60,18 +60,21 @@ Examples:
         )]
         output: StatusOutput,
     },
-    /// Create the data directory of a member of a new cluster from a backup of Quorate or etcd
+    /// Restore a Quorate or etcd snapshot file to a member data directory for a new cluster
     Restore(Box<restore::Options>),
-    /// Rewrite a stopped member's data directory for release 0.1.0; later releases need no rewrite
+    /// Convert a stopped member's data directory for a rollback to Quorate 0.1.0. Rollbacks to later releases do
+    /// not need this command
     #[command(after_help = "\
 Examples:
   quorate snapshot downgrade --data-dir /var/lib/quorate
 
-Release 0.1.0 cannot read the files in which later releases keep values, and needs memory for all
-values and their history. You do not need this command to go back to release 0.1.1, although that
-release also prints 0.1.0 as its version. You can recognize 0.1.1 by its command `quorate lab`.")]
+Quorate 0.1.0 cannot read the segment files in which later releases store values. It also needs enough
+memory to hold all values and their history.
+
+You do not need this command to roll back to 0.1.1. Release 0.1.1 also reports its version as 0.1.0;
+to distinguish the two releases, check for the `quorate lab` command, which 0.1.0 does not have.")]
     Downgrade {
-        /// Data directory of the member
+        /// Data directory of the stopped member
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
@@ -80,9 +83,9 @@ release also prints 0.1.0 as its version. You can recognize 0.1.1 by its command
 /// The format of the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// For people
+    /// Human-readable text
     Text,
-    /// One JSON object
+    /// A single JSON object
     Json,
 }
 
@@ -103,12 +106,12 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         Action::Restore(options) => restore(*options).await,
         Action::Downgrade { data_dir } => {
             let done = if quorate_server::downgrade(&data_dir)? {
-                "was rewritten"
+                "has been converted"
             } else {
-                "needs no change"
+                "needs no conversion"
             };
             output::print(&format!(
-                "{} {done}: release 0.1.0 can start there\n",
+                "Data directory {} {done} and can be used with Quorate 0.1.0.\n",
                 data_dir.display()
             ))
         }
@@ -131,6 +134,6 @@ pub(crate) async fn print_status(file: PathBuf, output: StatusOutput) -> anyhow:
     };
     let status = tokio::task::spawn_blocking(summed_up)
         .await
-        .context("cannot wait")??;
+        .context("snapshot verification terminated unexpectedly")??;
     output::print(&show::status(&status, output))
 }

@@ -13,13 +13,15 @@ use std::path::{Path, PathBuf};
 /// The flags that name a data directory, and say how much of its state is used.
 #[derive(Args)]
 pub(super) struct Flags {
-    /// Data directory of a stopped member, or a copy of it; it is not changed
+    /// Read from a stopped member's data directory, or a copy of it. The directory is not modified
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Leave out the last log entries if they are not known to be committed; some may have been acknowledged
+    /// With --data-dir, exclude trailing Raft log entries that are not known to be committed. The excluded entries
+    /// may contain acknowledged writes
     #[arg(long, requires = "data_dir")]
     committed_only: bool,
-    /// Save what can be read of a damaged directory; some writes may then be missing
+    /// With --data-dir, salvage the readable data from a corrupt data directory. Some writes may be missing from
+    /// the result
     #[arg(long, requires = "data_dir")]
     partial: bool,
 }
@@ -27,7 +29,7 @@ pub(super) struct Flags {
 impl Flags {
     /// Reads the directory, and prints what is wrong with it.
     async fn read(&self) -> anyhow::Result<(PathBuf, OfflineState)> {
-        let directory = self.data_dir.clone().context("there is no --data-dir")?;
+        let directory = self.data_dir.clone().context("--data-dir is required")?;
         let entries = match self.committed_only {
             true => Entries::Committed,
             false => Entries::All,
@@ -38,7 +40,9 @@ impl Flags {
         };
         let path = directory.clone();
         let reading = tokio::task::spawn_blocking(move || OfflineState::read(&path, entries, losses));
-        let state = reading.await.context("cannot wait for the directory")??;
+        let state = reading
+            .await
+            .context("the data directory scan terminated unexpectedly")??;
         for note in state.notes() {
             output::print_error(&format!("{}: {note}", directory.display()));
         }
@@ -62,7 +66,9 @@ pub(super) async fn save(options: save::Options) -> anyhow::Result<()> {
         partial.write_with(|out| state.write(out))?;
         anyhow::Ok((partial.finish()?, state))
     });
-    let (status, state) = saving.await.context("cannot wait for the file")??;
+    let (status, state) = saving
+        .await
+        .context("the snapshot writer terminated unexpectedly")??;
     output::print(&saved(&options, &status, &directory, &state))
 }
 
@@ -70,7 +76,7 @@ fn saved(options: &save::Options, status: &BackupStatus, directory: &Path, state
     let (file, directory) = (options.file.display(), directory.display());
     match options.output {
         Output::Text => format!(
-            "{file} has the state of {directory} at revision {}: {}\n{}",
+            "Saved snapshot {file} from {directory} at revision {}: {}\n{}",
             state.revision(),
             show::verified(status),
             uncommitted_note(state)
@@ -91,8 +97,9 @@ fn uncommitted_note(state: &OfflineState) -> String {
     match state.uncommitted() {
         0 => String::new(),
         count => format!(
-            "The last {count} of its {last} log entries are not known to have been committed. They are in the backup, since some \
-             may have been acknowledged; --committed-only leaves them out.\n"
+            "The last {count} of {last} Raft log entries are not known to be committed. The snapshot \
+             includes them because they may contain acknowledged writes. Use --committed-only to exclude \
+             them.\n"
         ),
     }
 }

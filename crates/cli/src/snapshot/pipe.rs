@@ -30,7 +30,8 @@ impl Pipe {
         let file = opened.with_context(|| format!("cannot open {}", target.display()))?;
         ensure!(
             !file.is_terminal(),
-            "a backup is not for a terminal: redirect the output, and leave out -t of `kubectl exec`"
+            "refusing to write a binary snapshot to a terminal; redirect the output, and omit -t if you \
+             use `kubectl exec`"
         );
         Ok(Some(Self(file)))
     }
@@ -49,4 +50,4 @@ impl Pipe {
     }
 }
 
-const INCOMPLETE: &str = "the backup that was sent is incomplete";
+const INCOMPLETE: &str = "failed to write the snapshot; the output is incomplete";

@@ -19,32 +19,36 @@ Examples:
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-Restore each member on its own machine, from the same file. Use the same flags for all, except for
---name, --initial-advertise-peer-urls and --data-dir. The result is a new cluster, which members of
-the old cluster cannot join. In a managed cluster, restore only one member, without
---initial-cluster: the others join it.";
+Restore each member on its own machine from the same snapshot file. All flags must be identical on
+every member, except for --name, --initial-advertise-peer-urls and --data-dir. A restore creates a
+new cluster, which members of the old cluster cannot join.
+
+In a managed cluster (one that uses --members-file), restore only one member and omit
+--initial-cluster. The other members join the restored member automatically.";
 
 /// The arguments of `quorate snapshot restore`.
 #[derive(Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Options {
-    /// The backup, of Quorate or etcd, or - for the standard input
+    /// Path to a Quorate or etcd snapshot file, or - for standard input
     file: PathBuf,
     #[command(flatten)]
     member: NewMember,
-    /// Make a cluster that refuses writes and waits for `quorate ctl follow run`
+    /// Restore as a read-only target cluster for live migration. Use `quorate ctl follow run` to replicate changes
+    /// from the source cluster
     #[arg(long, conflicts_with = "bump_revision")]
     follow: bool,
-    /// Accept a file with a wrong hash or none, such as member/snap/db of an etcd that was shut down cleanly
+    /// Accept a snapshot whose integrity hash is missing or incorrect, such as the member/snap/db file of an etcd
+    /// member that was shut down cleanly
     #[arg(long)]
     skip_hash_check: bool,
-    /// Accepted for compatibility with etcdctl, without effect: the log is in the data directory
+    /// Ignored, and accepted only for compatibility with etcdctl. The WAL is always stored in the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Accepted for compatibility with etcdutl, without effect
+    /// Ignored, and accepted only for compatibility with etcdutl
     #[arg(long, value_name = "BYTES", hide = true)]
     initial_memory_map_size: Option<u64>,
-    /// Format of the result
+    /// Output format
     #[arg(long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -52,16 +56,17 @@ pub(crate) struct Options {
 /// The flags that describe the member and its new cluster.
 #[derive(Args)]
 pub(crate) struct NewMember {
-    /// Name of the member
+    /// Name of the restored member
     #[arg(long, value_name = "NAME", default_value = "default")]
     name: String,
-    /// Data directory; it must hold no other data store, and may be a mount point or a link [default: NAME.quorate]
+    /// Data directory to restore to. It can be a mount point or a symbolic link, but must not already contain a
+    /// data store [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// All members, as name=URL,name=URL [default: this member alone]
+    /// Members of the restored cluster, as comma-separated NAME=PEER_URL pairs [default: only this member]
     #[arg(long, value_name = "MEMBERS")]
     initial_cluster: Option<InitialCluster>,
-    /// URLs at which the other members reach this one
+    /// Peer URLs of the restored member to advertise to the rest of the cluster
     #[arg(
         long,
         value_name = "URLS",
@@ -70,7 +75,7 @@ pub(crate) struct NewMember {
         overrides_with = "initial_advertise_peer_urls"
     )]
     initial_advertise_peer_urls: List<Url>,
-    /// Names of the witnesses: members that vote, but keep no data
+    /// Names of the members in --initial-cluster that are witnesses. A witness votes but stores no key-value data
     #[arg(
         long,
         value_name = "NAMES",
@@ -80,13 +85,14 @@ pub(crate) struct NewMember {
         overrides_with = "initial_witnesses"
     )]
     initial_witnesses: List<String>,
-    /// Distinguishes clusters that are restored from the same backup with the same members
+    /// Token that distinguishes clusters restored from the same backup with the same members
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Raise the revision by this number, so that clients do not see it go backward
+    /// Increase the restored revision by this amount, so that clients do not see the revision decrease
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub(crate) bump_revision: u64,
-    /// Mark all revisions before the raised one as compacted, so that watchers read the keys again
+    /// Mark all revisions before the bumped revision as compacted, which forces watch clients to reload their keys.
+    /// Requires --bump-revision
     #[arg(long, requires = "bump_revision")]
     pub(crate) mark_compacted: bool,
 }
@@ -99,12 +105,14 @@ pub(crate) struct NewMember {
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let (output, follows) = (options.output, options.follow);
     if options.wal_dir.is_some() {
-        output::print_error("--wal-dir has no effect: the log is in the data directory");
+        output::print_error("--wal-dir has no effect: the WAL is always stored in the data directory");
     }
     let restore = options.into_restore();
     let member = restore.member.clone();
     let checking = tokio::task::spawn_blocking(move || restore.check());
-    let mut checked = checking.await.context("cannot wait for the backup")??;
+    let mut checked = checking
+        .await
+        .context("snapshot verification terminated unexpectedly")??;
     if follows {
         checked.close();
     }
@@ -115,7 +123,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     output::print(&shown(&restored, &member, output))?;
     if follows {
         output::print_error(
-            "this is a read-only copy: give it a free client port, then start `quorate ctl follow run`",
+            "the restored cluster is a read-only migration target; start it on an unused client port, then \
+             start replication with `quorate ctl follow run`",
         );
     }
     Ok(())
@@ -130,13 +139,15 @@ pub(crate) async fn interruptible<T: Send + 'static>(
     let caught = interrupt::catch();
     let mut writing = tokio::task::spawn_blocking(move || restore(&STOP));
     let code = tokio::select! {
-        written = &mut writing => return written.context("cannot wait for the restore")?,
+        written = &mut writing => return written.context("the restore terminated unexpectedly")?,
         code = caught => code,
     };
     STOP.store(true, Ordering::Relaxed);
     tokio::spawn(async {
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-        output::print_error("the restore stops after its present step, and a second signal ends it at once");
+        output::print_error(
+            "canceling the restore after the current step; press Ctrl-C again to exit immediately",
+        );
     });
     tokio::select! {
         // It may have been too late to stop it.
@@ -199,11 +210,14 @@ pub(crate) fn shown(restored: &Restored, member: &ServerConfig, output: Output) 
     let orphans = match restored.orphans {
         0 => String::new(),
         count => {
-            format!("{count} keys named a lease that the backup does not have: they are kept without one.\n")
+            format!(
+                "{count} keys were restored without a lease because their leases are missing from the \
+                 backup.\n"
+            )
         }
     };
     format!(
-        "{directory} is member {} of the new cluster {:016x}: {} keys at revision {}.\n{orphans}\n{}",
+        "Restored member {:?} of new cluster {:016x} to {directory}: {} keys at revision {}.\n{orphans}\n{}",
         member.name,
         identity.cluster_id,
         restored.keys,
@@ -225,10 +239,12 @@ fn next(member: &ServerConfig) -> String {
         certificate_flags(peer_url, &clients)
     );
     match member.initial_cluster.iter().count() {
-        1 => format!("Start it:\n\n{start}\n"),
+        1 => format!("Start the member with:\n\n{start}\n"),
         // A member that has lost its directory finds out from the others, if it is told where they are.
         count => format!(
-            "Restore all {count} members from this very backup; then start each, and keep --initial-cluster for later starts:\n\n{start} --initial-cluster {}\n",
+            "Restore all {count} members from the same backup before starting them. Start this member with \
+             the following command, and keep --initial-cluster for later restarts:\n\n{start} \
+             --initial-cluster {}\n",
             member.initial_cluster
         ),
     }

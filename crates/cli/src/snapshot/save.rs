@@ -33,21 +33,23 @@ Examples:
   quorate snapshot save backup.db --endpoints 10.0.0.1:2379
   quorate snapshot save backup.db --data-dir /var/lib/quorate
 
-With --data-dir the state is read from the directory of a stopped member, which is not changed. This needs
-neither a cluster nor a login, and is the way back after the loss of a majority. If several members are left,
-save the one that is furthest ahead: `quorate snapshot status --data-dir DIR` shows the last entry of each.";
+With --data-dir, the snapshot is read from a stopped member's data directory, which is not modified.
+This requires neither a running cluster nor credentials, so you can use it to recover from quorum loss.
+If several members survive, use the member with the most up-to-date Raft log. To compare their last log
+terms and indexes, run `quorate snapshot status --data-dir DIR` on each member.";
 
 /// The arguments of `quorate snapshot save`.
 #[derive(Args)]
 #[command(mut_args(with_own_endpoints))]
 pub(super) struct Options {
-    /// File to save to, or - for the standard output; an existing one is replaced once the new one is complete
+    /// Path of the snapshot file to write, or - for standard output. An existing file is replaced only after the
+    /// new snapshot is complete
     pub(super) file: PathBuf,
     #[command(flatten)]
     pub(super) offline: offline::Flags,
     #[command(flatten)]
     cluster: ClusterFlags,
-    /// Format of the result
+    /// Output format
     #[arg(long, value_enum, default_value = "text")]
     pub(super) output: Output,
 }
@@ -57,7 +59,7 @@ fn with_own_endpoints(arg: Arg) -> Arg {
     match arg.get_id() == "endpoints" {
         true => arg
             .alias("endpoint")
-            .help("Client endpoints, separated by commas; the first that answers is asked"),
+            .help("Comma-separated client endpoints. The snapshot is taken from the first to respond"),
         false => arg,
     }
 }
@@ -99,14 +101,17 @@ pub(crate) async fn download(
     let mut partial = TemporaryFile::begin(to)?;
     receive(stream, &mut |bytes| partial.write(bytes), address).await?;
     let finished = tokio::task::spawn_blocking(move || partial.finish());
-    finished.await.context("cannot wait for the file")?.map(Some)
+    finished
+        .await
+        .context("the snapshot writer terminated unexpectedly")?
+        .map(Some)
 }
 
 /// Reads the password hashes in a member's stream. The file for it has no name, so no crash leaves it behind.
 pub(crate) async fn password_hashes(
     stream: Streaming<SnapshotResponse>,
 ) -> anyhow::Result<Vec<(String, String)>> {
-    let no_room = "cannot write a temporary file: name a folder with room in TMPDIR";
+    let no_room = "cannot write a temporary file; set TMPDIR to a directory with enough free space";
     let mut file = tempfile::tempfile().context(no_room)?;
     receive(
         stream,
@@ -123,7 +128,7 @@ pub(crate) async fn password_hashes(
 }
 
 async fn connect(targets: &[Target]) -> anyhow::Result<(String, Channel)> {
-    let mut failure = anyhow!("there is no endpoint: name one with --endpoints");
+    let mut failure = anyhow!("no endpoints specified; set --endpoints");
     let attempts = targets
         .iter()
         .map(async |target| (target.address(), target.connect_served(CONNECT).await));
@@ -138,7 +143,7 @@ async fn connect(targets: &[Target]) -> anyhow::Result<(String, Channel)> {
 }
 
 fn refused(status: &Status, address: &str) -> anyhow::Error {
-    let refused = anyhow!("{address} refuses to send a backup: {}", reason(status));
+    let refused = anyhow!("failed to fetch a snapshot from {address}: {}", reason(status));
     match status.message() == EtcdError::UserEmpty.message() {
         true => refused.context(login::HINT),
         false => refused,
@@ -169,8 +174,10 @@ async fn receive(
     }
     match remaining {
         Some(0) => Ok(()),
-        Some(bytes) => bail!("{address} ended the backup early, {bytes} bytes are missing: try again"),
-        None => bail!("{address} sent nothing: try again, or ask another member"),
+        Some(bytes) => {
+            bail!("the snapshot stream from {address} ended with {bytes} bytes missing; retry the command")
+        }
+        None => bail!("received no snapshot data from {address}; retry, or use another endpoint"),
     }
 }
 
@@ -186,7 +193,7 @@ fn shown(options: &Options, status: &BackupStatus, address: &str) -> String {
     let file = options.file.display();
     match options.output {
         Output::Text => format!(
-            "{file} has the state of {address} at revision {}: {}\n",
+            "Saved snapshot {file} from {address} at revision {}: {}\n",
             status.revision,
             show::verified(status)
         ),
@@ -220,7 +227,7 @@ impl TemporaryFile {
         let path = PathBuf::from(name);
         ensure!(
             !target.is_dir(),
-            "{} is a directory: name a file",
+            "{} is a directory; specify a file path for the snapshot",
             target.display()
         );
         let mut options = OpenOptions::new();
@@ -292,11 +299,15 @@ impl TemporaryFile {
     pub(crate) fn finish(mut self) -> anyhow::Result<BackupStatus> {
         let status = Backup::open(&self.path, HashCheck::Required)?.status()?;
         self.file.sync_all().with_context(|| self.cannot_write())?;
-        fs::rename(&self.path, &self.target)
-            .with_context(|| format!("cannot rename the finished backup to {}", self.target.display()))?;
+        fs::rename(&self.path, &self.target).with_context(|| {
+            format!(
+                "cannot rename the completed snapshot to {}",
+                self.target.display()
+            )
+        })?;
         self.is_finished = true;
         sync_parent(&self.target)
-            .with_context(|| format!("cannot sync the directory of {}", self.target.display()))?;
+            .with_context(|| format!("cannot sync the parent directory of {}", self.target.display()))?;
         Ok(status)
     }
 

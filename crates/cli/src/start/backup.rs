@@ -10,17 +10,20 @@ use std::time::Duration;
 #[command(next_help_heading = "Continuous backup")]
 #[group(id = "BackupFlags")]
 pub(super) struct Flags {
-    /// Folder or bucket that every write is copied to within seconds: a path, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or
-    /// az://CONTAINER/FOLDER. All members need the same
+    /// Enable continuous backup, which copies every write to this location within seconds. Accepts a directory
+    /// path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Must be the same on all members
     #[arg(long, value_name = "URL", hide_env_values = true)]
     backup_url: Option<String>,
-    /// Time for which every revision can be restored. The latest state never expires
+    /// How long the continuous backup retains every revision for point-in-time recovery. The latest revision is
+    /// always retained
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = retention)]
     backup_retention: Duration,
-    /// File with a random key, as from `openssl rand -hex 32`, that encrypts the backup. Keys in further lines only decrypt
+    /// Path to the backup encryption key file. Generate a key with `openssl rand -hex 32`. The first key in the
+    /// file encrypts new data; keys on later lines are used only for decryption
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<PathBuf>,
-    /// Restore the latest backup if no member of --members-file has any data. Otherwise such a cluster waits
+    /// Automatically restore the latest continuous backup if none of the members in --members-file has data. If
+    /// false, a cluster that has a backup but no data waits instead of starting
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     backup_auto_restore: bool,
@@ -37,20 +40,23 @@ impl Flags {
             let is_expected = self.backup_key_file.is_some() || self.backup_auto_restore;
             ensure!(
                 !is_expected,
-                "there is no backup without --backup-url: set it, or leave out the other --backup flags"
+                "--backup-key-file and --backup-auto-restore require --backup-url; set --backup-url or \
+                 remove these flags"
             );
             return Ok(None);
         };
         ensure!(
             is_managed || !self.backup_auto_restore,
-            "--backup-auto-restore needs --members-file; without it, use `quorate backup restore`"
+            "--backup-auto-restore requires --members-file; to restore a cluster that has no members file, \
+             use `quorate backup restore`"
         );
         let archive = crate::backup::archive(url, self.backup_key_file.as_deref()).context("--backup-url")?;
         let absolute = |path: &Path| std::path::absolute(path).ok();
         let paths = absolute(Path::new(&archive.url())).zip(data_dir.and_then(absolute));
         ensure!(
             archive.url().contains("://") || paths.is_none_or(|(backup, data)| !backup.starts_with(data)),
-            "--backup-url is in --data-dir, and would be lost with it: name a folder on another disk"
+            "--backup-url is inside --data-dir, so the backup would be lost together with the data; choose \
+             a directory on another disk"
         );
         archive.check()?;
         Ok(Some(
@@ -63,7 +69,7 @@ impl Flags {
 
 fn retention(text: &str) -> Result<Duration, &'static str> {
     let time = quorate_ctl::moment::with_days(text).filter(|time| time.as_secs() >= 2);
-    time.ok_or("it must be at least 2s, with the units d, h, m or s, as in 7d or 36h")
+    time.ok_or("must be a duration of at least 2s with the unit d, h, m or s, such as 7d or 36h")
 }
 
 #[cfg(test)]

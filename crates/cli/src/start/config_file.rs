@@ -51,7 +51,9 @@ pub(crate) fn read(file: &Path, flags: &[Arg]) -> Result<Vec<Setting>, String> {
         Value::Nothing => Vec::new(),
         Value::Block(pairs) => pairs,
         Value::Text(_) | Value::Plain { .. } | Value::List(_) => {
-            return Err(named(&"it must have lines of the form key: value"));
+            return Err(named(
+                &"the configuration file must consist of `key: value` pairs",
+            ));
         }
     };
     let mut settings = Vec::new();
@@ -70,7 +72,9 @@ fn read_bytes(file: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let length = File::open(file)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
     match length as u64 > MAX_BYTES {
-        true => Err(io::Error::other(format!("it is larger than {MAX_BYTES} bytes"))),
+        true => Err(io::Error::other(format!(
+            "the configuration file exceeds the limit of {MAX_BYTES} bytes"
+        ))),
         false => Ok(bytes),
     }
 }
@@ -81,7 +85,7 @@ fn read_block(block: &Block, pair: Pair, flags: &[Arg], into: &mut Vec<Setting>)
         Value::Block(inner) => inner,
         Value::Text(_) | Value::Plain { .. } | Value::List(_) => {
             return Err(format!(
-                "line {}: {} must be a block of settings, each on an indented line of its own",
+                "line {}: {} must be a block of nested settings, each on its own indented line",
                 pair.line, pair.key
             ));
         }
@@ -99,7 +103,8 @@ fn read_block(block: &Block, pair: Pair, flags: &[Arg], into: &mut Vec<Setting>)
         }
         if pair.is_for("ca-file") {
             return Err(format!(
-                "line {}: {}.ca-file is etcd 2's name, and ignored by etcd 3: call it trusted-ca-file, or leave it out",
+                "line {}: {}.ca-file is an etcd 2 setting that etcd 3 ignores; rename it to \
+                 trusted-ca-file or remove it",
                 pair.line, block.key
             ));
         }
@@ -123,7 +128,7 @@ fn read_setting(pair: Pair, shown: &str, flags: &[Arg], into: &mut Vec<Setting>)
     };
     let value = value_for(flag, pair.value).ok_or_else(|| {
         format!(
-            "line {}: {} must be a value, or a list of values",
+            "line {}: {} must be a value or a list of values",
             pair.line, pair.key
         )
     })?;
@@ -187,7 +192,7 @@ fn unknown<'a>(pair: &Pair, block: &str, known: impl Iterator<Item = &'a str>) -
     };
     let nearest = known.min_by_key(|name| distance(name, &pair.key));
     format!(
-        "line {}: {:?} is no setting{place}; the nearest is {:?}",
+        "line {}: unknown setting {:?}{place}; did you mean {:?}?",
         pair.line,
         pair.key,
         nearest.unwrap_or_default()

@@ -63,7 +63,7 @@ pub(super) fn read(bytes: Vec<u8>) -> Result<Value, String> {
         (None, _) => Ok(Value::Nothing),
         (Some(document), None) => kept(document, &text),
         (Some(_), Some(second)) => Err(format!(
-            "line {}: a second document begins here: only one is allowed",
+            "line {}: found a second document; the configuration file must contain only one YAML document",
             second.defined.line()
         )),
     }
@@ -88,7 +88,7 @@ fn problem(error: &serde_saphyr::Error, text: &str) -> String {
     let said = one_line(&error.to_string());
     let place = error.location().map_or(1, |place| place.line());
     if let Some(line) = line_with_tab(text, place, &said) {
-        return format!("line {line}: it begins with a tab: indent it with spaces");
+        return format!("line {line}: YAML does not allow tabs for indentation; use spaces");
     }
     // The rest of the message is for programmers.
     let said = said.split(", set ").next().unwrap_or(&said);
@@ -98,7 +98,7 @@ fn problem(error: &serde_saphyr::Error, text: &str) -> String {
     };
     match text.lines().position(|line| line.contains('\u{a0}')) {
         Some(before) => format!(
-            "{said}; line {} has a no-break space: type a plain one",
+            "{said}; line {} contains a non-breaking space (U+00A0); replace it with a regular space",
             before + 1
         ),
         None => said,
@@ -134,10 +134,10 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
             let text = String::from_utf8(bytes).map_err(|error| {
                 let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
                 let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-                format!("line {line}: it is not text in UTF-8: save the file as UTF-8")
+                format!("line {line}: invalid UTF-8; save the file as UTF-8")
             })?;
             return match text.contains('\0') {
-                true => Err("it has zero bytes, as UTF-16 has: save it as UTF-8".to_owned()),
+                true => Err("the file contains NUL bytes and may be UTF-16; save it as UTF-8".to_owned()),
                 false => Ok(text),
             };
         }
@@ -146,7 +146,9 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("it begins like UTF-16, but is not valid: save it as UTF-8".to_owned()),
+        _ => {
+            Err("the file has a UTF-16 byte order mark but is not valid UTF-16; save it as UTF-8".to_owned())
+        }
     }
 }
 
@@ -173,7 +175,7 @@ fn kept(parsed: Spanned<Parsed>, text: &str) -> Result<Value, String> {
                     Some(first) if first.value == value => {}
                     Some(first) => {
                         return Err(format!(
-                            "line {line}: duplicate key {key:?}, with another value than in line {}: remove one",
+                            "line {line}: duplicate key {key:?} conflicts with the value on line {}; remove one of them",
                             first.line
                         ));
                     }
@@ -302,11 +304,11 @@ mod tests {
     #[test]
     fn what_is_no_yaml_is_told_in_a_line() {
         let said = |text: &str| read(text.as_bytes().to_vec()).unwrap_err();
-        let twice = "line 2: duplicate key \"a\", with another value than in line 1: remove one";
+        let twice = "line 2: duplicate key \"a\" conflicts with the value on line 1; remove one of them";
         assert_eq!(said("a: 1\na: 2\n"), twice);
-        assert!(said("a:\u{a0}1\nb: 2\n").contains("line 1 has a no-break space"));
+        assert!(said("a:\u{a0}1\nb: 2\n").contains("line 1 contains a non-breaking space"));
         assert!(said("a: 1\n---\nb: 2\n").contains("second document"));
-        let tab = "line 3: it begins with a tab: indent it with spaces";
+        let tab = "line 3: YAML does not allow tabs for indentation; use spaces";
         assert_eq!(said("a:\n  b: c\n\td: e\n"), tab);
         assert_eq!(said("a:\n\n\tb: c\n"), tab);
         assert_eq!(said("a:\n  b: c\n  \td: e\n"), tab);

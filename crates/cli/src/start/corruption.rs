@@ -8,10 +8,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 #[derive(Args)]
-#[command(next_help_heading = "Corruption")]
+#[command(next_help_heading = "Corruption checks")]
 pub(super) struct Corruption {
-    /// Time between two comparisons of the members' data while this member is the leader. A member whose data
-    /// differs from the majority's gets the alarm CORRUPT. 0 means never
+    /// Interval between corruption checks, in which the leader compares the data of all members. A CORRUPT alarm is
+    /// raised for a member whose data differs from the majority. 0 disables this check
     #[arg(
         long,
         alias = "experimental-corrupt-check-time",
@@ -20,17 +20,17 @@ pub(super) struct Corruption {
         value_parser = duration
     )]
     corrupt_check_time: Duration,
-    /// Compare this member's data with the others' before it serves, and exit if it differs from the majority's.
-    /// The same as --feature-gates=InitialCorruptCheck=true
+    /// Check for corruption before serving clients, and exit if this member's data differs from the majority of
+    /// members. Equivalent to --feature-gates=InitialCorruptCheck=true
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     experimental_initial_corrupt_check: bool,
-    /// Compare the members' data every --compact-hash-check-time if --corrupt-check-time is 0. The same as
-    /// --feature-gates=CompactHashCheck=true
+    /// Run a corruption check at the interval set by --compact-hash-check-time. Applies only if
+    /// --corrupt-check-time is 0. Equivalent to --feature-gates=CompactHashCheck=true
     #[arg(long, alias = "compact-hash-check-enabled", value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set)]
     experimental_compact_hash_check_enabled: bool,
-    /// Time between two comparisons with --experimental-compact-hash-check-enabled
+    /// Interval between the corruption checks enabled by --experimental-compact-hash-check-enabled
     #[arg(
         long,
         alias = "experimental-compact-hash-check-time",
@@ -39,8 +39,8 @@ pub(super) struct Corruption {
         value_parser = duration
     )]
     compact_hash_check_time: Duration,
-    /// Etcd's feature gates, as NAME=true,NAME=false. Only InitialCorruptCheck, CompactHashCheck and
-    /// AllAlpha, which sets both, have an effect
+    /// Comma-separated etcd feature gates, each as NAME=true or NAME=false. The supported gates are
+    /// InitialCorruptCheck, CompactHashCheck and AllAlpha, which sets both. Other gates are ignored
     #[arg(long, value_name = "GATES", default_value = "")]
     feature_gates: FeatureGates,
 }
@@ -69,7 +69,7 @@ impl Corruption {
             gates.filter(|name| !SERVED.contains(&name.as_str()) && !ALWAYS_ON.contains(&name.as_str()));
         unserved.map(|name| {
             let served = SERVED.join(", ");
-            format!("--feature-gates: {name} has no effect; only {served} have one")
+            format!("--feature-gates: {name} has no effect; supported feature gates: {served}")
         })
     }
 }

@@ -84,9 +84,7 @@ pub(crate) fn ineffective(matches: &ArgMatches) -> Result<Vec<UnsupportedFlag>, 
             Handling::Noted => ineffective.push(flag),
             Handling::Refused if OFF_VALUES.contains(&value.as_str()) => {}
             Handling::Refused => {
-                return Err(format!(
-                    "--{name} is a flag of etcd's that Quorate does not support: {why}"
-                ));
+                return Err(format!("unsupported etcd flag --{name}: {why}"));
             }
         }
     }
@@ -160,8 +158,8 @@ mod tests {
         let note = note_of("--max-wals 5").unwrap().unwrap();
         assert!(note.starts_with("--max-wals has no effect: "), "{note}");
         let note = note_of("--enable-v2=false --pre-vote --v2-deprecation=x").unwrap();
-        let expected = "these flags have no effect: --enable-v2, --v2-deprecation (Quorate does not have etcd's v2 API); \
-                        --pre-vote (pre-vote is always on)";
+        let expected = "these flags have no effect: --enable-v2, --v2-deprecation (Quorate does not support the etcd v2 API); \
+                        --pre-vote (Raft pre-vote is always enabled)";
         assert_eq!(note.as_deref(), Some(expected));
         assert_eq!(note_of(""), Ok(None));
     }
@@ -175,7 +173,7 @@ mod tests {
             "--proxy readonly",
         ] {
             let error = note_of(words).expect_err(words);
-            assert!(error.contains("is a flag of etcd's"), "{error}");
+            assert!(error.contains("unsupported etcd flag"), "{error}");
         }
         for words in [
             "--force-new-cluster=false",

@@ -19,13 +19,13 @@ use std::time::Duration;
 #[derive(Args)]
 #[command(next_help_heading = "Member")]
 pub(super) struct Member {
-    /// Name of this member, unique in the cluster
+    /// Human-readable name of this member. Must be unique in the cluster
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub(super) name: String,
-    /// Data directory of this member [default: NAME.quorate]
+    /// Path to this member's data directory [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
-    /// URLs to listen on for the other members
+    /// Comma-separated URLs to listen on for peer traffic
     #[arg(
         long,
         value_name = "URLS",
@@ -33,7 +33,7 @@ pub(super) struct Member {
         default_value = "http://localhost:2380"
     )]
     pub(super) listen_peer_urls: List<Url>,
-    /// URLs to listen on for clients
+    /// Comma-separated URLs to listen on for client traffic
     #[arg(
         long,
         value_name = "URLS",
@@ -41,17 +41,18 @@ pub(super) struct Member {
         default_value = "http://localhost:2379"
     )]
     pub(super) listen_client_urls: List<Url>,
-    /// Additional URLs to listen on for clients. They serve the same API as --listen-client-urls
+    /// Additional URLs to listen on for client traffic. These URLs serve the same gRPC and HTTP APIs as
+    /// --listen-client-urls
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) listen_client_http_urls: List<Url>,
-    /// Additional URLs to listen on. They serve only metrics and health endpoints
+    /// Additional URLs to listen on that serve only the metrics and health endpoints
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) listen_metrics_urls: List<Url>,
-    /// URLs at which clients reach this member [default: --listen-client-urls]
+    /// Client URLs of this member to advertise to clients [default: --listen-client-urls]
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) advertise_client_urls: List<Url>,
-    /// Read all settings from this YAML file with etcd's keys. Other flags are then refused, and environment
-    /// variables are ignored
+    /// Path to a YAML or JSON configuration file in etcd's format. Cannot be combined with other flags. Settings in
+    /// environment variables are ignored when a configuration file is used
     #[arg(long, value_name = "FILE")]
     pub(super) config_file: Option<PathBuf>,
 }
@@ -59,30 +60,33 @@ pub(super) struct Member {
 #[derive(Args)]
 #[command(next_help_heading = "Cluster")]
 pub(super) struct Cluster {
-    /// URLs at which the other members reach this one [default: --listen-peer-urls]
+    /// Peer URLs of this member to advertise to the rest of the cluster [default: --listen-peer-urls]
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) initial_advertise_peer_urls: List<Url>,
-    /// All members, as name=URL,name=URL [default: this member alone]
+    /// Initial cluster members for bootstrapping, as comma-separated NAME=PEER_URL pairs [default: only this
+    /// member]
     #[arg(long, value_name = "MEMBERS")]
     pub(super) initial_cluster: Option<InitialCluster>,
-    /// File with the members as NAME=HOST:PORT. The cluster then manages its members by itself: it follows the file,
-    /// and replaces members that have lost their data
+    /// Path to a file that declares the cluster members as NAME=HOST:PORT entries. Enables managed membership: the
+    /// cluster automatically adds and removes members to match the file, and replaces members that have lost their
+    /// data
     #[arg(long, value_name = "FILE")]
     pub(super) members_file: Option<PathBuf>,
-    /// Either new, if the cluster starts for the first time, or existing, if this member joins a running cluster
+    /// Initial cluster state: `new` to bootstrap a cluster, or `existing` to join a running cluster
     #[arg(long, value_enum, default_value = "new")]
     pub(super) initial_cluster_state: State,
-    /// Text that tells apart clusters whose members have the same names and URLs
+    /// Token used during bootstrap to distinguish clusters that have the same member names and peer URLs
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     pub(super) initial_cluster_token: String,
-    /// Names of the initial members that are witnesses, which vote but keep no data. All members of a new cluster
-    /// need the same list. A member that is added later learns the list from the cluster
+    /// Names of the members in --initial-cluster that are witnesses. A witness votes but stores no key-value data.
+    /// Must be the same on all members at bootstrap. Members added later obtain the list from the cluster
     #[arg(long, value_name = "NAMES", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) initial_witnesses: List<String>,
-    /// Let learners vote as soon as they have caught up; if false, they must be promoted by hand
+    /// Automatically promote learners to voting members once they have caught up with the leader. If false, promote
+    /// learners with `quorate member promote`
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub(super) auto_promote_learners: bool,
-    /// Maximum number of learners in the cluster, including new members that do not vote yet
+    /// Maximum number of learners in the cluster, including newly added members that have not been promoted yet
     #[arg(
         long,
         alias = "experimental-max-learners",
@@ -90,7 +94,7 @@ pub(super) struct Cluster {
         default_value_t = 1
     )]
     pub(super) max_learners: u32,
-    /// Refuse to add or remove a member if the members that answer would then be fewer than a majority
+    /// Reject membership changes that would leave too few active members for a quorum
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) strict_reconfig_check: bool,
@@ -99,19 +103,20 @@ pub(super) struct Cluster {
 #[derive(Args)]
 #[command(next_help_heading = "Elections and snapshots")]
 pub(super) struct RaftFlags {
-    /// Milliseconds between two heartbeats of the leader. Without this flag it is 100
+    /// Interval between leader heartbeats, in milliseconds [default: 100]
     #[arg(long, value_name = "MS", value_parser = positive)]
     pub(super) heartbeat_interval: Option<NonZeroU64>,
-    /// Milliseconds without a leader before a member starts an election. Without this flag it is 1000, and without
-    /// `--heartbeat-interval` too, a member waits only 300 where heartbeats have been on time
+    /// Time in milliseconds that a follower waits for a heartbeat before starting an election. If neither this flag
+    /// nor --heartbeat-interval is set, the timeout is adaptive and drops to as low as 300 ms while heartbeats
+    /// arrive on time [default: 1000]
     #[arg(long, value_name = "MS", value_parser = positive)]
     pub(super) election_timeout: Option<NonZeroU64>,
-    /// Number of log entries between two snapshots. Snapshots come sooner if the entries are large, and later if
-    /// the index of keys is large
+    /// Number of applied Raft log entries that triggers a snapshot. Snapshots are taken more often if the entries
+    /// are large, and less often if the key index is large
     #[arg(long, value_name = "N", default_value = "10000", value_parser = or_default(10_000))]
     pub(super) snapshot_count: NonZeroU64,
-    /// Number of entries that stay in the log although a snapshot covers them, so that a follower that is slightly
-    /// behind needs no snapshot
+    /// Number of Raft log entries to retain after a snapshot, so that a slow follower can catch up without a
+    /// snapshot transfer
     #[arg(
         long,
         aliases = ["experimental-snapshot-catchup-entries", "experimental-snapshot-catch-up-entries"],
@@ -120,8 +125,8 @@ pub(super) struct RaftFlags {
         value_parser = or_default(5000)
     )]
     pub(super) snapshot_catchup_entries: NonZeroU64,
-    /// Time without a leader after which a starting node answers serializable reads from its own data, which may be
-    /// stale. It waits at least four election timeouts
+    /// How long a starting member waits for a leader before serving serializable reads from its local data, which
+    /// may be stale. The member always waits at least four election timeouts
     #[arg(
         long = "experimental-wait-cluster-ready-timeout",
         value_name = "DURATION",
@@ -129,22 +134,24 @@ pub(super) struct RaftFlags {
         value_parser = duration
     )]
     pub(super) leader_patience: Duration,
-    /// Priority of this member as the leader. The leadership moves to the voter with the highest one that can lead,
-    /// also after move-leader
+    /// Leadership priority of this member. Leadership is automatically transferred to the eligible voting member
+    /// with the highest priority, even after a manual `quorate ctl move-leader`
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub(super) leader_priority: u32,
 }
 
 #[derive(Args)]
-#[command(next_help_heading = "History")]
+#[command(next_help_heading = "Compaction and watches")]
 pub(super) struct History {
-    /// Meaning of --auto-compaction-retention: periodic for a time, revision for a number of revisions
+    /// How to interpret --auto-compaction-retention: `periodic` for time-based retention, or `revision` for a
+    /// number of revisions
     #[arg(long, value_name = "MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
     pub(super) auto_compaction_mode: String,
-    /// History to keep: a number of hours, a duration such as 30m, or a number of revisions. 0 keeps all
-    #[arg(long, value_name = "KEPT", default_value = "0")]
+    /// Amount of key history that automatic compaction retains. In periodic mode, a number of hours or a duration
+    /// such as 30m. In revision mode, a number of revisions. 0 disables automatic compaction
+    #[arg(long, value_name = "RETENTION", default_value = "0")]
     pub(super) auto_compaction_retention: String,
-    /// Time between two progress notifications to an idle watcher that asked for them
+    /// Interval between progress notifications sent to idle watchers that request them
     #[arg(
         long,
         alias = "experimental-watch-progress-notify-interval",
@@ -164,44 +171,45 @@ impl History {
 #[derive(Args)]
 #[command(next_help_heading = "Limits")]
 pub(super) struct Limits {
-    /// Maximum size of a request that writes, in bytes
+    /// Maximum size of a write request, in bytes
     #[arg(long, value_name = "BYTES", default_value = "1572864", value_parser = bytes::<u64>)]
     pub(super) max_request_bytes: u64,
-    /// Maximum number of comparisons in a transaction, and of operations in each of its branches
+    /// Maximum number of operations in a transaction. The limit applies separately to the comparisons, the success
+    /// branch and the failure branch
     #[arg(long, value_name = "N", default_value = "128", value_parser = or_default(128))]
     pub(super) max_txn_ops: NonZeroU64,
-    /// Maximum number of requests and streams at one time on one connection. Further ones wait
+    /// Maximum number of concurrent requests and streams per client connection. Additional requests are queued
     #[arg(long, value_name = "N", default_value = "20000", value_parser = streams)]
     pub(super) max_concurrent_streams: u32,
-    /// Maximum number of client connections from one address. Further ones are closed
+    /// Maximum number of client connections per source IP address. Connections over the limit are closed
     #[arg(long, value_name = "N", default_value = "10000", value_parser = positive)]
     pub(super) max_connections_per_address: NonZeroU64,
-    /// Maximum number of TLS handshakes with clients at one time. One address may use an eighth of them. Further
-    /// ones wait
+    /// Maximum number of concurrent client TLS handshakes. Each source IP address is limited to one eighth of this
+    /// number. Additional handshakes are queued
     #[arg(long, value_name = "N", default_value = "1024", value_parser = positive)]
     pub(super) max_handshakes: NonZeroU64,
-    /// Maximum number of connections to the peer port from one address. Further ones are closed
+    /// Maximum number of peer connections per source IP address. Connections over the limit are closed
     #[arg(long, value_name = "N", default_value = "128", value_parser = positive)]
     pub(super) max_peer_connections_per_address: NonZeroU64,
-    /// Maximum number of connections to the peer port that have not identified their member yet. One address may
-    /// use a quarter of them. Further ones are closed
+    /// Maximum number of incoming peer connections that have not yet completed the peer handshake. Each source IP
+    /// address is limited to one quarter of this number. Connections over the limit are closed
     #[arg(long, value_name = "N", default_value = "128", value_parser = positive)]
     pub(super) max_pending_peer_connections: NonZeroU64,
-    /// Maximum number of watchers on one stream
+    /// Maximum number of watchers per watch stream
     #[arg(long, value_name = "N", default_value = "100000", value_parser = positive)]
     pub(super) max_watchers_per_stream: NonZeroU64,
-    /// Maximum number of watchers of all clients of this member
+    /// Maximum number of watchers on this member, across all clients
     #[arg(long, value_name = "N", default_value = "1000000", value_parser = positive)]
     pub(super) max_watchers: NonZeroU64,
     /// Maximum number of leases in the cluster
     #[arg(long, value_name = "N", default_value = "1000000", value_parser = positive)]
     pub(super) max_leases: NonZeroU64,
-    /// Quota for keys, their history and leases, in bytes; writes that need more are refused. 0 means etcd's
-    /// default of 2 GiB, and a negative number means no quota [default: no quota]
+    /// Storage quota for keys, key history and leases, in bytes. Writes that would exceed the quota are rejected. 0
+    /// selects etcd's default of 2 GiB, and a negative value disables the quota [default: no quota]
     #[arg(long, value_name = "BYTES", allow_negative_numbers = true, value_parser = bytes::<i64>)]
     pub(super) quota_backend_bytes: Option<i64>,
-    /// Memory that this member may use, in bytes. It limits the number of keys [default: the memory of the
-    /// machine or of its control group]
+    /// Amount of memory available to this member, in bytes. Because the key index is held in memory, this also
+    /// limits the number of keys [default: the machine's memory or the cgroup memory limit]
     #[arg(long, value_name = "BYTES", value_parser = bytes::<NonZeroU64>)]
     pub(super) memory_limit: Option<NonZeroU64>,
 }
@@ -209,32 +217,34 @@ pub(super) struct Limits {
 #[derive(Args)]
 #[command(next_help_heading = "Connections")]
 pub(super) struct Connections {
-    /// Time without activity after which a client is pinged; 0 means never
+    /// Idle time after which the server sends a keepalive ping on a client connection. 0 disables keepalive pings
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration_or_off)]
     pub(super) grpc_keepalive_interval: Duration,
-    /// Time to wait for the answer to a ping before the client's connection is closed
+    /// How long the server waits for a response to a keepalive ping before closing the client connection
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration_or_off)]
     pub(super) grpc_keepalive_timeout: Duration,
-    /// Let other processes listen on the same ports (SO_REUSEPORT)
+    /// Set SO_REUSEPORT on listening sockets, which allows other processes to bind to the same ports
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) socket_reuse_port: bool,
-    /// Serve the JSON gateway
+    /// Enable the gRPC gateway, which serves the etcd v3 API as JSON over HTTP
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) enable_grpc_gateway: bool,
-    /// Serve the dashboard at /dashboard/; it needs the JSON gateway
+    /// Serve the web dashboard at /dashboard/ on the client URLs. Requires --enable-grpc-gateway
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = true,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     enable_dashboard: bool,
-    /// Let the dashboard change data while authentication is off
+    /// Allow data to be modified from the dashboard while authentication is disabled
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     dashboard_edits: bool,
-    /// Origins of web pages that may read answers over HTTP; * means all [default: none]
+    /// Comma-separated origins allowed for cross-origin resource sharing (CORS). Use * to allow all origins
+    /// [default: none]
     #[arg(long, value_name = "ORIGINS", value_parser = list::<String>, default_value = "", hide_default_value = true)]
     pub(super) cors: List<String>,
-    /// Host names that an HTTP request without TLS may have in its Host header; * means all
+    /// Comma-separated host names accepted in the Host header of non-TLS HTTP requests. Use * to accept all host
+    /// names
     #[arg(long, value_name = "HOSTS", value_parser = list::<String>, default_value = "*")]
     pub(super) host_whitelist: List<String>,
 }
@@ -304,19 +314,21 @@ fn count(number: NonZeroU64) -> usize {
 #[derive(Args)]
 #[command(next_help_heading = "Authentication")]
 pub(super) struct Auth {
-    /// Kind of token for users who log in: simple, or jwt,sign-method=...,pub-key=...,priv-key=...,ttl=...
+    /// Authentication token type and options: `simple`, or
+    /// `jwt,sign-method=METHOD,pub-key=FILE,priv-key=FILE,ttl=DURATION`
     #[arg(long, value_name = "KIND", default_value = "simple")]
     pub(super) auth_token: TokenKind,
-    /// Number of seconds without use after which a simple token expires
+    /// Time in seconds after which an unused simple authentication token expires
     #[arg(long, value_name = "SECONDS", default_value = "300", value_parser = or_default(300))]
     pub(super) auth_token_ttl: NonZeroU64,
-    /// Cost of hashing a password, from 4 to 31; each step doubles the work
+    /// Cost factor for hashing passwords with bcrypt, from 4 to 31. Each increment doubles the hashing time
     #[arg(long, value_name = "N", default_value = "10")]
     pub(super) bcrypt_cost: u32,
     /// Minimum length of a new password, in bytes
     #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u8).range(1..=32))]
     pub(super) min_password_bytes: u8,
-    /// Number of failed logins as one user from one address before further ones must wait
+    /// Number of failed authentication attempts per user and source IP address after which further attempts are
+    /// rate limited
     #[arg(long, value_name = "N", default_value = "10", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) max_failed_logins: u32,
 }
@@ -324,13 +336,14 @@ pub(super) struct Auth {
 #[derive(Args)]
 #[command(next_help_heading = "Logging")]
 pub(super) struct Log {
-    /// Lowest level of log lines that are written
+    /// Minimum severity of log messages: debug, info, warn or error
     #[arg(long, value_enum, ignore_case = true, default_value = "info")]
     pub(super) log_level: logging::Level,
-    /// Format of log lines
+    /// Log format: console or json
     #[arg(long, value_enum, default_value = "console")]
     pub(super) log_format: logging::Format,
-    /// Destinations of log lines: stderr, stdout, or paths of files, to which lines are appended
+    /// Comma-separated log destinations: stderr, stdout or paths of files to append to. The value `default` means
+    /// stderr
     #[arg(
         long,
         alias = "log-output",
@@ -339,7 +352,8 @@ pub(super) struct Log {
         default_value = "default"
     )]
     pub(super) log_outputs: List<logging::Output>,
-    /// Log each unary call that takes longer than this, with its method and sizes
+    /// Log a warning if a unary request takes longer than this duration. The warning includes the method and the
+    /// request and response sizes
     #[arg(
         long,
         alias = "experimental-warning-unary-request-duration",
@@ -348,7 +362,7 @@ pub(super) struct Log {
         value_parser = duration
     )]
     pub(super) warning_unary_request_duration: Duration,
-    /// Log each command that takes longer than this to apply, and each range that takes longer to read
+    /// Log a warning if applying a request or reading a key range takes longer than this duration
     #[arg(
         long,
         alias = "experimental-warning-apply-duration",
@@ -357,12 +371,13 @@ pub(super) struct Log {
         value_parser = duration
     )]
     pub(super) warning_apply_duration: Duration,
-    /// Rename a log file when it is full, and begin a new one
+    /// Rotate the log files in --log-outputs when they reach the size set in --log-rotation-config-json
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) enable_log_rotation: bool,
-    /// Limits of log rotation, as JSON: maxsize in megabytes (0 means 100), maxage in days and maxbackups in
-    /// files (0 means no limit)
+    /// Log rotation settings, as JSON. `maxsize` is the file size in megabytes that triggers rotation (0 means
+    /// 100). `maxage` is the number of days to retain rotated files, and `maxbackups` is the number of rotated
+    /// files to retain (0 means unlimited for both)
     #[arg(long, value_name = "JSON", default_value = r#"{"maxsize":100}"#)]
     pub(super) log_rotation_config_json: Rotation,
 }
@@ -384,7 +399,7 @@ impl Log {
         let is_file = |output: &logging::Output| matches!(output, logging::Output::File(_));
         ensure!(
             !self.enable_log_rotation || self.log_outputs.iter().any(is_file),
-            "--enable-log-rotation: there is no file to rotate, give its path with --log-outputs"
+            "--enable-log-rotation requires a log file; add a file path to --log-outputs"
         );
         Ok(self.enable_log_rotation.then_some(self.log_rotation_config_json))
     }

@@ -50,10 +50,12 @@ Examples:
 
   quorate start --config-file /etc/quorate.yml
 
-Every flag can be given as an environment variable too: --data-dir as QUORATE_DATA_DIR or
-ETCD_DATA_DIR. A flag overrides QUORATE_, which overrides ETCD_. With --config-file, only the file
-is read. Flags of etcd that have no effect in Quorate are accepted, with a note in the log. Those that
-would be harmful to ignore are refused. docs/6-reference/configuration.md lists them all.";
+Every flag can also be set with an environment variable. For example, --data-dir corresponds to
+QUORATE_DATA_DIR and ETCD_DATA_DIR. Flags take precedence over QUORATE_ variables, which take
+precedence over ETCD_ variables. With --config-file, settings are read only from the file.
+
+etcd flags that do not apply to Quorate are ignored with a warning, or rejected if ignoring them would
+be unsafe. For the complete list, see `quorate docs configuration`.";
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
@@ -91,9 +93,9 @@ pub(crate) struct Options {
 /// The value of `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum State {
-    /// All members start with empty directories
+    /// Bootstrap a new cluster in which all members start with empty data directories
     New,
-    /// This member has its data from before, or was added and has an empty directory
+    /// Restart with existing data, or join a running cluster as a newly added member
     Existing,
 }
 
@@ -146,9 +148,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             && managed.comes_back(reason)
         {
             match reason.is_directory_replaced() {
-                true => tracing::warn!("{name} starts again by itself, from the data that has appeared"),
+                true => tracing::warn!("restarting member {name:?}: its data directory was replaced"),
                 false => {
-                    tracing::warn!("{name} comes back by itself, under a new id if it needs one")
+                    tracing::warn!(
+                        "restarting member {name:?} to rejoin the cluster, with a new member ID if needed"
+                    )
                 }
             }
             server.shutdown().await;
@@ -160,15 +164,15 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             true => {
                 match managed {
                     Some(_) => {
-                        tracing::warn!("{name} has left the cluster, because it is not in --members-file")
+                        tracing::warn!("member {name:?} left the cluster: it is not in --members-file")
                     }
-                    None => tracing::warn!("{name} stopped: {reason}"),
+                    None => tracing::warn!("member {name:?} stopped: {reason}"),
                 }
                 Ok(())
             }
-            false => Err(anyhow!("{name} stopped: {reason}")),
+            false => Err(anyhow!("member {name:?} stopped: {reason}")),
         });
-        tracing::info!(%name, "stopping");
+        tracing::info!(%name, "stopping member");
         supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;
         server.shutdown().await;
         return outcome;
@@ -182,11 +186,9 @@ async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier) -> 
         %name,
         cluster_id = format_args!("{:016x}", identity.cluster_id),
         member_id = format_args!("{:016x}", identity.member_id),
-        "opened its data"
+        "opened data directory"
     );
-    supervisor
-        .tell("STATUS=Waits for a majority of the members")
-        .await;
+    supervisor.tell("STATUS=Waiting for a quorum").await;
     tokio::select! {
         () = server.ready() => {}
         never = supervisor.keep_alive(|| None) => match never {},
@@ -214,8 +216,8 @@ fn with_flag(error: StartError) -> anyhow::Error {
 /// What a node that has become ready does for clients, as `systemctl status` shows it.
 fn service_status(has_leader: bool, clients: &str) -> String {
     match has_leader {
-        true => format!("Serves clients at {clients}"),
-        false => format!("Waits for a leader, and answers only serializable reads, at {clients}"),
+        true => format!("Serving clients at {clients}"),
+        false => format!("Waiting for a leader; serving only serializable reads at {clients}"),
     }
 }
 
@@ -243,7 +245,7 @@ fn warn_of_unread_variables() {
     let unread = etcd_flags::unread_variables(variables(), flag_names().iter().map(String::as_str));
     if !unread.is_empty() {
         let names = unread.join(", ");
-        tracing::warn!("ignoring environment variables that this version does not know: {names}");
+        tracing::warn!("ignoring unrecognized environment variables: {names}");
     }
 }
 
@@ -381,8 +383,8 @@ impl flags::Cluster {
             self.initial_cluster.is_none()
                 && self.initial_witnesses.is_empty()
                 && self.initial_advertise_peer_urls.is_empty(),
-            "--members-file takes the place of --initial-cluster, --initial-advertise-peer-urls and --initial-witnesses: \
-             leave these out"
+            "--members-file cannot be combined with --initial-cluster, --initial-advertise-peer-urls or \
+             --initial-witnesses; remove these flags, because the members file defines the membership"
         );
         Ok(listen.to_vec())
     }
@@ -393,8 +395,8 @@ fn default_data_dir(name: &str) -> anyhow::Result<PathBuf> {
     let (ours, etcds) = (PathBuf::from(format!("{name}.quorate")), format!("{name}.etcd"));
     ensure!(
         ours.exists() || !Path::new(&etcds).join("member").exists(),
-        "there is data in {etcds}, and none in {}, the default of Quorate: name the directory with --data-dir; \
-         docs/3-run/migration.md says how to bring etcd's data along",
+        "found data in {etcds}, but Quorate's default data directory {} does not exist; set --data-dir \
+         explicitly (to import etcd data, see `quorate docs migration`)",
         ours.display()
     );
     Ok(ours)
@@ -427,8 +429,8 @@ fn without_unused_tls(mut config: ServerConfig) -> ServerConfig {
     };
     if is_spare && urls.all(|url| url.scheme() == Scheme::Http) {
         tracing::warn!(
-            "clients are served without TLS, and the certificate for them is not used: no URL in --listen-client-urls begins \
-             with https://"
+            "serving clients without TLS: the server certificate is ignored because --listen-client-urls \
+             has no https:// URL"
         );
         config.client_tls = None;
     }
@@ -440,7 +442,8 @@ fn without_unused_tls(mut config: ServerConfig) -> ServerConfig {
         && urls.all(|url| url.scheme() == Scheme::Http)
     {
         tracing::warn!(
-            "members talk without TLS, and --peer-auto-tls has no effect: no URL in --listen-peer-urls begins with https://"
+            "peer traffic is not encrypted: --peer-auto-tls has no effect because --listen-peer-urls has \
+             no https:// URL"
         );
         config.peer_tls = None;
     }
@@ -463,12 +466,13 @@ fn advertised(
             return Ok(url.clone());
         }
         let address = address.with_context(|| {
-            format!("others cannot reach a node at {url}: give the address of this machine with {flag}")
+            format!(
+                "cannot advertise the wildcard address {url}; set {flag} to a reachable address of this \
+                 machine"
+            )
         })?;
         let found = Url::new(address.to_string(), url.port()).with_scheme(url.scheme());
-        tracing::warn!(
-            "{flag} is not given: advertising {found}, the address on the default route of this machine"
-        );
+        tracing::info!("{flag} is not set; advertising {found}, detected from the default route");
         Ok(found)
     };
     listen.iter().map(reachable).collect()
@@ -495,8 +499,8 @@ pub(crate) fn alone(name: &str, peer_urls: &[Url]) -> InitialCluster {
 ///
 /// If the signals cannot be listened for.
 pub(crate) fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     Ok(async move {
         tokio::select! {
             _ = interrupt.recv() => {}

@@ -17,80 +17,86 @@ use std::path::PathBuf;
 /// The flags of `quorate start` about certificates.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Certificate that this member presents to clients at https:// URLs, in PEM form
+    /// Path to the PEM server certificate for TLS client connections
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     cert_file: Option<PathBuf>,
-    /// Key of --cert-file, in PEM form
+    /// Path to the PEM private key for --cert-file
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Certificate authorities for client certificates, in PEM form. If given, clients must present a certificate
+    /// Path to the PEM CA bundle for verifying client certificates. If set, clients must present a certificate
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
-    /// Require a client certificate that an authority in --trusted-ca-file has issued. With authentication on, a
-    /// client without a token acts as the user in the common name of its certificate
+    /// Require client certificates signed by a CA in --trusted-ca-file. When authentication is enabled, a client
+    /// that sends no token is authenticated as the user in its certificate's Common Name (CN)
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     client_cert_auth: bool,
-    /// Create a self-signed certificate for the client port. Clients cannot verify it
+    /// Generate a self-signed server certificate for client connections. Traffic is encrypted, but clients cannot
+    /// verify the server's identity
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     auto_tls: bool,
-    /// List of revoked certificates; clients that present one of them are refused
+    /// Path to the client certificate revocation list (CRL). Clients that present a revoked certificate are
+    /// rejected
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "FILE")]
     client_crl_file: Option<PathBuf>,
-    /// Common names that clients' certificates may have; needs --trusted-ca-file
+    /// Comma-separated Common Names (CNs) allowed in client certificates. Requires --trusted-ca-file
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "NAMES", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     client_cert_allowed_cn: List<String>,
-    /// Host names for which clients' certificates may be issued; needs --trusted-ca-file
+    /// Accept only client certificates that are valid for one of these comma-separated host names. Requires
+    /// --trusted-ca-file
     #[arg(long, help_heading = FOR_CLIENTS, value_name = "HOSTS", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     client_cert_allowed_hostname: List<String>,
-    /// Certificate that this member presents to the other members, in PEM form. It must be valid for the host at
-    /// which they reach this member. Without --peer-client-cert-file it must allow client authentication too
+    /// Path to the PEM certificate for peer connections. The certificate must be valid for the host in this
+    /// member's peer URL. Unless --peer-client-cert-file is set, it must also permit TLS client authentication
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_cert_file: Option<PathBuf>,
-    /// Key of --peer-cert-file, in PEM form
+    /// Path to the PEM private key for --peer-cert-file
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_key_file: Option<PathBuf>,
-    /// Certificate that this member presents when it connects to another member, instead of --peer-cert-file
+    /// Path to the PEM client certificate for outgoing peer connections [default: --peer-cert-file]
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_client_cert_file: Option<PathBuf>,
-    /// Key of --peer-client-cert-file, in PEM form
+    /// Path to the PEM private key for --peer-client-cert-file
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_client_key_file: Option<PathBuf>,
-    /// Certificate authorities for the members' certificates, in PEM form. They should differ from those for
-    /// clients
+    /// Path to the PEM CA bundle for verifying peer certificates. Use separate CAs for peer and client certificates
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_trusted_ca_file: Option<PathBuf>,
-    /// Require members' certificates; with --peer-cert-file they are always required
+    /// Require peers to present a valid certificate. Peer certificates are always required when --peer-cert-file is
+    /// set, regardless of this flag
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     peer_client_cert_auth: bool,
-    /// Create a self-signed certificate for the other members. Connections are encrypted, but anyone can
-    /// claim to be a member
+    /// Generate a self-signed certificate for peer connections. Traffic is encrypted but peers are not
+    /// authenticated, so anyone who can reach the peer port can impersonate a member
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     peer_auto_tls: bool,
-    /// Common names that members' certificates may have. This replaces the check of the member's host name
+    /// Comma-separated Common Names (CNs) allowed in peer certificates. Replaces the default check that a
+    /// connecting peer's certificate matches the host in its peer URL
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "NAMES", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     peer_cert_allowed_cn: List<String>,
-    /// Host names for which members' certificates may be issued. This replaces the check of the member's own host
-    /// name
+    /// Accept only peer certificates that are valid for one of these comma-separated host names. Replaces the
+    /// default check that a connecting peer's certificate matches the host in its peer URL
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "HOSTS", value_parser = list::<String>, default_value = "",
         hide_default_value = true)]
     peer_cert_allowed_hostname: List<String>,
-    /// List of revoked certificates; members that present one of them are refused
+    /// Path to the peer certificate revocation list (CRL). Peers that present a revoked certificate are rejected
     #[arg(long, help_heading = BETWEEN_MEMBERS, value_name = "FILE")]
     peer_crl_file: Option<PathBuf>,
-    /// Lowest version of TLS to accept: TLS1.2 or TLS1.3
+    /// Minimum TLS version for client and peer connections: TLS1.2 or TLS1.3
     #[arg(long, help_heading = FOR_BOTH, value_name = "VERSION", default_value = "TLS1.2")]
     tls_min_version: Version,
-    /// Highest version of TLS to accept; empty means the newest
+    /// Maximum TLS version for client and peer connections: TLS1.2 or TLS1.3. If empty, the newest supported
+    /// version is allowed
     #[arg(long, help_heading = FOR_BOTH, value_name = "VERSION", default_value = "", value_parser = newest)]
     tls_max_version: Version,
-    /// Cipher suites to accept with TLS 1.2, by their names in Go; those of TLS 1.3 are always accepted
+    /// Comma-separated TLS 1.2 cipher suites to allow, using the same names as etcd and Go. TLS 1.3 cipher suites
+    /// are always allowed
     #[arg(long, help_heading = FOR_BOTH, value_name = "SUITES", default_value = "", hide_default_value = true)]
     cipher_suites: Suites,
 }
@@ -110,7 +116,9 @@ impl Flags {
         for (auto, cert_file, key_file, side) in sides {
             if *auto && (cert_file.is_some() || key_file.is_some()) {
                 *auto = false;
-                notes.push(format!("--{side}auto-tls has no effect beside --{side}cert-file"));
+                notes.push(format!(
+                    "--{side}auto-tls has no effect because --{side}cert-file is set"
+                ));
             }
         }
         notes.extend(self.cipher_suites.note());
@@ -118,7 +126,8 @@ impl Flags {
             self.peer_trusted_ca_file = authorities::of_system();
             notes.extend(self.peer_trusted_ca_file.as_ref().map(|file| {
                 format!(
-                    "--peer-trusted-ca-file is not given: members' certificates must be issued by an authority in {}",
+                    "--peer-trusted-ca-file is not set; verifying peer certificates against the system CA \
+                     bundle {}",
                     file.display()
                 )
             }));
@@ -146,7 +155,8 @@ impl Flags {
                 let asks = self.client_cert_auth || self.trusted_ca_file.is_some();
                 ensure!(
                     !asks && self.client_terms()?.revoked_file.is_none(),
-                    "clients' certificates can be checked only if this member has one itself: give --cert-file and --key-file"
+                    "client certificate verification requires a server certificate; set --cert-file and \
+                     --key-file"
                 );
                 let protocol = self.protocol()?;
                 Ok(self.auto_tls.then_some(ClientTls::Automatic(protocol)))
@@ -160,14 +170,15 @@ impl Flags {
             (true, true) => Allowed::All,
             (false, true) => Allowed::CommonNames(names.iter().cloned().collect()),
             (true, false) => Allowed::Hosts(hosts.iter().cloned().collect()),
-            (false, false) => bail!(
-                "--client-cert-allowed-cn and --client-cert-allowed-hostname exclude each other: give one of them"
-            ),
+            (false, false) => {
+                bail!("--client-cert-allowed-cn and --client-cert-allowed-hostname are mutually exclusive")
+            }
         };
         let looks = self.client_crl_file.is_some() || allowed != Allowed::All;
         ensure!(
             !looks || self.trusted_ca_file.is_some(),
-            "restrictions of clients' certificates need their authorities: give --trusted-ca-file"
+            "--client-crl-file, --client-cert-allowed-cn and --client-cert-allowed-hostname require a CA \
+             bundle; set --trusted-ca-file"
         );
         Ok(TlsPolicy {
             protocol: self.protocol()?,
@@ -190,9 +201,7 @@ impl Flags {
         match &self.trusted_ca_file {
             Some(file) => Ok(Clients::CertifiedBy(file.clone())),
             None if self.client_cert_auth => {
-                bail!(
-                    "--client-cert-auth needs the authorities of clients' certificates: give --trusted-ca-file"
-                )
+                bail!("--client-cert-auth requires a CA bundle; set --trusted-ca-file")
             }
             None => Ok(Clients::Anyone),
         }
@@ -220,16 +229,17 @@ impl Flags {
                     ..TlsPolicy::default()
                 },
             }))),
-            (Some(_), None) => bail!(
-                "members check each other's certificates: give their authorities with --peer-trusted-ca-file"
-            ),
+            (Some(_), None) => {
+                bail!("peer TLS requires a CA bundle to verify peer certificates; set --peer-trusted-ca-file")
+            }
             (None, authority) => {
                 let is_strict = self.peer_client_cert_auth
                     || self.peer_crl_file.is_some()
                     || allowed != AllowedPeers::MemberHost;
                 ensure!(
                     authority.is_none() && !is_strict,
-                    "members' certificates can be checked only if this member has one itself: give --peer-cert-file and --peer-key-file"
+                    "peer certificate verification requires a certificate for this member; set \
+                     --peer-cert-file and --peer-key-file"
                 );
                 let protocol = self.protocol()?;
                 Ok(self.peer_auto_tls.then_some(MemberTls::Automatic(protocol)))
@@ -251,9 +261,7 @@ impl Flags {
             (false, true) => Ok(AllowedPeers::CommonNames(names.iter().cloned().collect())),
             (true, false) => Ok(AllowedPeers::Hosts(hosts.iter().cloned().collect())),
             (false, false) => {
-                bail!(
-                    "--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other: give one of them"
-                )
+                bail!("--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive")
             }
         }
     }
@@ -275,13 +283,13 @@ fn pair(
     match (cert_file.clone(), key_file.clone()) {
         (Some(cert_file), Some(key_file)) => Ok(Some(KeyPairFiles { cert_file, key_file })),
         (None, None) => Ok(None),
-        _ => bail!("{cert_flag} and {key_flag} go together: give both"),
+        _ => bail!("{cert_flag} and {key_flag} must be set together"),
     }
 }
 
-const FOR_CLIENTS: &str = "TLS for clients";
-const BETWEEN_MEMBERS: &str = "TLS between members";
-const FOR_BOTH: &str = "TLS for both";
+const FOR_CLIENTS: &str = "Client TLS";
+const BETWEEN_MEMBERS: &str = "Peer TLS";
+const FOR_BOTH: &str = "TLS versions and cipher suites";
 
 #[cfg(test)]
 mod tests {
@@ -401,7 +409,7 @@ mod tests {
             ("--peer-auto-tls --peer-cert-allowed-cn a", "--peer-cert-file"),
             (
                 "--peer-cert-allowed-hostname h --peer-cert-allowed-cn a",
-                "exclude",
+                "mutually exclusive",
             ),
         ] {
             let error = flags(line).peer_tls().expect_err(line).to_string();

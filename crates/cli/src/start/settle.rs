@@ -13,14 +13,14 @@ impl Options {
         let most = Limits::MOST_REQUEST_BYTES as u64;
         if self.limits.max_request_bytes > most {
             notes.push(format!(
-                "--max-request-bytes is set to {most} instead of {}: larger requests are not supported",
+                "--max-request-bytes {} exceeds the supported maximum; using {most}",
                 self.limits.max_request_bytes
             ));
             self.limits.max_request_bytes = most;
         }
         if BcryptCost::new(self.auth.bcrypt_cost).is_none() {
             notes.push(format!(
-                "--bcrypt-cost is set to its default instead of {}: it must be from 4 to 31",
+                "--bcrypt-cost {} is outside the valid range of 4 to 31; using the default cost",
                 self.auth.bcrypt_cost
             ));
         }
@@ -30,8 +30,9 @@ impl Options {
             && values::duration(retention).is_ok()
         {
             notes.push(format!(
-                "--auto-compaction-retention {retention} is a time, but --auto-compaction-mode is revision: as in etcd, nothing \
-                 is compacted; give a number of revisions, or the mode periodic"
+                "automatic compaction is disabled because --auto-compaction-retention {retention} is a \
+                 duration but --auto-compaction-mode is revision; specify a number of revisions, or set \
+                 the mode to periodic"
             ));
             "0".clone_into(retention);
         }
@@ -73,8 +74,8 @@ impl Options {
         for (flag, duration, least) in durations {
             if !duration.is_zero() && *duration < least {
                 notes.push(format!(
-                    "--{flag} is set to {least:?} instead of {duration:?}; in a configuration file, a number without a unit is \
-                     nanoseconds: write 60s for a minute"
+                    "--{flag} {duration:?} is below the minimum; using {least:?} (in a configuration file, \
+                     a number without a unit means nanoseconds, so include a unit, as in 60s)"
                 ));
                 *duration = least;
             }

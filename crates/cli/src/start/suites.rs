@@ -21,7 +21,7 @@ impl Suites {
     pub(super) fn note(&self) -> Option<String> {
         let unsupported = self.unsupported.join(", ");
         (!unsupported.is_empty())
-            .then(|| format!("--cipher-suites: these are weak, and not supported: {unsupported}"))
+            .then(|| format!("ignoring weak, unsupported suites in --cipher-suites: {unsupported}"))
     }
 }
 

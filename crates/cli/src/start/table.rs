@@ -16,6 +16,8 @@ const OWN: &[&str] = &[
     "backup-key-file",
     "backup-retention",
     "backup-url",
+    "dashboard-edits",
+    "enable-dashboard",
     "initial-witnesses",
     "leader-priority",
     "max-connections-per-address",
@@ -40,7 +42,10 @@ fn effective() -> String {
         let of = arg.get_help_heading().unwrap_or_default();
         if of != heading {
             heading = of.to_owned();
-            let _ = write!(table, "\n### {heading}\n\n| flag | default | |\n|---|---|---|\n");
+            let _ = write!(
+                table,
+                "\n### {heading}\n\n| Flag | Default | Description |\n|---|---|---|\n"
+            );
         }
         let _ = writeln!(
             table,
@@ -83,7 +88,7 @@ fn help(arg: &Arg) -> String {
 }
 
 fn unserved(handling: Handling) -> String {
-    let mut table = "\n| flag | why |\n|---|---|\n".to_owned();
+    let mut table = "\n| Flag | Reason |\n|---|---|\n".to_owned();
     let mut flags = all_unserved();
     flags.retain(|flag| flag.handling == handling);
     flags.sort_by_key(|flag| flag.why);

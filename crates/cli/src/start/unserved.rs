@@ -43,21 +43,21 @@ impl Group {
 }
 
 pub(super) const GROUPS: &[Group] = &[
-    noted("Quorate does not keep its data in a bbolt database").values(&[
+    noted("Quorate does not use the bbolt storage backend").values(&[
         "backend-batch-interval",
         "backend-batch-limit",
         "backend-bbolt-freelist-type",
         "experimental-backend-bbolt-freelist-type",
     ]),
-    noted("Quorate's files need no defragmentation")
+    noted("Quorate's storage does not need defragmentation")
         .switches(&["experimental-stop-grpc-service-on-defrag"])
         .values(&[
             "bootstrap-defrag-threshold-megabytes",
             "experimental-bootstrap-defrag-threshold-megabytes",
         ]),
-    noted("only etcd's JSON gateway needs it, to connect to etcd; Quorate's gateway makes no connection")
+    noted("Quorate's gRPC gateway does not connect back to the server, so it needs no client certificate")
         .values(&["client-cert-file", "client-key-file"]),
-    noted("etcd ignores it too").switches(&[
+    noted("etcd also ignores these obsolete flags").switches(&[
         "cluster-active-size",
         "cluster-remove-delay",
         "cluster-sync-interval",
@@ -72,20 +72,20 @@ pub(super) const GROUPS: &[Group] = &[
         "v",
         "vv",
     ]),
-    noted("Quorate chooses the size and the pace of the steps of a compaction by itself").values(&[
+    noted("Quorate sets the compaction batch size and interval automatically").values(&[
         "compaction-batch-limit",
         "compaction-sleep-interval",
         "experimental-compaction-batch-limit",
         "experimental-compaction-sleep-interval",
     ]),
     noted("use --log-level debug instead").switches(&["debug"]),
-    refused("Quorate has no discovery: list the members in --initial-cluster").values(&[
+    refused("Quorate does not support cluster discovery; list the members in --initial-cluster").values(&[
         "discovery",
         "discovery-endpoints",
         "discovery-srv",
         "discovery-token",
     ]),
-    noted("Quorate has no discovery")
+    noted("Quorate does not support cluster discovery")
         .switches(&[
             "discovery-insecure-skip-tls-verify",
             "discovery-insecure-transport",
@@ -105,7 +105,7 @@ pub(super) const GROUPS: &[Group] = &[
             "discovery-srv-name",
             "discovery-user",
         ]),
-    noted("Quorate has no distributed tracing")
+    noted("Quorate does not support distributed tracing")
         .switches(&[
             "enable-distributed-tracing",
             "experimental-enable-distributed-tracing",
@@ -120,62 +120,68 @@ pub(super) const GROUPS: &[Group] = &[
             "experimental-distributed-tracing-sampling-rate",
             "experimental-distributed-tracing-service-name",
         ]),
-    noted("a downgrade needs no check")
+    noted("Quorate does not need periodic downgrade status checks")
         .values(&["downgrade-check-time", "experimental-downgrade-check-time"]),
-    noted("Quorate serves no profiles").switches(&["enable-pprof"]),
-    noted("Quorate does not have etcd's v2 API")
+    noted("Quorate does not provide pprof profiling endpoints").switches(&["enable-pprof"]),
+    noted("Quorate does not support the etcd v2 API")
         .switches(&["enable-v2"])
         .values(&["experimental-enable-v2v3", "v2-deprecation"]),
-    noted("Quorate always keeps the remaining time of leases, across restarts too").switches(&[
+    noted("Quorate always preserves remaining lease TTLs, including across restarts").switches(&[
         "experimental-enable-lease-checkpoint",
         "experimental-enable-lease-checkpoint-persist",
     ]),
-    noted("it changes details of etcd's code that Quorate does not have")
+    noted("Quorate does not use etcd's shared transaction buffer")
         .switches(&["experimental-txn-mode-write-with-shared-buffer"]),
+    noted("Quorate does not lock its memory; to prevent swapping, set MemorySwapMax=0 in the systemd unit")
+        .switches(&["experimental-memory-mlock", "memory-mlock"]),
     noted(
-        "Quorate does not lock its memory: to keep it out of swap, set MemorySwapMax=0 in its systemd unit",
-    )
-    .switches(&["experimental-memory-mlock", "memory-mlock"]),
-    noted(
-        "the routing table chooses the source address of connections between members: if a firewall \
-         needs another, set it with `ip route ... src ADDRESS`",
+        "Quorate uses the routing table to select the source address of peer connections; if a firewall \
+         requires a different address, set it with `ip route ... src ADDRESS`",
     )
     .switches(&["experimental-set-member-localaddr"]),
     noted(
-        "Quorate compares the certificate of a connecting member with its peer URL, and never with its \
-         source address; --peer-cert-allowed-cn replaces that check",
+        "Quorate verifies a connecting peer's certificate against its peer URL, never its source IP \
+         address; to verify the Common Name instead, use --peer-cert-allowed-cn",
     )
     .switches(&[
         "experimental-peer-skip-client-san-verification",
         "peer-skip-client-san-verification",
     ]),
     refused(
-        "to go on after the loss of a majority, save the data of a remaining member with `quorate \
-         snapshot save --data-dir DIR`, and restore it with `quorate snapshot restore`",
+        "to recover from quorum loss, save a snapshot of a surviving member with \
+         `quorate snapshot save FILE --data-dir DIR`, then restore it with `quorate snapshot restore`",
     )
     .switches(&["force-new-cluster"]),
-    noted("clients may send pings as often as they like").values(&["grpc-keepalive-min-time"]),
-    noted("a starting member always takes part in elections as early as is safe")
+    noted("Quorate does not limit how often clients send keepalive pings")
+        .values(&["grpc-keepalive-min-time"]),
+    noted("Quorate members always participate in elections as soon as is safe after startup")
         .switches(&["initial-election-tick-advance"]),
-    noted("set the environment variable RUST_LOG instead").values(&["log-package-levels"]),
-    noted("choose the format of log lines with --log-format").values(&["logger"]),
-    noted("Quorate always keeps the last two snapshots").values(&["max-snapshots"]),
-    noted("Quorate keeps the log that its snapshots need").values(&["max-wals"]),
-    noted("Quorate always serves all metrics, including those of etcd's setting extensive")
+    noted("use the RUST_LOG environment variable to set per-module log levels")
+        .values(&["log-package-levels"]),
+    noted("use --log-format to select the log format").values(&["logger"]),
+    noted(
+        "Quorate retains the two most recent snapshots, but deletes the older snapshot when needed to \
+         reclaim disk space",
+    )
+    .values(&["max-snapshots"]),
+    noted("Quorate automatically removes WAL files that are no longer needed after a snapshot")
+        .values(&["max-wals"]),
+    noted("Quorate always exports all metrics, including those that etcd enables with --metrics=extensive")
         .values(&["metrics"]),
-    noted("pre-vote is always on").switches(&["pre-vote"]),
-    refused("Quorate has no proxy mode").values(&["proxy"]),
-    noted("Quorate has no proxy mode").values(&[
+    noted("Raft pre-vote is always enabled").switches(&["pre-vote"]),
+    refused("Quorate does not support proxy mode").values(&["proxy"]),
+    noted("Quorate does not support proxy mode").values(&[
         "proxy-dial-timeout",
         "proxy-failure-wait",
         "proxy-read-timeout",
         "proxy-refresh-interval",
         "proxy-write-timeout",
     ]),
-    noted("Quorate sets the timeouts of connections between members by itself")
+    noted("Quorate sets peer connection timeouts automatically")
         .values(&["raft-read-timeout", "raft-write-timeout"]),
     noted("self-signed certificates are always valid for ten years").values(&["self-signed-cert-validity"]),
-    noted("it is always on").switches(&["socket-reuse-address"]),
-    noted("Quorate always writes data to the disk before it acknowledges it").switches(&["unsafe-no-fsync"]),
-    noted("the log is always in the data directory: put --data-dir on the fast disk").values(&["wal-dir"]),
+    noted("SO_REUSEADDR is always enabled").switches(&["socket-reuse-address"]),
+    noted("Quorate always syncs writes to disk before acknowledging them").switches(&["unsafe-no-fsync"]),
+    noted("Quorate always stores the WAL in the data directory; place --data-dir on your fastest disk")
+        .values(&["wal-dir"]),
 ];

@@ -22,7 +22,9 @@ pub(super) fn bytes<T: FromStr>(text: &str) -> Result<T, String> {
     let exact = text.parse().ok();
     let size = exact.or_else(|| whole(text)?.to_string().parse().ok());
     let size = size.or_else(|| scaled(text)?.to_string().parse().ok());
-    size.ok_or_else(|| "it must be a number of bytes, as in 2147483648, 2GiB or 512M".to_owned())
+    size.ok_or_else(|| {
+        "must be a size in bytes with an optional unit, such as 2147483648, 2GiB or 512M".to_owned()
+    })
 }
 
 /// The whole bytes in a number with a unit, or with a fraction.
@@ -49,7 +51,7 @@ pub(super) fn streams(text: &str) -> Result<u32, String> {
     match whole(text).and_then(|number| u32::try_from(number).ok()) {
         Some(0) => Ok(u32::MAX),
         Some(number) => Ok(number),
-        None => Err(format!("it must be a whole number up to {}", u32::MAX)),
+        None => Err(format!("must be an integer between 0 and {}", u32::MAX)),
     }
 }
 
@@ -63,7 +65,7 @@ pub(super) fn duration_or_off(text: &str) -> Result<Duration, String> {
     quorate_ctl::duration::parse_or_off(text).map_err(|_| NO_DURATION.to_owned())
 }
 
-const NO_DURATION: &str = "it must be a duration, as in 300ms, 10s or 1h30m";
+const NO_DURATION: &str = "must be a duration such as 300ms, 10s or 1h30m";
 
 /// The compaction that `--auto-compaction-mode` and `--auto-compaction-retention` ask for, or `None` to keep
 /// all.
@@ -78,7 +80,10 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Opt
     }
     if mode == "revision" {
         let kept = number.with_context(|| {
-            format!("--auto-compaction-retention {retention:?} must be a number of revisions, as --auto-compaction-mode is revision")
+            format!(
+                "--auto-compaction-retention {retention:?} must be a number of revisions when \
+                 --auto-compaction-mode is revision"
+            )
         })?;
         return Ok(Some(AutoCompaction::Revisions(kept)));
     }
@@ -88,7 +93,7 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> anyhow::Result<Opt
     };
     let kept = kept.map_err(|_| {
         anyhow!(
-            "--auto-compaction-retention {retention:?} must be a number of hours, or a duration, as in 30m"
+            "--auto-compaction-retention {retention:?} must be a number of hours or a duration such as 30m"
         )
     })?;
     Ok((!kept.is_zero()).then_some(AutoCompaction::Periodic(kept)))
