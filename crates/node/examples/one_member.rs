@@ -166,12 +166,12 @@ impl Member {
 
     fn add(&mut self, amount: u64) -> Result<(), Box<dyn Error>> {
         let command: Bytes = Typed::<Counter>::encode(amount)?;
-        let proposer = Caller("the counter after adding");
+        let proposer = Caller("counter after increment");
         self.handle(DriverInput::Propose { command, proposer })
     }
 
     fn read(&mut self) -> Result<(), Box<dyn Error>> {
-        let responder = Caller("the counter when read");
+        let responder = Caller("counter read");
         let reader = Reading { query: (), responder };
         let consistency = Consistency::Linearizable;
         self.handle(DriverInput::Read { reader, consistency })
@@ -184,7 +184,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     member.add(2)?;
     member.add(40)?;
     drop(member);
-    println!("-- the power fails, and the member starts again");
+    println!("-- simulating a power failure and restarting the member");
     disk.lose_unsynced();
     Member::start(&disk, 0xfeed)?.read()
 }

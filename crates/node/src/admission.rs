@@ -127,7 +127,7 @@ impl Admission {
         let peer = hello.from;
         if !roster.admits(peer) {
             let removed = self.known.is_known(peer, hello.incarnation);
-            let or_new = if removed { "" } else { ", or must be added first" };
+            let or_new = if removed { "" } else { " or has not been added yet" };
             let reason = format!(
                 "node {:016x} is not a member of this cluster: it was removed{or_new}",
                 peer.0
@@ -162,8 +162,10 @@ impl Admission {
     pub fn on_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> Result<(), Objection> {
         let (theirs, oldest, newest) = (welcome.version, frame::OLDEST_VERSION, frame::VERSION);
         if !(oldest..=newest).contains(&theirs) {
-            let reason =
-                format!("it wants to speak protocol version {theirs}, this node speaks {oldest} to {newest}");
+            let reason = format!(
+                "the peer selected protocol version {theirs}, but this node supports only versions \
+                     {oldest} to {newest}"
+            );
             return Err(Objection::Misdirected(Refusal::because(reason)));
         }
         self.removed_by.remove(&peer);
@@ -209,16 +211,18 @@ impl Admission {
         );
         if oldest > ours || theirs < our_oldest {
             Err(format!(
-                "you speak protocol versions {oldest} to {theirs}, this node {our_oldest} to {ours}"
+                "protocol version mismatch: the connecting node supports versions {oldest} to {theirs}, \
+                 but the receiving node supports {our_oldest} to {ours}"
             ))
         } else if hello.cluster != cluster {
             Err(format!(
-                "you are of cluster {}, this node of {cluster}",
+                "cluster ID mismatch: the connecting node belongs to cluster {}, but the receiving node \
+                 belongs to cluster {cluster}",
                 hello.cluster
             ))
         } else if hello.to != node {
             Err(format!(
-                "you want node {:016x}, this is node {:016x}",
+                "node ID mismatch: the connection was intended for node {:016x}, but reached node {:016x}",
                 hello.to.0, node.0
             ))
         } else {

@@ -126,12 +126,15 @@ pub enum ApplyFailure {
     Apply(#[from] ApplyError),
     /// The machine panicked.
     #[error(
-        "`apply` panicked at entry {0}: correct `apply` and start again; all members apply the same entries, so the others have stopped too, or will. `quorate::describe_entry` prints the entry"
+        "`apply` panicked at entry {0}; fix `apply` and restart. All members apply the same entries, so \
+         the other members will also stop at this entry. Use `quorate::describe_entry` to inspect the \
+         entry"
     )]
     Panicked(EntryId),
     /// Code of the machine panicked that has run at this entry, and is not the entry's own command.
     #[error(
-        "{culprit} panicked at entry {id}: correct that and start again; the other members have stopped too, or will"
+        "{culprit} panicked at entry {id}; fix the panic and restart. The other members will also stop at \
+         this entry"
     )]
     PanickedIn {
         /// The id of the entry.
@@ -144,7 +147,8 @@ pub enum ApplyFailure {
     Refused(String),
     /// The machine's own store has failed.
     #[error(
-        "the store has failed: {0}. Correct that and start again. If its files are damaged, replace the member"
+        "the embedded store failed: {0}. Fix the cause and restart the member. If the store's files are \
+         corrupt, replace the member"
     )]
     Store(String),
     /// The file of a snapshot cannot be opened.

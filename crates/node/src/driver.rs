@@ -70,10 +70,10 @@ pub enum Failure {
     #[error("{0}")]
     Rejected(Rejection),
     /// The request may or may not take effect.
-    #[error("its outcome is unknown, and this node will not learn it")]
+    #[error("the outcome of the request is unknown; it may or may not take effect")]
     Unknown,
     /// The node stopped while the request was under way. It may or may not take effect.
-    #[error("the node stopped while it was under way")]
+    #[error("the node stopped while the request was in progress")]
     Stopped,
 }
 

@@ -21,38 +21,43 @@ use crate::machine::{
 use crate::supervisor::{Application, Effects, Supervise, Supervisor, encode_command};
 use crate::typed::{decode_response, encode_response};
 
-/// As [`StateMachine`](crate::StateMachine), with [`Values`] on disk. The same rules hold.
+/// A replicated state machine that keeps large values on disk, in [`Values`].
+///
+/// The in-memory state holds a [`Stored`] handle for each value. The determinism, snapshot and versioning rules of
+/// [`StateMachine`](crate::StateMachine) also apply to this trait.
 pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
-    /// A change of the state, as callers propose it.
+    /// A replicated request that modifies the state.
     type Command: Serialize + DeserializeOwned + Send + 'static;
     /// The result of a command, returned to the caller that proposed it.
     type Response: Send + 'static;
-    /// A question about the state.
+    /// A read-only request. Queries are not replicated.
     type Query: Send + 'static;
     /// The result of a query.
     type Answer: Send + 'static;
 
-    /// As [`StateMachine::VERSION`](crate::StateMachine::VERSION).
+    /// The version of the state machine's behavior. See [`StateMachine::VERSION`](crate::StateMachine::VERSION).
     const VERSION: u32 = 1;
 
-    /// As [`StateMachine::OLDEST_VERSION`](crate::StateMachine::OLDEST_VERSION).
+    /// The oldest supported version. See [`StateMachine::OLDEST_VERSION`](crate::StateMachine::OLDEST_VERSION).
     const OLDEST_VERSION: u32 = 1;
 
-    /// As [`StateMachine::COMPARES_STATES`](crate::StateMachine::COMPARES_STATES). Of a value, only the bytes that are inserted are compared.
+    /// Whether members compare their states to detect divergence. For values on disk, the comparison covers only the
+    /// bytes at the time of insertion. See [`StateMachine::COMPARES_STATES`](crate::StateMachine::COMPARES_STATES).
     const COMPARES_STATES: bool = true;
 
-    /// Changes the state. All members must insert the same values in the same order.
+    /// Applies a committed command. All members must insert the same values in the same order.
     ///
     /// # Errors
-    /// Only errors of `values`. Each stops the node even if it is not returned, since other members may have succeeded.
+    /// Return only errors that come from `values`. Any such error stops the node, even if this method ignores it,
+    /// because the operation may have succeeded on other members.
     fn apply(&mut self, _command: Self::Command, _values: &mut Values) -> io::Result<Self::Response> {
         never_called::<Self>()
     }
 
-    /// As [`Self::apply`], with the entry's [`Context`]. Implement one of the two.
+    /// Like [`Self::apply`], but also receives the log entry's [`Context`]. Implement either this method or `apply`.
     ///
     /// # Errors
-    /// As [`Self::apply`].
+    /// See [`Self::apply`].
     fn apply_with(
         &mut self,
         command: Self::Command,
@@ -62,34 +67,36 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
         LargeStateMachine::apply(self, command, values)
     }
 
-    /// Answers a query from the state. Commands wait meanwhile, and while a value is read from the disk.
+    /// Runs a read-only query. No commands are applied while the query runs, including while it reads values from
+    /// disk.
     fn query(&self, query: Self::Query, values: &Values) -> Self::Answer;
 
-    /// As [`StateMachine::migrate`](crate::StateMachine::migrate).
+    /// Migrates the state to a new version. See [`StateMachine::migrate`](crate::StateMachine::migrate).
     ///
     /// # Errors
-    /// As [`Self::apply`].
+    /// See [`Self::apply`].
     fn migrate(&mut self, _values: &mut Values, _context: &mut Context<'_, Large<Self>>) -> io::Result<()> {
         Ok(())
     }
 
-    /// As [`StateMachine::introduced_in`](crate::StateMachine::introduced_in).
+    /// Returns the first version that supports `command`. See
+    /// [`StateMachine::introduced_in`](crate::StateMachine::introduced_in).
     fn introduced_in(_command: &Self::Command) -> u32 {
         1
     }
 }
 
-/// The handle of a value on disk. The value stays until the handle is given to [`Values::remove`].
+/// A handle to a value on disk. The value is retained until you pass the handle to [`Values::remove`].
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
-#[must_use = "a value without a handle stays on the disk for ever"]
+#[must_use = "dropping the handle leaks the value on disk; keep the handle or pass it to `Values::remove`"]
 pub struct Stored<T> {
     number: u64,
     #[serde(skip)]
     value: PhantomData<fn() -> T>,
 }
 
-/// The values of a [`LargeStateMachine`].
+/// On-disk storage for the values of a [`LargeStateMachine`].
 #[derive(Debug)]
 pub struct Values {
     segments: Segments,
@@ -100,7 +107,7 @@ pub struct Values {
 }
 
 impl Values {
-    /// Values that stay in memory, for testing a machine without a node.
+    /// Creates in-memory storage, for testing a state machine without a node.
     #[must_use]
     pub fn in_memory() -> Self {
         Self {
@@ -110,10 +117,10 @@ impl Values {
         }
     }
 
-    /// Stores a value. It is written in the background.
+    /// Stores a value and returns its handle. The value is written to disk in the background.
     ///
     /// # Errors
-    /// If it cannot be encoded, has more than 64 MiB, or the disk has failed.
+    /// Fails if the value cannot be serialized or exceeds 64 MiB, or if the disk has failed.
     pub fn insert<T: Serialize>(&mut self, value: &T) -> io::Result<Stored<T>> {
         let number = self.segments.last().main + 1;
         let bytes = self.noted(rmp_serde::to_vec_named(value))?;
@@ -128,20 +135,20 @@ impl Values {
         })
     }
 
-    /// Reads a value. A damaged one is fetched from another member.
+    /// Reads a value. If the local copy is corrupt, the value is fetched from another member.
     ///
     /// # Errors
-    /// If no member has it, or it is not a `T`.
+    /// Fails if no member has an intact copy, or if the value cannot be deserialized as `T`.
     pub fn get<T: DeserializeOwned>(&self, stored: &Stored<T>) -> io::Result<T> {
         let place = self.noted(self.segments.place(Position::new(stored.number, 0)))?;
-        let place = self.noted(place.ok_or("the value of this handle was removed"))?;
+        let place = self.noted(place.ok_or("the `Stored` handle refers to a value that has been removed"))?;
         self.noted(rmp_serde::from_slice(&self.noted(place.read())?))
     }
 
-    /// Removes a value. Its room is freed in the background.
+    /// Removes a value. Its disk space is reclaimed in the background.
     ///
     /// # Errors
-    /// If the disk has failed.
+    /// Fails if the disk has failed.
     pub fn remove<T>(&mut self, stored: Stored<T>) -> io::Result<()> {
         self.noted(self.segments.remove(Position::new(stored.number, 0)))
             .map(drop)
@@ -155,7 +162,7 @@ impl Values {
     }
 }
 
-/// Turns a [`LargeStateMachine`] into a [`Machine`].
+/// An adapter that implements [`Machine`] for a [`LargeStateMachine`].
 #[derive(Debug)]
 pub struct Large<S> {
     supervisor: Supervisor<OnDisk<S>>,
@@ -163,7 +170,7 @@ pub struct Large<S> {
 }
 
 impl<S: LargeStateMachine> Large<S> {
-    /// A machine whose segments have these sizes.
+    /// Creates a state machine with the default state and the given segment file options.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let application = OnDisk {
@@ -174,10 +181,11 @@ impl<S: LargeStateMachine> Large<S> {
         Self { supervisor, options }
     }
 
-    /// Replaces the state before the first command. `state` inserts the values, and returns the state with their handles.
+    /// Sets the initial state. The `state` closure inserts the initial values and returns a state that holds their
+    /// handles.
     ///
     /// # Errors
-    /// Those of `state`.
+    /// Returns any error from the closure.
     pub fn begin_with(&mut self, state: impl FnOnce(&mut Values) -> io::Result<S>) -> io::Result<()> {
         let application = &mut self.supervisor.application;
         application.state = state(&mut application.values)?;

@@ -21,89 +21,96 @@ use crate::supervisor::Supervise;
 pub use crate::supervisor::{Context, EncodedState, HasCommands, Publishes, TooNew};
 pub use crate::typed::Typed;
 
-/// A state that is kept identical on several machines.
+/// A deterministic state machine that is replicated across the members of a cluster.
 ///
-/// [`StateMachine::apply`] changes the state, and must do the same on every machine: it must not read a clock, a
-/// file or a random number, nor depend on the order of a hash map. For a time or a random number, implement
-/// [`StateMachine::apply_with`] instead. The members compare their states, and one that differs stops.
+/// [`StateMachine::apply`] must produce the same result on every member. It must not read a clock or a file, generate
+/// random numbers, or depend on hash map iteration order. If you need the time or a random seed, implement
+/// [`StateMachine::apply_with`] instead. Members periodically compare their states, and a member whose state has
+/// diverged stops.
 ///
-/// `Default` is the state before the first command, and must be the same on every machine too.
+/// The `Default` value is the initial state, which must also be identical on every member.
 ///
 /// # Snapshots
 ///
-/// From time to time the state is written to a snapshot, so that the log before it can be deleted. A node that
-/// starts restores its newest snapshot and applies the commands after it again. Each snapshot is read back before it
-/// counts, on another thread. Snapshots name the fields of the
-/// state: a later version of the type may add fields that have a `#[serde(default)]`.
+/// The node periodically saves the state to a snapshot so that it can compact the Raft log. On startup, the node
+/// restores its latest snapshot and replays the subsequent commands. A background thread verifies each snapshot by
+/// deserializing it before the snapshot is used. Snapshots include field names, so a later version of your type can
+/// add fields marked `#[serde(default)]`.
 ///
-/// The whole state is encoded at once, on the thread that applies commands. Commands wait meanwhile, and the bytes
-/// stay in memory until they are written. If that is too much for your state, keep it in a
-/// [store](Self::embedded_store).
+/// The entire state is serialized at once on the thread that applies commands. Commands are blocked during
+/// serialization, and the serialized data stays in memory until it has been written. If your state is too large for
+/// this, keep it in an [embedded store](Self::embedded_store).
 ///
 /// # Versions
 ///
-/// When the rules change, raise [`Self::VERSION`], and let the new rules depend on [`Context::version`]. The new
-/// version takes effect at one entry of the log, as soon as all members run it. [`Self::migrate`] runs there.
+/// When you change the behavior of a command, increase [`Self::VERSION`] and make the new behavior conditional on
+/// [`Context::version`]. Once all members run the new version, it takes effect at the same log entry on every member,
+/// and [`Self::migrate`] is called at that entry.
 pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static {
-    /// A change of the state, as callers propose it. The log keeps it on disk, and every member applies it.
+    /// A request that modifies the state. Commands are persisted in the Raft log and applied by every member.
     type Command: Serialize + DeserializeOwned + Send + 'static;
     /// The result of a command, returned to the caller that proposed it.
     type Response: Send + 'static;
-    /// A question about the state. Queries are not replicated.
+    /// A read-only request. Queries are not replicated.
     type Query: Send + 'static;
     /// The result of a query.
     type Answer: Send + 'static;
 
-    /// The version of the machine's rules. Raise it whenever an existing command gets another effect.
+    /// The version of the state machine's behavior. Increase it whenever the effect of an existing command changes.
     const VERSION: u32 = 1;
 
-    /// The oldest version whose rules this program still has. It refuses to apply the entries of an older one.
+    /// The oldest version whose behavior this build still implements. The node refuses to apply log entries from
+    /// older versions.
     const OLDEST_VERSION: u32 = 1;
 
-    /// Whether the members compare their states. Turn it off only if equal states can look different to serde, for
-    /// example because a hand-written `Serialize` joins a hash set into one string.
+    /// Whether members compare their states to detect divergence. Disable this only if equal states can serialize
+    /// differently, for example because a custom `Serialize` implementation joins a hash set into one string.
     const COMPARES_STATES: bool = true;
 
-    /// Changes the state. Called for each committed command, in the same order on every machine. Implement this method
-    /// or [`Self::apply_with`]: a machine without either does not build.
+    /// Applies a committed command. Every member applies the same commands in the same order. You must implement
+    /// either this method or [`Self::apply_with`]; otherwise the build fails.
     ///
-    /// Let it change nothing but the state: after a restart the commands since the newest snapshot are applied
-    /// again.
+    /// Avoid side effects outside the state, because the commands since the latest snapshot are replayed after a
+    /// restart.
     ///
     /// # Panics
-    /// It must not panic, whatever the command: report a command that cannot be carried out in the response. All
-    /// members apply the same commands, so a panic stops every one of them, and again at each start, since the
-    /// command is committed. Nothing is lost: correct this method in the same way for all members, and start them
-    /// again.
+    /// This method must not panic for any command. Report an invalid command in the response instead. Because the
+    /// command is already committed, a panic stops every member and recurs on every restart. No data is lost: deploy
+    /// the same fix to all members and restart them.
     fn apply(&mut self, _command: Self::Command) -> Self::Response {
         never_called::<Self>()
     }
 
-    /// As [`Self::apply`], with the entry's index, version, time and seed, and with timers and a stream of changes.
+    /// Like [`Self::apply`], but also receives a [`Context`]. The context provides the log entry's index, version,
+    /// timestamp and random seed, and lets you set timers and publish changes.
     fn apply_with(&mut self, command: Self::Command, _context: &mut Context<'_, Self>) -> Self::Response {
         StateMachine::apply(self, command)
     }
 
-    /// Answers a query from the state. Runs on the thread that applies commands, which wait meanwhile. A panic fails
-    /// only this query.
+    /// Runs a read-only query. Queries run on the thread that applies commands, so a slow query delays commands. A
+    /// panic fails only the query that caused it.
     fn query(&self, query: Self::Query) -> Self::Answer;
 
-    /// Brings the state to [`Context::version`], from the version before it. It runs once for each version, at the same
-    /// entry on all members, and not at all in a cluster that begins with that version. It must be deterministic.
+    /// Migrates the state from the previous version to [`Context::version`]. The migration must be deterministic.
+    ///
+    /// This method is called once per version, at the same log entry on all members. It is not called for the version
+    /// with which a cluster is bootstrapped, except to initialize an empty [embedded store](Self::embedded_store).
     fn migrate(&mut self, _context: &mut Context<'_, Self>) {}
 
-    /// The first version that understands `command`. Until that is in effect, proposing it fails with [`TooNew`].
+    /// Returns the first version that supports `command`. Proposing the command fails with [`TooNew`] until that
+    /// version is in effect.
     ///
-    /// New variants and fields are recognized without this method, unless serde hides them in an untagged, internally
-    /// tagged or flattened type. Implement it for those, and for a new meaning of an old field.
+    /// New variants and fields are detected automatically, except inside untagged, internally tagged or flattened
+    /// serde types. Implement this method for those types, or when the meaning of an existing field changes.
     fn introduced_in(_command: &Self::Command) -> u32 {
         1
     }
 
-    /// The [`Store`] that holds the state on disk, if there is one: always the same field, with `#[serde(skip)]`. The other
-    /// fields should be small, because each of its commits includes them.
+    /// Returns the [`Store`] that holds the state on disk, if there is one. Always return the same field, and mark
+    /// that field `#[serde(skip)]`. Keep the other fields small, because they are serialized with every store commit.
     ///
-    /// An empty store gets its tables from [`Self::migrate`], which a new cluster then runs for every version from 1 on.
+    /// Create the store's tables in [`Self::migrate`]. A new cluster with an empty store calls `migrate` for every
+    /// version, starting with version 1.
     fn embedded_store(&mut self) -> Option<&mut dyn Store> {
         None
     }
@@ -120,128 +127,140 @@ pub(crate) fn never_called<S>() -> ! {
     unreachable!("this function is in no program")
 }
 
-/// The raw trait: a state machine that takes bytes and makes its own snapshots.
+/// The low-level state machine trait, for implementations that provide their own command encoding and snapshots.
 ///
-/// One thread owns the machine and calls all of its methods that take `self`.
+/// A single thread owns the state machine and calls all methods that take `self`.
 pub trait Machine: Send + 'static {
-    /// A change of the state, as callers propose it.
+    /// A replicated request that modifies the state.
     type Command: Send + 'static;
     /// The result of a command, returned to the caller that proposed it.
     type Response: Send + 'static;
-    /// A question about the state.
+    /// A read-only request. Queries are not replicated.
     type Query: Send + 'static;
     /// The result of a query.
     type Answer: Send + 'static;
-    /// A consistent view of the state at one index, read in chunks while later commands are applied.
+    /// A consistent view of the state at one log index. The view is read in chunks while later commands are applied.
     type Snapshot: Send + 'static;
 
-    /// Encodes a command into the bytes that the log keeps.
+    /// Encodes a command for storage in the Raft log.
     ///
     /// # Errors
-    /// If the command has no form in bytes. It is not proposed then.
+    /// Fails if the command cannot be encoded, in which case it is not proposed.
     fn encode(command: Self::Command) -> Result<Bytes, EncodeError>;
 
-    /// True if no other command ever has the same bytes, or if it makes no difference to the callers which of the
-    /// two was applied. Commands that contain a random or counted number are unique.
+    /// Returns true if the encoded command can be identified by its bytes: either no other command has the same
+    /// bytes, or identical commands are interchangeable for their callers. A command that contains a random ID or a
+    /// sequence number is unique.
     ///
-    /// Asked after a leader died with commands that followers had forwarded to it. A follower finds unique
-    /// commands among the committed entries, and so learns their outcome. The outcome of others may stay unknown.
+    /// This method is called when a leader fails while forwarded commands are in flight. A follower determines the
+    /// outcome of a unique command by searching the committed entries. The outcome of other commands may remain
+    /// unknown.
     fn is_unique(_command: &[u8]) -> bool {
         false
     }
 
-    /// Changes the state by the committed entry `id`.
+    /// Applies the command in the committed entry `id`.
     ///
     /// # Errors
-    /// If this process does not understand the command, for example because a newer version wrote it. The node
-    /// stops: skipping an entry that others apply would make the replicas differ.
+    /// Return an error if the command is not supported, for example because a newer version wrote it. The node then
+    /// stops, because skipping an entry that other members apply would make the replicas diverge.
     ///
     /// # Panics
-    /// It must not panic: see [`StateMachine::apply`].
+    /// This method must not panic. See [`StateMachine::apply`].
     fn apply(&mut self, id: EntryId, command: Bytes) -> Result<Self::Response, ApplyError>;
 
-    /// Called after each batch of commands, before their callers are answered: publish here what the commands
-    /// changed.
+    /// Called after each batch of commands has been applied, before the responses are sent. Use this hook to publish
+    /// the batch's changes.
     fn batch_applied(&mut self) {}
 
-    /// Answers a query from the state.
+    /// Runs a read-only query against the state.
     fn query(&mut self, query: Self::Query) -> Self::Answer;
 
-    /// Called for each event of the consensus core, except when only the commit index grew.
+    /// Called for each event from the Raft core, except events that only advance the commit index.
     fn observe(&mut self, _event: &Event) {}
 
-    /// The interval at which [`Self::upkeep`] is called on the leader. `None`: never.
+    /// The interval at which [`Self::upkeep`] is called on the leader, or `None` to disable the calls.
     const UPKEEP_EVERY: Option<Duration> = None;
 
-    /// Returns commands that are due because time has passed: sessions expire by such a command. `passed` is the
-    /// time since the last call, or since this node became the leader.
+    /// Returns time-driven commands to propose, such as a command that expires sessions. `passed` is the time since
+    /// the previous call, or since this node became leader.
     ///
-    /// Called on the leader only. Each command is proposed once and nobody waits for it: it may be lost, or be
-    /// applied after the commands of a later leader.
+    /// Only the leader calls this method. Each command is proposed once and is not retried, so it may be lost, or
+    /// applied after commands from a later leader.
     fn upkeep(&mut self, _passed: Duration) -> Vec<Self::Command> {
         Vec::new()
     }
 
-    /// Freezes a view of the current state. At most one view exists at a time.
+    /// Creates a point-in-time view of the current state. At most one view exists at a time.
     fn begin_snapshot(&mut self) -> Self::Snapshot;
 
-    /// Returns the next chunk of the view, of about `max_bytes` bytes at most, or `None` at its end.
+    /// Returns the next snapshot chunk, or `None` after the last chunk. `max_bytes` is an approximate size limit.
     ///
     /// # Errors
-    /// If the state cannot be encoded. The snapshot is given up and tried again later.
+    /// Fails if the state cannot be encoded. The node aborts the snapshot and retries later.
     fn snapshot_chunk(
         &mut self,
         snapshot: &mut Self::Snapshot,
         max_bytes: usize,
     ) -> Result<Option<Bytes>, SnapshotError>;
 
-    /// Drops the view, whether or not it was read to its end.
+    /// Releases the snapshot view, whether or not all of its chunks were read.
     fn end_snapshot(&mut self, snapshot: Self::Snapshot);
 
-    /// Replaces the state by a snapshot, whose chunks come in the order in which they were made.
+    /// Replaces the state with the contents of a snapshot. Chunks arrive in the order in which they were created.
     ///
     /// # Errors
-    /// If the chunks cannot be read or do not hold a state. The node stops.
+    /// Fails if the chunks cannot be read or do not contain a valid state. The node then stops.
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError>;
 
-    /// The sizes of the segments in which this machine keeps records on disk. `None`: it has no segments.
+    /// Returns the options for the segment files in which this state machine stores records, or `None` if it does not
+    /// use segment files.
     ///
-    /// The chunks of its snapshots then hold only its index and other small state. All members must append the same
-    /// record at the same position. They may remove it at different times.
+    /// With segment files, snapshot chunks contain only the state machine's index and other small state. All members
+    /// must append the same record at the same position, but they may remove a record at different times.
     fn segment_options(&self) -> Option<quorate_segments::Options> {
         None
     }
 
-    /// Gives the machine its segments: before the first command, and again before each [`Self::restore`].
+    /// Provides the state machine with a handle to its segment files. Called before the first command, and again
+    /// before each [`Self::restore`]. Earlier handles remain readable.
     ///
-    /// They have exactly the records that existed at that snapshot's [`Self::begin_snapshot`]. They are empty if the
-    /// snapshot was made without segments: `restore` then appends the records itself. Earlier handles stay readable.
+    /// The segments contain exactly the records that existed when [`Self::begin_snapshot`] was called for the
+    /// snapshot being restored. If that snapshot was created without segment files, the segments are empty and
+    /// `restore` must append the records.
     ///
-    /// `restore` should read no records: at a start, no other member can be asked for a damaged one yet.
+    /// Avoid reading records in `restore`, because corrupt records cannot be fetched from other members during
+    /// startup.
     fn attach(&mut self, _segments: Segments) {}
 
-    /// A number that identifies the current state, to be passed to [`Self::begin_changes`] later, even after a restore.
-    /// `None` means that each snapshot has the whole state. Called only on a machine with segments, which must return
-    /// either always `Some` or always `None`.
+    /// Returns a marker that identifies the current state, or `None` if incremental snapshots are not supported. The
+    /// marker is later passed to [`Self::begin_changes`], and must remain valid after a restore.
+    ///
+    /// This method is called only if the state machine uses segment files. It must consistently return either `Some`
+    /// or `None`.
     fn change_mark(&self) -> Option<u64> {
         None
     }
 
-    /// As [`Self::begin_snapshot`], with only the changes after the snapshot that had the mark `since`. It is called instead
-    /// once snapshots are large. `None`: this one has the whole state.
+    /// Starts an incremental snapshot that contains only the changes after the snapshot with the marker `since`. Once
+    /// snapshots are large, this method is called instead of [`Self::begin_snapshot`]. Return `None` to take a full
+    /// snapshot.
     ///
-    /// [`Self::restore`] and [`Self::export`] then get the chunks of this view, an empty chunk, and all that they would get
-    /// for that earlier snapshot. So the machine must make no empty chunks itself. Members send each other such
-    /// snapshots: upgrade all of them to a program that can restore changes before any of them saves some.
+    /// For an incremental snapshot, [`Self::restore`] and [`Self::export`] receive this view's chunks, then an empty
+    /// separator chunk, then all chunks of the earlier snapshot. The state machine must therefore never produce an
+    /// empty chunk itself. Members send incremental snapshots to each other, so upgrade all members to a version that
+    /// can restore them before any member creates one.
     fn begin_changes(&mut self, _since: u64) -> Option<Self::Snapshot> {
         None
     }
 
-    /// Turns a snapshot with segments into the chunks of one without, for a member of a release that has none. It runs
-    /// on another thread, and must give the same chunks each time.
+    /// Converts a snapshot that references segment files into a self-contained snapshot, for a member whose release
+    /// does not support segment files. This function runs on a separate thread and must produce the same chunks every
+    /// time.
     ///
     /// # Errors
-    /// If something cannot be read, or `out` fails. By default it is not supported.
+    /// Fails if the snapshot cannot be read or `out` returns an error. The default implementation always fails with
+    /// [`io::ErrorKind::Unsupported`].
     fn export(
         segments: Segments,
         chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
@@ -257,8 +276,8 @@ pub trait Machine: Send + 'static {
         None
     }
 
-    /// The kind of this machine, such as "a state machine". A data directory keeps it, and refuses a machine of another
-    /// kind. `None`: any directory is opened.
+    /// Returns a label for the type of state machine, such as "a state machine". The label is recorded in the data
+    /// directory, and opening the directory with a different label fails. `None` disables this check.
     fn kind(&self) -> Option<String> {
         None
     }
@@ -290,54 +309,56 @@ pub(crate) fn no_export(
 ) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::Unsupported,
-        "the other member is too old for snapshots with segments: upgrade it",
+        "the receiving member's release does not support snapshots with segment files; upgrade that \
+         member",
     ))
 }
 
-/// A machine whose responses can be stored as bytes, so that [`crate::Sessions`] can repeat them.
+/// A state machine whose responses can be serialized, so that [`crate::Sessions`] can cache them for retried
+/// requests.
 pub trait Repeatable: Machine {
-    /// Encodes a response into the bytes that are kept for a repeated request.
+    /// Encodes a response for the session's response cache.
     ///
     /// # Errors
-    /// If the response has no form in bytes. It is not kept then. This must depend on the response alone:
-    /// otherwise replicas keep different responses, and never agree again.
+    /// Fails if the response cannot be encoded, in which case it is not cached. Failure must depend only on the
+    /// response; otherwise replicas cache different responses and diverge permanently.
     fn encode_response(response: &Self::Response) -> Result<Bytes, EncodeError>;
 
-    /// Decodes the bytes that [`Self::encode_response`] wrote.
+    /// Decodes a response that was encoded by [`Self::encode_response`].
     ///
     /// # Errors
-    /// If this process does not know such a response.
+    /// Fails if the bytes are not a response that this version supports.
     fn decode_response(bytes: Bytes) -> Result<Self::Response, DecodeResponseError>;
 }
 
-/// A command that has no form in bytes.
+/// The error returned when a command or response cannot be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the command cannot be encoded: {0}")]
+#[error("failed to encode the command: {0}")]
 pub struct EncodeError(pub String);
 
-/// Stored bytes that do not hold a response.
+/// The error returned when a cached response cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a kept response cannot be read: {0}")]
+#[error("failed to decode a cached session response: {0}")]
 pub struct DecodeResponseError(pub String);
 
-/// The reason why a member cannot go on at a committed entry.
+/// The error returned when a committed entry cannot be applied. This error stops the node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a committed command cannot be applied: {0}")]
+#[error("failed to apply a committed command: {0}")]
 pub struct ApplyError(pub String);
 
-/// A state that has no form in bytes.
+/// The error returned when the state cannot be written to a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the state cannot be written to a snapshot: {0}")]
+#[error("failed to write the state to a snapshot: {0}")]
 pub struct SnapshotError(pub String);
 
-/// The reason why a state cannot be restored from a snapshot.
+/// The error returned when the state cannot be restored from a snapshot.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The snapshot cannot be read, or is damaged.
-    #[error("the snapshot cannot be read: {0}")]
+    /// The snapshot is unreadable or corrupt.
+    #[error("failed to read the snapshot: {0}")]
     Read(#[from] io::Error),
-    /// The snapshot does not hold a state of this machine, or one of a newer version.
-    #[error("the snapshot is not a state of this machine: {0}")]
+    /// The snapshot was written by a different state machine or by a newer version.
+    #[error("the snapshot is incompatible with this state machine: {0}")]
     Invalid(String),
 }

@@ -117,7 +117,10 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         match naming.map(|members| members.kind(id)) {
             Some(kind) => settings.core.kind = kind,
             None if settings.is_managed && stored.last != EntryId::ZERO => {
-                let (directory, reason) = (settings.directory, "its log does not name it".to_owned());
+                let (directory, reason) = (
+                    settings.directory,
+                    "this member is not part of the cluster membership recorded in its Raft log".to_owned(),
+                );
                 return Err(StorageError::Outdated { directory, reason }.into());
             }
             None => {}

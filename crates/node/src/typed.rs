@@ -14,12 +14,12 @@ use crate::machine::{
 use crate::store::Store;
 use crate::supervisor::{Application, Effects, EncodedState, Supervise, Supervisor, encode_command};
 
-/// Turns a [`StateMachine`] into a [`Machine`]. Commands, responses and the state are encoded as MessagePack with
-/// named fields.
+/// An adapter that implements [`Machine`] for a [`StateMachine`]. Commands, responses and the state are encoded as
+/// MessagePack with named fields.
 pub struct Typed<S: StateMachine>(Supervisor<InMemory<S>>);
 
 impl<S: StateMachine> Typed<S> {
-    /// The user's state.
+    /// Returns the application's state.
     #[must_use]
     pub fn state(&self) -> &S {
         &self.0.application.0
@@ -27,7 +27,7 @@ impl<S: StateMachine> Typed<S> {
 }
 
 impl<S: StateMachine> From<S> for Typed<S> {
-    /// A machine whose state before the first command is `state`.
+    /// Creates a state machine with `state` as its initial state.
     fn from(state: S) -> Self {
         Self(Supervisor::new(InMemory(state)))
     }

@@ -350,11 +350,11 @@ fn a_directory_of_another_cluster_or_node_is_refused_by_name() {
     drop(open(&disk));
     let mut other = options(7);
     other.identity.cluster = ClusterId(2);
-    let words = "cluster 0000000000000001, this is cluster 0000000000000002";
+    let words = "cluster 0000000000000001, but this process is configured for cluster 0000000000000002";
     check_refused(&disk, other, words);
     let mut other = options(7);
     other.identity.node = NodeId(2);
-    let words = "node 0000000000000001, this is node 0000000000000002";
+    let words = "node 0000000000000001, but this process is configured for node 0000000000000002";
     check_refused(&disk, other, words);
 }
 
@@ -379,7 +379,11 @@ fn an_identity_that_is_damaged_or_newer_is_refused() {
         file.write_at(at as u64, &text[at..=at]).unwrap();
     }
     file.write_at(0, b"quorate data directory\nformat 2\n").unwrap();
-    check_refused(&disk, options(7), "its format is 2, this program's is 1");
+    check_refused(
+        &disk,
+        options(7),
+        "the file has format version 2, but this release supports version 1",
+    );
 }
 
 #[test]
@@ -513,7 +517,7 @@ fn a_log_that_lost_its_end_is_refused_after_a_stop_in_good_order() {
             assert_eq!(open(&disk).1.stored.last, id(3, 1), "as after a crash");
             continue;
         }
-        let words = "the log ends at 3@1, and this node had entries up to 4";
+        let words = "the Raft log ends at entry 3@1, but this node previously stored entries up to index 4";
         let error = check_refused(&disk, options(7), words);
         let again = refused(&disk).to_string();
         assert_eq!(again, error, "it is so the next time too");

@@ -58,24 +58,26 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             None => return Err(ApplyError(format!("entry {id}: {text}. {ADVICE}")).into()),
         };
         if keeps_state {
-            notices.tell(format!("{text}. It goes on with its own"));
+            notices.tell(format!("{text}. This member keeps its own state"));
             // Take a snapshot, so that a restart does not replay this verdict.
             self.is_owed = true;
             return Ok(false);
         }
-        notices.tell(format!("{text}. It asks the other members for their state"));
+        notices.tell(format!("{text}. Requesting a snapshot from the other members"));
         notices.begin_pause(Pause::Healing);
         match self.rescue(id)? {
             true => Ok(true),
             false => Err(ApplyError(format!(
-                "entry {id}: {text}, and no other member has sent its state"
+                "entry {id}: {text}. No other member provided a snapshot to replace the diverged state"
             ))
             .into()),
         }
     }
 }
 
-const ADVICE: &str = "If the program is new, a rule has changed without a new `VERSION` and a test of \
-    `context.version()`: go back to the earlier program. Otherwise `apply` depends on a clock, on chance or on the \
-    order of a hash map, or the first states differ: correct that. Then start the members once with \
-    `Config::reconcile`, which gives all of them one state";
+const ADVICE: &str = "If you have just upgraded the application, a command's behavior changed without \
+     a new `VERSION` and a `context.version()` check; roll back the upgrade. \
+     Otherwise, the initial states differ or `apply` is non-deterministic (it depends \
+     on a clock, random numbers or hash map iteration order); fix the cause. Then \
+     start the members once with `Config::reconcile` so that they converge on the \
+     same state";

@@ -239,4 +239,5 @@ const COPY_KEPT: Duration = Duration::from_secs(15);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// The free bytes that a copy leaves, because a store that finds its disk full stops the member.
 pub(super) const ROOM_LEFT: u64 = 256 << 20;
-pub(super) const NO_ROOM: &str = "the disk has no room for a copy of the store: give it more";
+pub(super) const NO_ROOM: &str =
+    "not enough disk space to copy the embedded store; free disk space or enlarge the disk";

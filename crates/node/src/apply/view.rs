@@ -14,18 +14,20 @@ use crate::machine::{Machine, SnapshotError};
 use crate::store::Copying;
 use crate::tuning::CHUNK_BYTES;
 
-/// The amount of log after which a snapshot is made: one of the two bounds is reached, and the entries since the
-/// last snapshot weigh at least half as much as that snapshot.
+/// Controls how often a node takes a snapshot.
 ///
-/// The second condition keeps a large state from being written again for every few entries: over time, snapshots
-/// write no more than three times what the log does. For a machine with segments the entries must weigh four times as
-/// much as the snapshot, which holds only an index. Where that is more than [`Self::every_bytes`], a machine that
-/// [can](Machine::begin_changes) saves only its changes instead, after each `every_bytes`.
+/// A node takes a snapshot when the log entries since the previous snapshot reach either threshold and their total
+/// size is at least half the size of that snapshot. The size condition prevents a large state from being rewritten
+/// after only a few entries: over time, snapshots write at most three times as many bytes as the log.
+///
+/// If the state machine uses segment files, its snapshots contain only an index, and the entries must total four
+/// times the snapshot size. If that amount exceeds [`Self::every_bytes`], a state machine that supports [incremental
+/// snapshots](Machine::begin_changes) saves one after every `every_bytes` bytes of entries instead.
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotPolicy {
-    /// The number of entries; 100,000 by default.
+    /// The threshold for the number of entries since the previous snapshot. Defaults to 100,000.
     pub every_entries: u64,
-    /// The size of these entries in bytes; 64 MiB by default.
+    /// The threshold for the total size of the entries since the previous snapshot, in bytes. Defaults to 64 MiB.
     pub every_bytes: u64,
 }
 
@@ -169,7 +171,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 (chunks.next().transpose()).map_err(|error| SnapshotError(error.to_string()))
             }
             View::None | View::Read => {
-                return Err(SnapshotError("a received snapshot took its place".to_owned()));
+                return Err(SnapshotError(
+                    "superseded by a snapshot received from another member".to_owned(),
+                ));
             }
         };
         if let Ok(Some(chunk)) = &chunk {

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_raft::MemberInfo;
 
-/// The name of a member, and the addresses at which its peers reach it.
+/// A member's name and peer addresses, as recorded in the cluster configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberContext {
-    /// The name in log lines; empty if the member has none yet.
+    /// The member name used in log messages. Empty if the member has no name yet.
     pub name: String,
-    /// The peer addresses, as `host:port`. The first one is dialed.
+    /// The peer addresses, as `host:port`. Other members connect to the first address.
     pub addresses: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ struct WireContext {
 }
 
 impl MemberContext {
-    /// The context of a member that is reached at `address`.
+    /// Creates a context with the given member name and a single peer address.
     #[must_use]
     pub fn at(name: impl Into<String>, address: impl Into<String>) -> Self {
         Self {
@@ -36,7 +36,7 @@ impl MemberContext {
         }
     }
 
-    /// The context in a member's info. Empty if there is none, or if this program cannot read it.
+    /// Decodes the context stored in `info`. Returns an empty context if it is missing or cannot be decoded.
     #[must_use]
     pub fn of(info: &MemberInfo) -> Self {
         let wire = WireContext::decode(info.context.clone()).unwrap_or_default();
@@ -46,7 +46,7 @@ impl MemberContext {
         }
     }
 
-    /// Encodes the context for a configuration.
+    /// Encodes the context for storage in [`MemberInfo::context`].
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let wire = WireContext {
@@ -56,7 +56,7 @@ impl MemberContext {
         wire.encode_to_vec().into()
     }
 
-    /// The info of an ordinary member with this context.
+    /// Returns a [`MemberInfo`] with this context and default values for all other fields.
     #[must_use]
     pub fn into_info(self) -> MemberInfo {
         MemberInfo {

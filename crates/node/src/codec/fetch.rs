@@ -87,13 +87,13 @@ impl TryFrom<WireFetch> for Fetch {
     fn try_from(wire: WireFetch) -> Result<Self, DecodeError> {
         let each = wire.positions.chunks_exact(12);
         if !each.remainder().is_empty() || each.len() > Self::MAX_PARTS {
-            return Err(DecodeError::Missing("valid list of positions"));
+            return Err(DecodeError::Missing("valid position list"));
         }
         let mut positions = each.map(|mut bytes| Position::new(bytes.get_u64_le(), bytes.get_u32_le()));
         match wire.kind {
             CHUNKS => Ok(Self::Chunks { first: wire.first }),
             RECORDS => Ok(Self::Records(Gap {
-                from: positions.next().ok_or(DecodeError::Missing("first position"))?,
+                from: positions.next().ok_or(DecodeError::Missing("start position"))?,
                 before: positions.next(),
                 can_unpack: wire.can_unpack,
             })),
@@ -101,7 +101,7 @@ impl TryFrom<WireFetch> for Fetch {
             SNAPSHOT => Ok(Self::Snapshot {
                 least: Index(wire.least),
             }),
-            _ => Err(DecodeError::Missing("known kind of request")),
+            _ => Err(DecodeError::Missing("supported request type")),
         }
     }
 }
@@ -121,7 +121,7 @@ impl WireFetched {
         while !rest.is_empty() {
             let length = rest.try_get_u32_le().map_or(usize::MAX, |length| length as usize);
             if length > rest.len() || parts.len() == Fetch::MAX_PARTS {
-                return Err(DecodeError::Missing("valid list of parts"));
+                return Err(DecodeError::Missing("valid part list"));
             }
             parts.push(rest.split_to(length));
         }

@@ -168,7 +168,7 @@ impl TryFrom<WireReconfigure> for Reconfigure {
         Ok(Self {
             session: Session(wire.session),
             seq: wire.seq,
-            target: needed(wire.target, "target of a change of members")?.try_into()?,
+            target: needed(wire.target, "membership change target")?.try_into()?,
             precondition: match wire.current {
                 None => Precondition::Any,
                 Some(current) => Precondition::Current(Box::new(current.try_into()?)),
@@ -216,7 +216,7 @@ impl TryFrom<WireReconfigureResponse> for ReconfigureResponse {
         Ok(Self {
             session: Session(wire.session),
             seq: wire.seq,
-            outcome: match needed(wire.outcome, "outcome of a change of members")? {
+            outcome: match needed(wire.outcome, "membership change outcome")? {
                 WireChangeOutcome::Begun(id) => Ok(id.into()),
                 WireChangeOutcome::InProgress(Nothing {}) => Err(Rejection::ChangeInProgress),
                 WireChangeOutcome::PreconditionFailed(Nothing {}) => Err(Rejection::PreconditionFailed),

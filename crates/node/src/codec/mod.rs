@@ -25,13 +25,13 @@ pub use start::{NAMED_STARTS, StartRecord};
 #[non_exhaustive]
 pub enum DecodeError {
     /// A frame does not begin with the protocol's magic bytes.
-    #[error("the frame begins with {0:02x?}: this is not the peer protocol")]
+    #[error("invalid frame magic {0:02x?}: the remote end is not using the Quorate peer protocol")]
     Magic([u8; 4]),
     /// A frame's reserved bytes are in use.
-    #[error("the frame's reserved bytes are not zero")]
+    #[error("reserved bytes in the frame header are not zero")]
     Reserved,
     /// A frame is larger than this end accepts.
-    #[error("the frame's body has {length} bytes, more than {max}")]
+    #[error("frame body of {length} bytes exceeds the limit of {max} bytes")]
     TooLarge {
         /// The length in the frame's header, in bytes.
         length: u64,
@@ -39,28 +39,28 @@ pub enum DecodeError {
         max: u64,
     },
     /// A frame's checksum is not that of its bytes.
-    #[error("the frame's checksum does not match its bytes")]
+    #[error("frame checksum mismatch")]
     Checksum,
     /// There is no such kind of frame or record.
-    #[error("unknown kind {0}")]
+    #[error("unknown frame or record type {0}")]
     Kind(u8),
     /// There are no bytes where some are required.
-    #[error("it is empty")]
+    #[error("unexpected empty input")]
     Empty,
     /// The bytes are not protobuf, or not of this type.
-    #[error("malformed: {0}")]
+    #[error("malformed data: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// A required field is missing.
-    #[error("it has no {0}")]
+    #[error("no {0} found")]
     Missing(&'static str),
     /// An incarnation does not have 16 bytes.
-    #[error("an incarnation has 16 bytes, not {0}")]
+    #[error("invalid data directory ID: expected 16 bytes, got {0}")]
     Incarnation(usize),
     /// A run of entries cannot be part of a log.
     #[error(transparent)]
     Slice(#[from] SliceError),
     /// The indexes of a run of entries exceed the largest index.
-    #[error("the entries' indexes overflow")]
+    #[error("log entry index overflow")]
     IndexOverflow,
     /// Sets of nodes do not make a valid configuration.
     #[error(transparent)]

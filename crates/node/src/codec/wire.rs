@@ -645,7 +645,7 @@ impl TryFrom<WireReadIndexResponse> for ReadIndexResponse {
 
     fn try_from(wire: WireReadIndexResponse) -> Result<Self, DecodeError> {
         Ok(Self {
-            id: needed(wire.id, "read id")?.into(),
+            id: needed(wire.id, "read ID")?.into(),
             outcome: match needed(wire.outcome, "read outcome")? {
                 WireReadOutcome::Ready(index) => ReadOutcome::Ready(Index(index)),
                 WireReadOutcome::Refused(Nothing {}) => ReadOutcome::Refused,
@@ -655,7 +655,7 @@ impl TryFrom<WireReadIndexResponse> for ReadIndexResponse {
 }
 
 fn id(wire: Option<WireId>) -> Result<EntryId, DecodeError> {
-    Ok(needed(wire, "entry id")?.into())
+    Ok(needed(wire, "entry ID")?.into())
 }
 
 pub(super) fn needed<T>(field: Option<T>, what: &'static str) -> Result<T, DecodeError> {

@@ -19,7 +19,7 @@ pub fn has_lost_files(disk: &dyn Disk) -> bool {
 /// The reason why a directory without an identity must not be used, if there is one. `names` are the files in it.
 #[deprecated(
     since = "0.2.2",
-    note = "use `refuse_data_store`, which also looks into subdirectories"
+    note = "use `refuse_data_store`, which also checks subdirectories"
 )]
 #[must_use]
 pub fn used_by(names: Vec<String>, directory: &str) -> Option<StorageError> {
@@ -28,6 +28,6 @@ pub fn used_by(names: Vec<String>, directory: &str) -> Option<StorageError> {
         .find(|name| is_data(name) && name != identity::TEMPORARY)?;
     Some(StorageError::Identity {
         directory: directory.to_owned(),
-        problem: format!("it is missing, though there is the data of a node beside it ({found})"),
+        problem: format!("the file is missing, but the directory contains member data ({found})"),
     })
 }

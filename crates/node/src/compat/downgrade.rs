@@ -74,6 +74,6 @@ fn replace(
         Ok(()) => writer.finish(),
         Err(error) => writer
             .abandon()
-            .and(Err(StorageError::io("the export of the state", error))),
+            .and(Err(StorageError::io("failed to export the state", error))),
     }
 }

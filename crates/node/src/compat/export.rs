@@ -40,7 +40,7 @@ impl Exported {
 
     /// Exports again, and sends the chunks from the number `first` on. Each is compared with the first export.
     pub(crate) fn send(&self, outgoing: &Outgoing, first: u32, out: Out<'_>) -> Result<(), TransferError> {
-        let differ = || io::Error::other("two exports of the same snapshot differ");
+        let differ = || io::Error::other("exporting the same snapshot twice produced different data");
         let mut expected = (0..).zip(&self.0);
         let mut is_broken = false;
         let exported = outgoing.export(&mut |data| {

@@ -76,7 +76,7 @@ pub fn describe(mut bytes: &[u8]) -> String {
     }
     match rmpv::decode::read_value(&mut bytes) {
         Ok(value) => value.to_string(),
-        Err(_) => format!("{length} bytes that are not MessagePack"),
+        Err(_) => format!("{length} bytes (not valid MessagePack)"),
     }
 }
 
@@ -110,8 +110,11 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let value = T::deserialize(&mut deserializer).map_err(|error| error.to_string())?;
     match IgnoredAny::deserialize(&mut deserializer) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),
-        _ => Err("other bytes follow the value: it was written by another kind of machine, such as one with sessions"
-            .to_owned()),
+        _ => Err(
+            "unexpected bytes after the encoded value: the data was written by a different type of state \
+             machine, such as one with sessions"
+                .to_owned(),
+        ),
     }
 }
 
@@ -136,13 +139,16 @@ fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
         // Tracking the path is slow, so it is done only now.
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         let failure = serde_path_to_error::deserialize::<_, T>(&mut deserializer).err();
-        let names = failure.iter().flat_map(|it| it.path()).filter_map(|step| match step {
-            Segment::Map { key: name } | Segment::Enum { variant: name } => Some(name.as_str()),
-            Segment::Seq { .. } | Segment::Unknown => None,
-        });
+        let names = failure
+            .iter()
+            .flat_map(|it| it.path())
+            .filter_map(|step| match step {
+                Segment::Map { key: name } | Segment::Enum { variant: name } => Some(name.as_str()),
+                Segment::Seq { .. } | Segment::Unknown => None,
+            });
         format!(
-            "a `{}` cannot be read back{} ({error}). The usual cause is `#[serde(tag)]`, `untagged` or `flatten` around \
-             a type such as an address: remove that attribute",
+            "`{}` cannot be deserialized{} ({error}). The usual cause is `#[serde(tag)]`, `untagged` or \
+             `flatten` around a type such as an IP address; remove the attribute",
             type_name::<T>(),
             in_field(&Vec::from_iter(names).join("."))
         )
@@ -152,8 +158,8 @@ fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 fn another_value<T: Serialize>(read: &T, written: &Summary) -> String {
     let read = Summary::by_field(read);
     format!(
-        "a `{}` is read back as another value{}. `Some(None)`, `Some(())` and `Some(Null)` arrive as `None`, and an \
-         untagged enum as its first variant that fits: use an enum with tags there",
+        "`{}` differs{} after a serde round trip. `Some(None)`, `Some(())` and `Some(Null)` deserialize \
+         as `None`, and an untagged enum as its first matching variant; use a tagged enum",
         type_name::<T>(),
         in_field(fields::changed(&written.fields, &read.fields).unwrap_or_default())
     )

@@ -89,7 +89,7 @@ impl Fitting<'_> {
                     Some(number) => number <= *most,
                     None => number.as_i64().is_some_and(|number| number >= *least),
                 };
-                (!fits).then(|| "a number of a wider type".to_owned())
+                (!fits).then(|| "an integer of a wider type".to_owned())
             }
             (Part::List(element), ValueRef::Array(values)) => {
                 values.iter().find_map(|value| self.misfit_at(*element, value))
@@ -121,7 +121,7 @@ impl Fitting<'_> {
             | (Part::Text | Part::Bytes, ValueRef::String(_) | ValueRef::Binary(_))
             | (Part::Bytes | Part::Struct(_), ValueRef::Array(_))
             | (Part::List(_) | Part::Tuple(_), ValueRef::Binary(_)) => None,
-            _ => Some("a value of another type".to_owned()),
+            _ => Some("a value of a different type".to_owned()),
         }
     }
 

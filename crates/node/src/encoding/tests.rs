@@ -138,7 +138,7 @@ enum Tagged {
 fn what_cannot_be_read_back_is_refused() {
     let address = IpAddr::from([10, 0, 0, 1]);
     let refusal = encode(&Tagged::Ban { address }).unwrap_err().to_string();
-    assert!(refusal.contains("Tagged` cannot be read back"), "{refusal}");
+    assert!(refusal.contains("Tagged` cannot be deserialized"), "{refusal}");
     let refusal = encode(&Some(None::<u8>)).unwrap_err().to_string();
     assert!(refusal.contains("Some(None)"), "{refusal}");
     encode(&(address, Some(Some(1)), f64::NAN, HashSet::from([1, 2, 3]))).unwrap();
@@ -214,7 +214,7 @@ fn a_shape_refuses_exactly_what_its_type_cannot_read_whole() {
             Some("the field `age`"),
         ),
         (New::Price(price(1), guest(7)), Some("the field `age`")),
-        (New::Price(price(256), None), Some("a number of a wider type")),
+        (New::Price(price(256), None), Some("an integer of a wider type")),
         (New::Swap, Some("the variant `Swap`")),
     ] {
         let bytes = encode(&command).unwrap();

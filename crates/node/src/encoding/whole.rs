@@ -54,7 +54,7 @@ pub(crate) fn decode_except<T: Serialize + DeserializeOwned>(
         .and_then(|(given, kept)| lost_field(&given, &kept, blank))
     {
         Some(field) => Err(format!(
-            "it has the field `{field}`, which this program does not know"
+            "the data contains the field `{field}`, which this application version does not recognize"
         )),
         None => Ok(value),
     }

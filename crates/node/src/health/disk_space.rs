@@ -17,15 +17,16 @@ use super::finding::{Cause, Effect, Finding};
 use crate::storage::{Allowance, DiskRoom, Snapshots, StorageError};
 use crate::tuning::{CHECK_SPACE_EVERY, SEGMENTS_UNDER_WAY};
 
-/// The usage of the file system that holds a member's data directory.
+/// Space usage of the file system that holds a member's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskSpace {
-    /// The bytes that the member can still write.
+    /// The free space available to the member, in bytes.
     pub free_bytes: u64,
-    /// The used and free bytes together.
+    /// The sum of used and free space, in bytes.
     pub total_bytes: u64,
-    /// The bytes of the member's segments and snapshots. `None` if its state machine does not use segments.
+    /// The size of the member's segment files and snapshots, in bytes. `None` if the state machine does not use
+    /// segment files.
     pub data_bytes: Option<u64>,
 }
 
@@ -56,7 +57,8 @@ enum Level {
 }
 
 impl DiskSpace {
-    /// True if the member's data takes so little of the disk that deleting it would not relieve a shortage.
+    /// Returns true if the member's data occupies less than a tenth of the disk, so deleting data would free little
+    /// space.
     #[must_use]
     pub fn is_data_negligible(&self) -> bool {
         self.data_bytes.is_some_and(|data| data < self.total_bytes / 10)
@@ -181,8 +183,8 @@ impl fmt::Display for DiskSpace {
         write!(f, "{} of {} free", Size(self.free_bytes), Size(self.total_bytes))?;
         match self.data_bytes {
             None => Ok(()),
-            Some(data) if self.is_data_negligible() => write!(f, ", and its data takes only {}", Size(data)),
-            Some(data) => write!(f, ", and its data takes {}", Size(data)),
+            Some(data) if self.is_data_negligible() => write!(f, ", member data uses only {}", Size(data)),
+            Some(data) => write!(f, ", member data uses {}", Size(data)),
         }
     }
 }

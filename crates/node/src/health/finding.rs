@@ -5,39 +5,41 @@ use std::time::Duration;
 
 use quorate_raft::NodeId;
 
-/// One trouble of a member, or of the cluster.
+/// A health finding: a problem detected on one member or in the cluster as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{}", self.describe(|node| node.to_string()))]
 #[non_exhaustive]
 pub struct Finding {
-    /// The member that has the trouble. `None` if it is the cluster's.
+    /// The affected member, or `None` if the finding applies to the whole cluster.
     pub member: Option<NodeId>,
-    /// The kind of trouble.
+    /// The type of problem.
     pub cause: Cause,
-    /// The work that it stops.
+    /// The problem's impact on availability.
     pub effect: Effect,
-    /// The words that follow the member's name, such as "has a disk that hangs". They may change in any release.
+    /// A description that is displayed after the member name, such as "has a full disk". The wording may change in
+    /// any release, so match on [`Self::cause`] instead.
     pub detail: String,
-    /// The member at the other end of a link. Its name follows the detail.
+    /// The other member involved, if the problem concerns a connection between two members. Its name is displayed
+    /// after [`Self::detail`].
     pub peer: Option<NodeId>,
 }
 
-/// The work that a trouble stops, from the least to the most.
+/// The impact of a health finding on availability, ordered from least to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Effect {
-    /// Nothing has stopped yet.
+    /// The member still serves requests.
     Warning,
-    /// Requests to the member fail. It still counts for a majority.
+    /// Requests to the member fail, but the member still counts toward the quorum.
     NotServing,
-    /// Requests to the member fail, and it does not count for a majority.
+    /// Requests to the member fail, and the member does not count toward the quorum.
     NotStoring,
     /// Writes fail on all members.
     WritesStop,
 }
 
 impl Effect {
-    /// The name in JSON. It does not change between releases.
+    /// Returns the name used in JSON output. The name is stable across releases.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -51,7 +53,7 @@ impl Effect {
 
 macro_rules! causes {
     ($($(#[$doc:meta])* $variant:ident = $name:literal, $advice:literal;)*) => {
-        /// The kind of a trouble.
+        /// The type of problem that a health finding reports.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum Cause {
@@ -59,7 +61,7 @@ macro_rules! causes {
         }
 
         impl Cause {
-            /// The name in reports, metrics and JSON. It does not change between releases.
+            /// Returns the name used in health reports, metrics and JSON output. The name is stable across releases.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -67,7 +69,7 @@ macro_rules! causes {
                 }
             }
 
-            /// What an operator can do about it, in whole sentences.
+            /// Returns the recommended operator action, as one or more complete sentences.
             #[must_use]
             pub fn advice(self) -> &'static str {
                 match self {
@@ -86,78 +88,141 @@ macro_rules! causes {
 }
 
 causes! {
-    /// An operation of the log's disk does not end.
-    DiskHung = "disk_hung", "Check the device and the file system of its data directory.";
-    /// The disk works, but takes long.
-    DiskSlow = "disk_slow", "Give it a faster disk, or one that nothing else writes to.";
-    /// The disk has no space for the next snapshot or log file. The member stores entries until its reserve is used up.
-    DiskFull = "disk_full", "Remove other files from its disk, or enlarge the disk. If space is free, check the inodes with `df -i`. The member then catches up automatically (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
-    /// The disk answers a write with an error.
-    DiskFailed = "disk_failed", "Check the device and the file system, and read the kernel's log.";
-    /// The path of the data directory no longer leads to the directory in use.
-    DirectoryMoved = "directory_moved", "Mount its volume again, or move the directory back. Do not restart it before that.";
-    /// Another program has deleted or replaced files that the member needs.
-    FilesDeleted = "files_deleted", "Exclude these files from cleanup jobs. Until they are rewritten, the running process may hold the last copy, so take a backup before you restart it.";
-    /// The thread of the state machine makes no progress.
-    ApplyStuck = "apply_stuck", "If this lasts and its disk is sound, restart it.";
-    /// The loop that runs consensus makes no progress.
-    LoopStuck = "loop_stuck", "If this lasts and its disk is sound, restart it.";
-    /// No member hears this one, and its host does not say that the process has ended.
-    Silent = "silent", "Check whether its process is frozen, and then its machine and its network.";
-    /// The process has ended, was never started, or does not take part.
-    Down = "down", "If it does not run, start it, and read its log. A member whose data is lost comes back by itself if a list manages the members, and must otherwise be replaced (docs/3-run/disaster-recovery.md#replacing-a-failed-member).";
-    /// One member does not hear another, which runs.
-    LinkCut = "link_cut", "Check the network and the firewalls between the two peer ports.";
-    /// A member runs at another address than the one that the cluster has recorded.
-    AddressDiffers = "address_differs", "If that member is to move, stop it and start it at the new address. Otherwise correct the address before any member restarts.";
-    /// Committed entries reach the member too slowly.
-    Behind = "behind", "It catches up by itself. If this lasts, check its network and its CPU.";
-    /// Records on the disk are damaged, and have not been repaired.
-    DamagedRecord = "damaged_record", "Read its log, and check its disk. If another member has the records, they are repaired from there. Otherwise follow docs/3-run/disaster-recovery.md#unrecoverable-values.";
+    /// A write or sync of the write-ahead log (WAL) is blocked.
+    DiskHung = "disk_hung",
+        "Check the storage device and file system that hold the member's data directory.";
+    /// Disk latency is high.
+    DiskSlow = "disk_slow", "Move the member's data directory to a faster or dedicated disk.";
+    /// The disk has no space for the next snapshot or WAL file. The member continues to persist entries until its
+    /// preallocated WAL space is exhausted.
+    DiskFull = "disk_full",
+        "Delete unrelated files from the member's disk, or enlarge the disk. If the disk has free space, \
+         check for inode exhaustion with `df -i`. The member catches up automatically once space is \
+         available (see `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
+    /// A disk write failed with an I/O error.
+    DiskFailed = "disk_failed",
+        "Check the member's storage device and file system, and look for I/O errors in the kernel log.";
+    /// The data directory path no longer refers to the directory that the member has open.
+    DirectoryMoved = "directory_moved",
+        "Remount the member's volume, or move the data directory back to its original path. Do not \
+         restart the member until you have done so.";
+    /// Another process deleted or replaced files that the member needs.
+    FilesDeleted = "files_deleted",
+        "Exclude the data directory from cleanup jobs. Until the member has rewritten the deleted files, \
+         its running process may hold the only copy, so take a backup before you restart the member.";
+    /// The state machine thread is not making progress.
+    ApplyStuck = "apply_stuck",
+        "If the problem persists and the member's disk is healthy, restart the member.";
+    /// The Raft thread is not making progress.
+    LoopStuck = "loop_stuck",
+        "If the problem persists and the member's disk is healthy, restart the member.";
+    /// The member is unreachable: no peer receives messages from it, but its process is not known to have exited.
+    Silent = "silent",
+        "Check whether the member's process is suspended or hung, then check its host and network \
+         connection.";
+    /// The member's process has exited, was never started, or is not participating in the cluster.
+    Down = "down",
+        "Check the member's log, and start the member if it is not running. In a managed cluster, a \
+         member that has lost its data rejoins automatically. In an unmanaged cluster, replace such a \
+         member with a new one (see `quorate docs disaster-recovery replacing-a-failed-member`).";
+    /// Two running members are partitioned from each other in one or both directions.
+    LinkCut = "link_cut", "Check network connectivity and firewall rules between the members' peer ports.";
+    /// A member's actual peer address differs from the address in the cluster configuration.
+    AddressDiffers = "address_differs",
+        "If you intended to move the member, stop it and start it at the new peer address. Otherwise, \
+         correct the peer address before any member restarts.";
+    /// The member is lagging in persisting or applying committed entries.
+    Behind = "behind",
+        "The member catches up automatically. If the replication lag persists, check the member's network \
+         connection and CPU usage.";
+    /// The member has corrupt records on disk that have not been repaired.
+    DamagedRecord = "damaged_record",
+        "Check the member's log and disk. Corrupt records are repaired automatically if another member \
+         has an intact copy, so start any members that are down. If no member has an intact copy, recover \
+         the affected values from a backup (see `quorate docs disaster-recovery unrecoverable-values`).";
     /// A certificate expires soon.
-    CertificateEnding = "certificate_ending", "Replace the file. No restart is needed.";
+    CertificateEnding = "certificate_ending",
+        "Renew the certificate and replace the certificate file. The member reloads the file without a \
+         restart.";
     /// A certificate has expired, or is not valid yet.
-    CertificateInvalid = "certificate_invalid", "Check its clock, and replace the file. No restart is needed.";
-    /// The time of day differs from that of the other members.
-    ClockSkew = "clock_skew", "Check the time synchronization of its machine.";
-    /// The state will soon have no more room.
-    SpaceLow = "space_low", "Delete data that is not needed, or give the member more memory, disk space or quota (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
-    /// Requests are refused for lack of memory or other resources.
-    Overloaded = "overloaded", "Give it more resources, or find the clients that hold them.";
+    CertificateInvalid = "certificate_invalid",
+        "Check the member's system clock. If the clock is correct, replace the certificate file. The \
+         member reloads the file without a restart.";
+    /// The member's system clock differs from the clocks of the other members.
+    ClockSkew = "clock_skew", "Check time synchronization (NTP) on the member's host.";
+    /// The stored data is approaching the member's memory, disk or quota limit.
+    SpaceLow = "space_low",
+        "Delete unneeded data, or increase the member's memory, disk space or storage quota (see \
+         `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
+    /// The member is rejecting requests because it is short of memory or other resources.
+    Overloaded = "overloaded",
+        "Give the member more resources, or identify the clients that are causing the load.";
     /// The application has raised an alarm.
-    Alarm = "alarm", "Its log says how the alarm ends.";
-    /// The member knows no leader.
-    NoLeader = "no_leader", "A leader is elected once a majority of the voters works and is connected.";
-    /// Too few voters can store entries.
-    NoMajority = "no_majority", "Repair the members that are named. Writes then go on by themselves. If their data is gone, follow docs/3-run/disaster-recovery.md#quorum-loss.";
-    /// Entries wait too long for a majority.
-    Uncommitted = "uncommitted", "Check the disks of the members and the bandwidth between them.";
-    /// A library's state machine cannot be saved, or the members differ or are not compared.
-    StateMachine = "state_machine", "If the state machine is at fault, correct it, and restart the members one after the other.";
-    /// Committed entries do not reach the continuous backup.
-    BackupBehind = "backup_behind", "Writes go on, and the member keeps trying. Other settings for the backup need a restart.";
-    /// The member's list of members is not that of the cluster.
-    ListDiffers = "list_differs", "Give all members the same, correct list, and start those that are new in it. A member reads its list again without a restart.";
-    /// The member has committed entries that a leader has lacked.
-    HistoryDiffers = "history_differs", "Both histories are kept. Save the data of this member and of the leader. To keep the leader's, replace this member (with a list of members: restart it with an empty directory); to keep this member's, restore the cluster from its data (docs/3-run/disaster-recovery.md#split-brain).";
-    /// A cause that only the application or a newer release knows.
-    Other = "other", "Read its log.";
-    /// A listed address leads to a member of another cluster.
-    OtherCluster = "other_cluster", "The data of both clusters is kept. Look at the keys of each before you choose: either may have the only copy of the real data. Then stop the members of the cluster that you do not want, and move their directories away. If one was recovered from the other, a member of the old one that restarts waits until then.";
-    /// The continuous backup cannot restore a part of the history.
-    BackupGap = "backup_gap", "`quorate backup verify` shows what can be restored. Find out what has deleted or replaced objects, or why the backup was out of reach for so long.";
-    /// Two clusters write their histories to one continuous backup.
-    BackupShared = "backup_shared", "Both are kept, and a restore asks which is meant. Stop the cluster that does not belong there or give it another folder, and delete the folder of its lineage.";
-    /// A library's member hashes, encodes or fetches a large state.
-    Paused = "paused", "It goes on by itself, and another member serves meanwhile. Do not restart it.";
+    Alarm = "alarm", "See the member's log for instructions on clearing the alarm.";
+    /// The member has no leader or has lost contact with the leader.
+    NoLeader = "no_leader",
+        "Make sure that a majority of the voting members are running and can reach each other. A leader \
+         is then elected automatically.";
+    /// The cluster has lost quorum: fewer than a majority of the voting members can persist entries.
+    NoMajority = "no_majority",
+        "Repair the failed members. Writes resume automatically once quorum is restored. If the failed \
+         members' data is permanently lost, recover the cluster from a surviving member or a backup (see \
+         `quorate docs disaster-recovery quorum-loss`).";
+    /// Log entries are taking too long to commit.
+    Uncommitted = "uncommitted", "Check disk latency on the members and network bandwidth between them.";
+    /// An application's state machine cannot be serialized, has diverged between members, or cannot be fully checked
+    /// for divergence.
+    StateMachine = "state_machine",
+        "If the cause is a bug in the state machine, fix the bug and restart the members one at a time.";
+    /// Committed entries are not reaching the continuous backup.
+    BackupBehind = "backup_behind",
+        "Client writes are not affected, and the member keeps retrying the backup. If you change the \
+         backup settings, restart the member to apply them.";
+    /// The member's members file does not match the cluster membership.
+    ListDiffers = "list_differs",
+        "Make sure that the members file is correct and identical on all members, and start any newly \
+         listed members. Members reload the file without a restart.";
+    /// The Raft logs have diverged: the member has committed entries that were missing from a leader's log.
+    HistoryDiffers = "history_differs",
+        "The Raft logs have diverged, and neither has been overwritten. Back up the data directories of \
+         the affected member and the leader. To keep the leader's data, replace the affected member (in a \
+         managed cluster, restart it with an empty data directory). To keep the affected member's data, \
+         restore the cluster from that data (see `quorate docs disaster-recovery split-brain`).";
+    /// An application-defined cause, or a cause that was introduced in a newer release.
+    Other = "other", "See the member's log for details.";
+    /// An address in the members file belongs to a member of a different cluster.
+    OtherCluster = "other_cluster",
+        "The data of both clusters is preserved. Inspect each cluster before you choose which to keep, \
+         because either may hold the only copy of your data. Then stop the members of the unwanted \
+         cluster and move their data directories elsewhere. If one cluster was created by recovering the \
+         other, restarted members of the old cluster stay down until you have done so.";
+    /// The continuous backup has a gap, so some points in time cannot be restored.
+    BackupGap = "backup_gap",
+        "Run `quorate backup verify` to see what can be restored. Find out what deleted or replaced the \
+         backup objects, or why the backup location was unreachable for an extended period.";
+    /// Two clusters are writing to the same backup location.
+    BackupShared = "backup_shared",
+        "The backups of both clusters are preserved, and you must choose between them when you restore. \
+         Stop the cluster that should not use this backup location, or give it a separate location. Then \
+         delete the directory that holds that cluster's backup lineage (timeline).";
+    /// The member has paused applying commands while it hashes, serializes or fetches a large state. Reported only
+    /// for applications that use the library.
+    Paused = "paused",
+        "The member resumes automatically, and another member serves requests in the meantime. Do not \
+         restart the paused member.";
     /// The disk will soon be full.
-    DiskLow = "disk_low", "Remove other files from its disk, or enlarge the disk (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
+    DiskLow = "disk_low",
+        "Delete unrelated files from the member's disk, or enlarge the disk (see \
+         `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
     /// The state has outgrown the member's memory.
-    MemoryFull = "memory_full", "Give the member more memory, or delete data that is not needed (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded).";
+    MemoryFull = "memory_full",
+        "Give the member more memory, or delete unneeded data (see \
+         `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
 }
 
 impl Finding {
-    /// A trouble of `member`, or of the cluster. `detail` continues a sentence that begins with the member's name.
+    /// Creates a finding for `member`, or for the whole cluster if `member` is `None`. `detail` is displayed after
+    /// the member name, so it should start with a verb, as in "has a full disk".
     #[must_use]
     pub fn new(
         member: impl Into<Option<NodeId>>,
@@ -174,8 +239,10 @@ impl Finding {
         }
     }
 
-    /// The trouble with a certificate of `member`, if there is one. `what` names it, such as "peer certificate".
-    /// `effect` applies while it is not valid. Times are seconds since 1970.
+    /// Returns a finding if one of `member`'s certificates has expired, expires soon, or is not valid yet.
+    ///
+    /// `what` describes the certificate, for example "peer certificate". `valid` and `now` are in seconds since the
+    /// Unix epoch. The finding has the given `effect` if the certificate is invalid, and is a warning otherwise.
     #[must_use]
     pub fn of_certificate(
         member: NodeId,
@@ -187,13 +254,13 @@ impl Finding {
         let until = |time: &i64| Span(Duration::from_secs(time.abs_diff(now)));
         let life = Duration::from_secs(valid.end().abs_diff(*valid.start()));
         let (cause, effect, when) = if now > *valid.end() {
-            let when = format!("ended {} ago", until(valid.end()));
+            let when = format!("expired {} ago", until(valid.end()));
             (Cause::CertificateInvalid, effect, when)
         } else if now < *valid.start() {
-            let when = format!("is not valid for another {}", until(valid.start()));
+            let when = format!("will not be valid for another {}", until(valid.start()));
             (Cause::CertificateInvalid, effect, when)
         } else if until(valid.end()).0 < ENDS_SOON.min(life / 10) {
-            let when = format!("ends in {}", until(valid.end()));
+            let when = format!("expires in {}", until(valid.end()));
             (Cause::CertificateEnding, Effect::Warning, when)
         } else {
             return None;
@@ -206,7 +273,7 @@ impl Finding {
         ))
     }
 
-    /// The trouble as a sentence without its period, with members as `name` calls them.
+    /// Formats the finding as a sentence without a final period. `name` maps node IDs to display names.
     #[must_use]
     pub fn describe(&self, name: impl Fn(NodeId) -> String) -> String {
         let subject = self.member.map_or_else(|| "the cluster".to_owned(), &name);

@@ -48,9 +48,9 @@ impl Reports<'_> {
         };
         let detail = match (self.is_cut(member, peer), self.is_cut(peer, member)) {
             (false, false) => return None,
-            (true, true) => "has a cut link, in both directions, to",
-            (true, false) => "has a cut link: it does not hear",
-            (false, true) => "has a cut link: it is not heard by",
+            (true, true) => "is partitioned in both directions from",
+            (true, false) => "has a one-way partition: it receives no messages from",
+            (false, true) => "has a one-way partition: its messages do not reach",
         };
         let effect = match self.status.leader == Some(peer) {
             true => Effect::NotStoring,
@@ -88,7 +88,7 @@ impl Reports<'_> {
                 .collect();
             differences.sort_unstable();
             let (by, way) = differences.get(differences.len() / 2)?;
-            let detail = format!("has a clock that is {} {way} the others", Span(*by));
+            let detail = format!("has a clock that is {} {way} the other members", Span(*by));
             (2 * differences.len() > self.all.len() - 1)
                 .then(|| Finding::new(node, Cause::ClockSkew, Effect::Warning, detail))
         };
@@ -114,7 +114,7 @@ impl Reports<'_> {
         let voters: Vec<NodeId> = members.voters().union(members.outgoing()).copied().collect();
         let storing = voters.iter().filter(|node| stores(**node)).count();
         let detail = format!(
-            "has no majority: {storing} of {} voters can store writes",
+            "has lost quorum: {storing} of {} voting members can persist writes",
             voters.len()
         );
         Some(Finding::new(None, Cause::NoMajority, Effect::WritesStop, detail))

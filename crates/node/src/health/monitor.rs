@@ -341,12 +341,12 @@ impl Monitor {
                 && shares_address(&status.configuration, *node)
                 && status.configuration.is_voter(*node)
             {
-                "is down under its old id, and a new id at its address is to take its place"
+                "is down and is being replaced by a member with a new ID at the same address"
                     .clone_into(&mut silence.detail);
             }
             findings.push(silence);
             if status.leader == Some(*node) {
-                let detail = "does not hear its leader";
+                let detail = "is not receiving messages from the leader";
                 findings.push(Finding::new(
                     status.id,
                     Cause::NoLeader,
@@ -360,7 +360,8 @@ impl Monitor {
             .filter(|finding| finding.cause == Cause::Silent)
             .count();
         if silent >= 2 && silent == self.peers.len() {
-            let detail = "hears no other member: it is cut off, unless all of them are frozen";
+            let detail = "is not receiving messages from any peer: either it is partitioned or all other members \
+                 are unresponsive";
             findings.push(Finding::new(
                 status.id,
                 Cause::LinkCut,
@@ -419,20 +420,23 @@ impl Peer {
         let (cause, detail) = match &self.connection {
             Connection::Refused => (
                 Cause::Down,
-                "is down: nothing listens on its peer port".to_owned(),
+                "is down: connection refused on its peer port".to_owned(),
             ),
-            Connection::Rejected(reason) => (Cause::Down, format!("runs, and does not take part ({reason})")),
+            Connection::Rejected(reason) => (
+                Cause::Down,
+                format!("is running but not participating in the cluster ({reason})"),
+            ),
             Connection::Failed(reason) => (
                 Cause::Silent,
-                format!("is frozen or cut off: nothing has been heard of it for {silence} ({reason})"),
+                format!("is unreachable: no messages received for {silence} ({reason})"),
             ),
             Connection::WithoutReports => (
                 Cause::Silent,
-                "is frozen or cut off: it does not answer the leader".to_owned(),
+                "is unreachable: it is not responding to the leader".to_owned(),
             ),
             Connection::Ordinary => (
                 Cause::Silent,
-                format!("is frozen or cut off: nothing has been heard of it for {silence}"),
+                format!("is unreachable: no messages received for {silence}"),
             ),
         };
         Finding::new(node, cause, Effect::NotStoring, detail)

@@ -123,7 +123,7 @@ impl Waits {
         let stuck = self.of_threads(sample, timeout);
         let entries = (stores && stuck.is_none()).then(|| self.of_entries(sample, timeout));
         let leader = self.leaderless.filter(|wait| *wait >= timeout).map(|wait| {
-            let detail = format!("has known no leader for {}", Span(wait));
+            let detail = format!("has had no leader for {}", Span(wait));
             (Cause::NoLeader, Effect::NotServing, detail)
         });
         let all = [disk, stuck, entries.flatten(), leader].into_iter().flatten();
@@ -141,13 +141,10 @@ impl Waits {
         let stopped = |cause, detail| Some((cause, Effect::NotStoring, detail));
         let slow = |detail| Some((Cause::DiskSlow, Effect::Warning, detail));
         if self.log >= timeout {
-            let detail = format!(
-                "has a disk that hangs: a write to it has taken {}",
-                Span(self.log)
-            );
+            let detail = format!("has a hung disk: a write has been blocked for {}", Span(self.log));
             stopped(Cause::DiskHung, detail)
         } else if let Some(error) = sample.disk_error {
-            stopped(Cause::DiskFailed, format!("has a disk that fails: {error}"))
+            stopped(Cause::DiskFailed, format!("has a failing disk: {error}"))
         } else if self.unstored >= timeout {
             let (cause, kind) = match sample.is_disk_full {
                 true => (Cause::DiskFull, "full"),
@@ -156,17 +153,17 @@ impl Waits {
             let wait = Span(self.unstored);
             stopped(
                 cause,
-                format!("has a {kind} disk: entries have waited for it for {wait}"),
+                format!("has a {kind} disk: log entries have been waiting {wait} to be persisted"),
             )
         } else if sample.disk.sync >= SLOW_SYNC {
             slow(format!(
-                "has a slow disk: a sync takes {}",
+                "has a slow disk: median fsync latency is {}",
                 Span(sample.disk.sync)
             ))
         } else if self.other_disk >= timeout {
             let wait = Span(self.other_disk);
             slow(format!(
-                "has a slow disk: a read, or a write beside the log, has taken {wait}"
+                "has a slow disk: a read or non-WAL write has been pending for {wait}"
             ))
         } else {
             None
@@ -175,16 +172,19 @@ impl Waits {
 
     fn of_threads(&self, sample: &Sample<'_>, timeout: Duration) -> Option<Trouble> {
         if self.main_loop >= timeout {
-            let detail = format!("has a main loop that has been stuck for {}", Span(self.main_loop));
+            let detail = format!(
+                "has a stalled Raft loop: no progress for {}",
+                Span(self.main_loop)
+            );
             return Some((Cause::LoopStuck, Effect::NotStoring, detail));
         }
         (self.apply_thread >= timeout).then(|| {
             if let Some(pause) = sample.pause.filter(|_| self.apply_thread < LONGEST_PAUSE) {
-                let detail = format!("{}, for {} so far", pause.describe(), Span(self.apply_thread));
+                let detail = format!("{} ({} elapsed)", pause.describe(), Span(self.apply_thread));
                 return (Cause::Paused, Effect::NotServing, detail);
             }
             let detail = format!(
-                "has a state machine that has been stuck for {}",
+                "has a stalled state machine: no progress for {}",
                 Span(self.apply_thread)
             );
             (Cause::ApplyStuck, Effect::NotServing, detail)
@@ -196,12 +196,12 @@ impl Waits {
         let behind = |effect, reached: Index, wait| {
             let entries = self.committed.0.saturating_sub(reached.0);
             let noun = if entries == 1 { "entry" } else { "entries" };
-            let detail = format!("is {entries} {noun} and {} behind", Span(wait));
+            let detail = format!("has a replication lag of {entries} {noun} ({})", Span(wait));
             Some((Cause::Behind, effect, detail))
         };
         if self.uncommitted >= timeout && status.role == RoleKind::Leader {
             let detail = format!(
-                "leads, and has an entry that no majority has stored in {}",
+                "is the leader but has been unable to replicate an entry to a quorum for {}",
                 Span(self.uncommitted)
             );
             Some((Cause::Uncommitted, Effect::WritesStop, detail))
@@ -211,13 +211,13 @@ impl Waits {
             behind(Effect::NotServing, status.applied_index, self.unapplied)
         } else if self.uncommitted >= timeout && status.leader.is_some() {
             let detail = format!(
-                "has an entry that has not been committed in {}",
+                "has a log entry that is still uncommitted after {}",
                 Span(self.uncommitted)
             );
             Some((Cause::Uncommitted, Effect::NotServing, detail))
         } else if self.losing >= timeout {
             let detail = format!(
-                "has had no answer to any write that it passed to the leader in {}",
+                "has received no response for {} to the writes that it forwarded to the leader",
                 Span(self.losing)
             );
             Some((Cause::Uncommitted, Effect::NotServing, detail))

@@ -284,10 +284,18 @@ fn a_cut_link_fails_a_member_only_if_it_leads_to_the_leader() {
         (
             &[(2, 3), (3, 2)][..],
             "degraded",
-            "n2 has a cut link, in both directions, to n3",
+            "n2 is partitioned in both directions from n3",
         ),
-        (&[(1, 3)], "failing", "n3 has a cut link: it does not hear n1"),
-        (&[(3, 1)], "failing", "n3 has a cut link: it is not heard by n1"),
+        (
+            &[(1, 3)],
+            "failing",
+            "n3 has a one-way partition: it receives no messages from n1",
+        ),
+        (
+            &[(3, 1)],
+            "failing",
+            "n3 has a one-way partition: its messages do not reach n1",
+        ),
     ] {
         let mut cluster = Cluster::of(3);
         cluster.cut.extend(cut);
@@ -361,7 +369,7 @@ fn the_clock_that_differs_from_the_others_is_named() {
         let mut cluster = Cluster::of(3);
         cluster.at(2).clock = secs(clock);
         cluster.pass(1);
-        let text = format!("degraded: n2 has a clock that is 6 minutes {way} the others");
+        let text = format!("degraded: n2 has a clock that is 6 minutes {way} the other members");
         assert!(cluster.verdicts().all(|verdict| verdict.to_string() == text));
     }
 }
@@ -466,7 +474,7 @@ fn a_certificate_is_named_everywhere_and_an_outdated_alarm_nowhere_else() {
     assert_eq!(of(27 * 86_400), None);
     assert_eq!(
         of(30 * 86_400 + 20).unwrap().to_string(),
-        "n2 has a certificate that ended 20 s ago"
+        "n2 has a certificate that expired 20 s ago"
     );
     assert_eq!(of(-1).unwrap().cause, Cause::CertificateInvalid);
     let mut cluster = Cluster::of(3);
@@ -475,7 +483,7 @@ fn a_certificate_is_named_everywhere_and_an_outdated_alarm_nowhere_else() {
     cluster.pass(1);
     assert_eq!(cluster.seen_by(2), "failing alarm:2 certificate_ending:2");
     let text = cluster.at(1).verdict.to_string();
-    assert_eq!(text, "degraded: n2 has a certificate that ends in 24 hours");
+    assert_eq!(text, "degraded: n2 has a certificate that expires in 24 hours");
 }
 
 #[test]

@@ -10,68 +10,70 @@ use super::disk_space::DiskSpace;
 use super::finding::{Effect, Finding};
 use super::report::{BackupReport, Report};
 
-/// The health of a cluster, as one of its members sees it.
+/// The health status of a cluster from the perspective of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// The member that has made the verdict.
+    /// The local member, which computed this status.
     pub node: NodeId,
-    /// The verdict in one word.
+    /// The overall health state.
     pub state: State,
-    /// All known troubles of all members, the gravest first.
+    /// The findings for all members, most severe first.
     pub findings: Vec<Finding>,
-    /// All members, this one included.
+    /// The health of each member, including the local member.
     pub members: BTreeMap<NodeId, MemberHealth>,
-    /// The age of the oldest write that is not in the continuous backup, or zero if all are. `None` without such a backup,
-    /// and while there is such a write and the member does not know the cluster's time.
+    /// The age of the oldest write that has not reached the continuous backup, or zero if the backup is up to date.
+    /// `None` if no continuous backup is configured, or if writes are pending and the member has not determined the
+    /// cluster time.
     pub backup_lag: Option<Duration>,
 }
 
-/// The health of a cluster or of a member in one word.
+/// The overall health state of a cluster or a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum State {
-    /// Writes go on, and there is no trouble.
+    /// Healthy: writes succeed and no problems have been detected.
     Well,
-    /// No trouble is known, but a report is missing or some work has been waiting for long.
+    /// No problems have been detected, but a member's health report is missing or an operation is taking unusually
+    /// long.
     Unknown,
-    /// There is a trouble, and writes through this member go on.
+    /// A problem has been detected, but writes through this member still succeed.
     Degraded,
     /// Writes through this member fail.
     Failing,
 }
 
-/// The health of one member. Its figures are zero unless [`Self::has_report`].
+/// The health state and measurements of one member. The measurements are zero if [`Self::has_report`] is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberHealth {
-    /// Its own state, whatever the troubles of the others are.
+    /// The member's own health state, which ignores findings about other members.
     pub state: State,
-    /// True if a recent report of it is known.
+    /// Whether a recent health report from the member is available.
     pub has_report: bool,
-    /// The time since its start.
+    /// The time since the member started.
     pub uptime: Duration,
-    /// The highest index that it has applied.
+    /// The highest log index that the member has applied.
     pub applied_index: Index,
-    /// The highest index that it knows to be in the continuous backup.
+    /// The highest log index in the continuous backup, as reported by the member.
     pub archived_index: Index,
     #[doc(hidden)]
     pub backup: BackupReport,
-    /// The age of its oldest unfinished disk operation.
+    /// The age of the member's oldest pending disk operation.
     pub disk_wait: Duration,
-    /// The time that a sync of its log usually takes at present.
+    /// The member's typical WAL sync latency, based on recent syncs.
     pub sync: Duration,
-    /// The usage of its disk. `None` if its file system or its release does not report it.
+    /// The member's disk usage. `None` if the member's file system or Quorate release does not report disk usage.
     pub disk_space: Option<DiskSpace>,
-    /// The age of its oldest uncommitted entry.
+    /// The age of the member's oldest uncommitted log entry.
     pub commit_wait: Duration,
-    /// The milliseconds by which its clock is ahead of this member's, less the time that its last report took. It is
-    /// kept while the member is silent.
+    /// How far the member's clock is ahead of the local clock, in milliseconds, minus the network delay of its last
+    /// health report. The last value is retained while the member is unreachable.
     pub clock_offset_millis: Option<i64>,
 }
 
 impl Verdict {
-    /// The verdict of a member that has measured nothing yet.
+    /// Creates a status with the state [`State::Unknown`], for a member that has no measurements yet.
     #[must_use]
     pub fn unknown(node: NodeId) -> Self {
         Self {
@@ -83,7 +85,7 @@ impl Verdict {
         }
     }
 
-    /// The verdict of a member that has one trouble, and knows nothing else.
+    /// Creates a status that contains a single finding and no member measurements.
     #[must_use]
     pub fn of(node: NodeId, finding: Finding) -> Self {
         let mut verdict = Self::unknown(node);
@@ -92,13 +94,14 @@ impl Verdict {
         verdict
     }
 
-    /// True unless writes through this member are known to fail. This is the answer to a readiness probe.
+    /// Returns true unless writes through this member are known to fail. Use this method to implement a readiness
+    /// probe.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.state != State::Failing
     }
 
-    /// The troubles that make writes through this member fail.
+    /// Returns the findings that cause writes through this member to fail.
     pub fn obstacles(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| match finding.effect {
             Effect::Warning => false,
@@ -152,7 +155,7 @@ impl MemberHealth {
 }
 
 impl State {
-    /// The name in metrics and JSON. It does not change between releases.
+    /// Returns the name used in metrics and JSON output. The name is stable across releases.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -298,71 +298,77 @@ impl fmt::Display for Wait {
         match self {
             Self::NotListed(listed) => write!(
                 f,
-                "its list of members has only the names {}: give it one of these names, or add its name to the list",
-                listed.join(", ")
+                "this member is not in the members file, which lists only {}; start the member with a \
+                 listed name, or add it to the file",
+                join_quoted(listed, ", ")
             ),
-            Self::Displaced => write!(
-                f,
-                "another process with its name answers at its address: stop one of the two"
-            ),
+            Self::Displaced => f.write_str(DISPLACED),
             Self::Expected(cluster) => write!(
                 f,
-                "no listed member has data, but a node of the cluster {cluster} expects a member at its address, so no \
-                 other cluster begins: list that cluster's members too, or stop them"
+                "refusing to bootstrap a new cluster: no member in the members file has data, but \
+                 existing cluster {cluster} expects a member at this peer address; add that cluster's \
+                 members to the members file, or stop them"
             ),
-            Self::ForLeader => write!(
-                f,
-                "the leader has not added it yet. If this lasts, the leader's list of members lacks it, the leader \
-                 cannot reach it, or another process answers at its address"
-            ),
+            Self::ForLeader => f.write_str(NOT_ADDED),
             Self::Foreign(cluster) => write!(
                 f,
-                "that data is not of the cluster {cluster}, which the listed members run. {}",
+                "the peers in the members file form cluster {cluster}, but the local data belongs to a \
+                 different cluster. {}",
                 Cause::OtherCluster.advice()
             ),
             Self::ForMajority(running) => write!(
                 f,
-                "the cluster has no leader that could add it. Start the members that are down. If their data is lost, \
-                 the log of {} says what to do",
-                running.join(" or ")
+                "the cluster has no leader to add this member. Start the members that are down. If their \
+                 data is lost, follow the recovery instructions logged by member {}",
+                join_quoted(running, " or ")
             ),
             Self::ForAnswers(silent) => write!(
                 f,
-                "there is no answer from {}: start them, with the same list and certificates, unless they are restoring the backup; a new cluster begins only \
-                 when all say that they have no data",
-                silent.join(", ")
+                "no response from {}; start the missing members with the same members file and \
+                 certificates, unless they are busy restoring a backup. A new cluster is bootstrapped \
+                 only after every member confirms that it has no data",
+                join_quoted(silent, ", ")
             ),
             Self::Lost(with_past) => write!(
                 f,
-                "no member has usable data, and no empty cluster begins, because of the old data of {}: restore a backup",
-                with_past.join(", ")
+                "no member has usable data; refusing to bootstrap an empty cluster because data from a \
+                 previous cluster exists on {}. Restore a backup",
+                join_quoted(with_past, ", ")
             ),
             Self::Declared(declared) => write!(
                 f,
-                "no member has data, and no empty cluster begins, because of `--initial-cluster-state existing`, \
-                 `Config::join` or the backup at {}: check the directory's path and mount, restore a backup, or remove \
-                 that setting to begin without data",
-                declared.join(", ")
+                "no member has data; refusing to bootstrap an empty cluster because \
+                 `--initial-cluster-state existing`, `Config::join` or a backup is configured on {}. \
+                 Check the data directory path and mount, restore a backup, or remove that setting to \
+                 start an empty cluster",
+                join_quoted(declared, ", ")
             ),
             Self::ForBackup(reason) => write!(
                 f,
-                "no member has data, and no empty cluster begins while the backup cannot be read: {reason}"
+                "no member has data; refusing to bootstrap an empty cluster while the backup location is \
+                 unreadable: {reason}"
             ),
-            Self::ForPermission => write!(
+            Self::ForPermission => f.write_str(BACKUP_EXISTS),
+            Self::ForRestore(first) => write!(
                 f,
-                "no member has data, and no empty cluster begins, because there is a backup: to restore it, set \
-                 `--backup-auto-restore` or `ArchiveConfig::auto_restore`; to begin without data, name another folder \
-                 for the backup"
+                "no member has data, so member {first:?} is restoring the backup"
             ),
-            Self::ForRestore(first) => write!(f, "no member has data, so {first} restores the backup"),
             Self::OtherList(differing) => write!(
                 f,
-                "the list of members is different at {}: give all the same one",
-                differing.join(", ")
+                "the members file differs on {}; use the same file on all members",
+                join_quoted(differing, ", ")
             ),
-            Self::ForAgreement => write!(f, "the first members are agreeing on their ids"),
+            Self::ForAgreement => write!(
+                f,
+                "the initial members are exchanging member IDs to bootstrap the cluster"
+            ),
         }
     }
+}
+
+fn join_quoted(names: &[String], separator: &str) -> String {
+    let quoted = Vec::from_iter(names.iter().map(|name| format!("{name:?}")));
+    quoted.join(separator)
 }
 
 /// The rounds to wait before beginning a cluster alone, or after a member of some cluster has dialed this process.
@@ -370,3 +376,13 @@ impl fmt::Display for Wait {
 const QUIET_ROUNDS: u32 = 8;
 /// It keeps the id of a cluster of one member apart from the id of that member.
 const CLUSTER_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;
+
+const DISPLACED: &str = "another process with the same member name is running at this member's peer \
+    address; stop one of the two processes";
+const NOT_ADDED: &str = "the leader has not added this member yet. If this persists, check that the \
+    leader's members file lists this member, that the leader can reach it, and \
+    that no other process is using its peer address";
+const BACKUP_EXISTS: &str = "no member has data; refusing to bootstrap an empty cluster because a backup \
+    exists. To restore the backup, set `--backup-auto-restore` or \
+    `ArchiveConfig::auto_restore`. To start an empty cluster, configure a \
+    different backup location";

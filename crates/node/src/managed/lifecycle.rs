@@ -385,25 +385,29 @@ impl Lifecycle {
         Some(match self.blocker(wanted)? {
             Blocker::DiskSpace(error) => format!("member {name:?} is waiting for disk space: {error}"),
             Blocker::Recovered(cluster, address) => format!(
-                "{name} waits, because the member at {address} was named as the survivor of the cluster {cluster}, and has \
-                 begun a new one. Each cluster may have acknowledged writes that the other lacks, so delete no directory. To \
-                 join the new one, stop {name}, move its directory away, and start it again. To go on with the old one, stop \
-                 the new one, move its directories away, and restart {name}"
+                "member {name:?} is waiting because cluster {cluster} was recovered as a new cluster from \
+                 the surviving member at {address}. Each cluster may have acknowledged writes that the \
+                 other lacks, so do not delete any data directory. To join the new cluster, stop \
+                 {name:?}, move its data directory elsewhere, and start it again. To keep the old \
+                 cluster, stop the new cluster, move its data directories elsewhere, and restart {name:?}"
             ),
             Blocker::RecoveryLine(line) => format!(
-                "{name} waits, because its list has the line `{line}`, and {0} may have begun a new cluster: start {0}. \
-                 Only if {0} has not done so, or has lost its data, delete the line",
+                "member {name:?} is waiting for member {0:?}, which may have bootstrapped a new cluster \
+                 because the members file contains `{line}`. Start {0:?}. Delete the line only if {0:?} \
+                 has not bootstrapped a new cluster or has lost its data",
                 line.survivor
             ),
             Blocker::Restore => format!(
-                "{name} waits for the restore into its directory; if that was interrupted, repeat it, or delete the folder `unfinished-restore` and restart"
+                "member {name:?} is waiting for a restore into its data directory to finish; if the \
+                 restore was interrupted, run it again, or delete the `unfinished-restore` subdirectory \
+                 and restart the member"
             ),
             Blocker::Joining(found, wait) => {
                 let data = match found {
                     PriorData::Nothing | PriorData::Declared => "no data",
-                    PriorData::Unknown | PriorData::Cluster(_) => "damaged or outdated data",
+                    PriorData::Unknown | PriorData::Cluster(_) => "corrupt or outdated data",
                 };
-                format!("{name} has {data}, and waits: {wait}")
+                format!("member {name:?} has {data} and is waiting to join the cluster: {wait}")
             }
         })
     }
@@ -482,7 +486,7 @@ impl Lifecycle {
             0 => self.abandon(status),
             _ => self.stop(
                 UnusableData::Outdated,
-                "it was stopped before it had received the members",
+                "this member was previously shut down before it received the cluster membership",
             ),
         })
     }
@@ -518,7 +522,10 @@ impl Lifecycle {
             Stage::NotBegun => running.reconciler.decide(status, wanted, answers, now),
             Stage::Unknown | Stage::Done => {
                 running.is_held = true;
-                actions.stop = Some("its list names a survivor, which may have begun a new cluster");
+                actions.stop = Some(
+                    "the member named in the `recover` line of the members file may have bootstrapped a \
+                     new cluster",
+                );
                 return actions;
             }
         };
@@ -537,7 +544,7 @@ impl Lifecycle {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
                 actions.stop = Some(self.stop(
                     UnusableData::Survivor(line),
-                    "it is named as the survivor of its cluster",
+                    "the `recover` line in the members file selects this member to recover the cluster",
                 ));
             }
         }
@@ -603,7 +610,7 @@ impl Lifecycle {
         assert!(last.index.0 == 0, "{node} would delete a log up to {last}");
         self.stop(
             UnusableData::Abandoned,
-            "its log is empty, and no leader can fill it",
+            "this member's Raft log is empty, and no leader can replicate to it",
         )
     }
 

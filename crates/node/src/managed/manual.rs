@@ -8,55 +8,58 @@ use quorate_raft::{Configuration, NodeId, Target};
 use super::{Wanted, WantedMember};
 use crate::codec::MemberContext;
 
-/// The reason why a managed cluster would undo a membership change. `Display` says what to do instead.
+/// The error returned when a manual membership change conflicts with the members file, so a managed cluster would
+/// revert it. The error message explains what to do instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ListConflict {
-    /// The change adds or promotes a voter at an address that is not listed.
+    /// The change adds or promotes a voting member whose address is not in the members file.
     #[error(
-        "this cluster is managed, and would remove a voter that is not in its members file. To add a voter, add \
-         NAME={address} to that file on every member, and start the new member with the same file"
+        "a voting member of a managed cluster must be listed in the members file, or it is removed \
+         automatically. Add NAME={address} to the members file on every member, and start the new member \
+         with the same file"
     )]
     UnlistedVoter {
-        /// The peer address of the new voter.
+        /// The peer address of the new voting member.
         address: String,
     },
-    /// The change puts a member at a listed address, where the cluster assigns the id itself.
+    /// The change places a member at an address in the members file. The cluster assigns member IDs for those
+    /// addresses automatically.
     #[error(
-        "this cluster is managed, and its members file lists {name:?} at that address. Start {name:?} with the same \
-         file, and it is added automatically"
+        "the members file of this managed cluster already assigns that address to member {name:?}. Start \
+         {name:?} with the same file, and it is added automatically"
     )]
     ListedAddress {
-        /// The listed name.
+        /// The member name in the members file.
         name: String,
     },
-    /// The change removes or demotes a listed voter.
+    /// The change removes or demotes a voting member that is in the members file.
     #[error(
-        "this cluster is managed, and would add {name:?} again because it is in the members file. To remove it, delete \
-         it from that file on every member. To replace it, start it with an empty data directory, and update its \
-         address in the file if that has changed"
+        "this managed cluster would add {name:?} again because it is listed in the members file. To \
+         remove the member, delete it from the file on every member. To replace the member, start it with \
+         an empty data directory, and update the file if its address has changed"
     )]
     ListedVoter {
-        /// The listed name.
+        /// The member name in the members file.
         name: String,
     },
-    /// The change gives a voter a name or an address that differs from the list.
+    /// The change gives a voting member a name or address that differs from the members file.
     #[error(
-        "this cluster is managed, and takes the name and address of {name:?} from its members file. Change them in \
-         that file on every member, and restart {name:?} with the new settings"
+        "this managed cluster takes the name and address of {name:?} from the members file. Change them \
+         in the file on every member, and restart {name:?} with the new settings"
     )]
     DiffersFromList {
-        /// The current name of the voter.
+        /// The current name of the voting member.
         name: String,
     },
 }
 
 impl Wanted {
-    /// Checks that a cluster with this list would keep a change from `members` to `target`. Differences from the list
-    /// that exist already are ignored, so that they do not block an unrelated change.
+    /// Checks that a membership change from `members` to `target` is consistent with this members file. Existing
+    /// differences from the file are ignored so that they do not block an unrelated change.
     ///
     /// # Errors
-    /// If the leader would undo a part of the change.
+    /// Fails if the leader would revert any part of the change.
     pub fn check_change(&self, members: &Configuration, target: &Target) -> Result<(), ListConflict> {
         let present = Target::of(members);
         for node in present.voters().difference(target.voters()) {

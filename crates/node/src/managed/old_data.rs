@@ -303,10 +303,11 @@ fn has_caught_up(status: &Status) -> bool {
 
 /// The directory name `set-aside` in this text is part of the protocol and must not be reworded: dashboards, including
 /// released ones, use it to distinguish this finding from the other [`Cause::SpaceLow`] findings.
-const IN_THE_WAY: &str = "may have no room for a new copy beside its old data in `set-aside`, which it keeps because fewer than two \
-                          other members have the data: give it more space, or move that folder to another disk";
-const HUNG: &str =
-    "waits for a read of its data or of the folder `set-aside`, and keeps that folder meanwhile";
+const IN_THE_WAY: &str = "may not have enough disk space to resynchronize: its old data in `set-aside` is \
+     retained because fewer than two other members have an intact copy; add disk \
+     space, or move that directory to another disk";
+const HUNG: &str = "has a stalled disk read in its current data or its old data in `set-aside`; \
+     the old data is retained while the read is pending";
 /// The rounds that the others get to answer that they have the data.
 const QUIET_ROUNDS: u32 = 12;
 /// The rounds after which a step of the examination counts as hung: at least 30 seconds.

@@ -52,8 +52,8 @@ pub enum GiveUpReason {
 impl GiveUpReason {
     pub(super) fn message(self) -> &'static str {
         match self {
-            Self::Removed => "the cluster has replaced or removed it",
-            Self::Recovered => "the survivor has begun a new cluster",
+            Self::Removed => "this member was replaced or removed from the cluster",
+            Self::Recovered => "the member named in the `recover` line has bootstrapped a new cluster",
         }
     }
 }
@@ -193,12 +193,13 @@ impl Reconciler {
         let needless = wanted
             .recovery()
             .filter(|line| line.cluster == self.cluster && status.leader.is_some());
-        let needless =
-            needless.map(|line| format!("has a leader, and the line `{line}` in its list: delete that line"));
+        let needless = needless.map(|line| {
+            format!("has `{line}` in its members file although the cluster has a leader; delete that line")
+        });
         let of_copy = self.copy(status, wanted, answers);
-        let foreign = self
-            .foreigner(wanted, answers)
-            .map(|name| format!("lists {name}, which has the data of another cluster"));
+        let foreign = self.foreigner(wanted, answers).map(|name| {
+            format!("has a members file that lists {name:?}, whose data belongs to a different cluster")
+        });
         let of_list = of_copy.or(self.differences(status, wanted, now)).or(needless);
         let of_list = of_list.map(|detail| warning(Cause::ListDiffers, detail));
         Vec::from_iter(
@@ -214,21 +215,28 @@ impl Reconciler {
         let line = Recovery::new(&self.name, self.cluster, status.last);
         if let Some(name) = self.foreigner(wanted, answers) {
             format!(
-                "{name} has the data of another cluster. {}",
+                "Member {name:?} has data that belongs to a different cluster. {}",
                 Cause::OtherCluster.advice()
             )
         } else if status.configuration.kind(status.id) == MemberKind::Witness {
-            "Start the missing members. If no member has the data any more, restore a backup: this one is a witness".to_owned()
+            "Start the missing members. If their data is lost and no other member has a copy, restore a \
+             backup. This member is a witness, so it has no data to recover from"
+                .to_owned()
         } else if let Some(other) = wanted
             .recovery()
             .filter(|it| it.survivor == line.survivor && **it != line)
         {
-            format!("The line `{other}` has no effect, because this member's line is `{line}`")
+            format!(
+                "The line `{other}` in the members file is ignored because it does not match this \
+                 member's cluster ID or last log entry. The correct line for this member is `{line}`"
+            )
         } else {
             format!(
-                "Start the missing members. Only if their data is lost for good, add one line to the list of members on all \
-                 machines. Each remaining member logs its own: take the one with the highest term (after the @), and then \
-                 the highest index. Writes that only the lost members had are then gone. This member's line is `{line}`"
+                "Start the missing members. If their data is permanently lost, and only in that case, add \
+                 one `recover` line to the members file on all machines. Each surviving member logs its \
+                 own line; choose the line with the highest term (after the @), and break ties by the \
+                 highest index. Writes stored only on the missing members will be lost. This member's \
+                 line is `{line}`"
             )
         }
     }
@@ -251,11 +259,21 @@ impl Reconciler {
     fn copy(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<String> {
         let members = &status.configuration;
         wanted.members().iter().find_map(|listed| {
-            let node = answers.node_at(&listed.address, self.cluster).filter(|node| members.is_voter(*node))?;
+            let node = answers
+                .node_at(&listed.address, self.cluster)
+                .filter(|node| members.is_voter(*node))?;
             let owner = MemberContext::of(&members.info(node));
-            let is_other = !owner.addresses.contains(&listed.address) && owner.name != listed.name && is_heard(status, node);
+            let is_other = !owner.addresses.contains(&listed.address)
+                && owner.name != listed.name
+                && is_heard(status, node);
             let (name, owner) = (&listed.name, owner.name);
-            is_other.then(|| format!("lists {name}, which runs on the directory of {owner} or a copy of it: give each its own directory, and delete none"))
+            is_other.then(|| {
+                format!(
+                    "detected that member {name:?} is using the data directory of member \
+                     {owner:?}, or a copy of it; give each member its own data directory, \
+                     and do not delete either directory"
+                )
+            })
         })
     }
 
@@ -275,28 +293,32 @@ impl Reconciler {
         let has_name = |node: &NodeId, name: &str| ["", name].contains(&&*name_of(node));
         let extra = wanted.members().iter().filter_map(|it| {
             let problem = match voters.get(&it.address) {
-                None => "is no voter",
+                None => "is not a voting member",
                 Some(node) if !has_name(node, &it.name) => &format!(
-                    "is still named {:?} (restart it with the listed name, or correct the list)",
+                    "is still named {:?} (restart it with the listed name, or correct the file)",
                     name_of(node)
                 ),
                 Some(node) if *node == status.id && it.name != self.name => {
-                    "is the owner of this directory, and the process was started under another name"
+                    "owns this data directory, but the process was started with a different name"
                 }
                 Some(node) if members.kind(*node) != it.kind => match it.kind {
                     MemberKind::Witness => {
-                        "is listed as a witness, and keeps data until its directory is empty"
+                        "is listed as a witness but stores data until it is restarted with an empty data \
+                         directory"
                     }
-                    MemberKind::Full => "is a witness until its directory is empty",
+                    MemberKind::Full => {
+                        "remains a witness until it is restarted with an empty data directory"
+                    }
                 },
                 Some(_) => return None,
             };
             Some(format!("{}={} {problem}", it.name, it.address))
         });
         let missing = voters.iter().filter(|(address, _)| !is_listed(address));
-        let missing = missing.map(|(address, node)| format!("{}={address} is not listed", name_of(node)));
+        let missing =
+            missing.map(|(address, node)| format!("{}={address} is missing from the file", name_of(node)));
         let differences = Vec::from_iter(extra.chain(missing)).join(", ");
-        let detail = format!("has a list of members that differs from the cluster: {differences}");
+        let detail = format!("has a members file that differs from the cluster membership: {differences}");
         (!differences.is_empty()).then_some(detail)
     }
 

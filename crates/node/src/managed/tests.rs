@@ -39,32 +39,41 @@ fn a_list_is_read_as_people_save_it() {
 #[test]
 fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
     for (text, expected) in [
-        ("", "no member is listed"),
-        ("a=h:1,b=h:2", "two members stop if either fails"),
+        ("", "no members are listed"),
+        ("a=h:1,b=h:2", "a two-member cluster loses quorum"),
         (
             "a=h:1\npassword: secret",
-            "line 2: write each member as NAME=HOST:PORT",
+            "line 2: expected each member as NAME=HOST:PORT",
         ),
         (
             "a=https://user:secret@h:1",
-            "line 1: write the address as HOST:PORT",
+            "line 1: invalid peer address; expected HOST:PORT",
         ),
-        ("a=h:0", "line 1: end the address with the peer port"),
-        ("a=h", "line 1: end the address with the peer port"),
-        ("a=0.0.0.0:1", "line 1: 0.0.0.0 and [::] lead to no machine"),
-        ("a=[::]:1", "line 1: 0.0.0.0 and [::] lead to no machine"),
-        ("a=::1:5", "line 1: write each member"),
-        ("a=h:1,a=h:2,c=h:3", "the name a is listed twice"),
-        ("a=h:1,b=H:01,c=h:3", "the address h:1 is listed twice"),
+        ("a=h:0", "line 1: missing or invalid peer port"),
+        ("a=h", "line 1: missing or invalid peer port"),
+        (
+            "a=0.0.0.0:1",
+            "line 1: 0.0.0.0 and [::] are not valid peer addresses",
+        ),
+        (
+            "a=[::]:1",
+            "line 1: 0.0.0.0 and [::] are not valid peer addresses",
+        ),
+        ("a=::1:5", "line 1: expected each member"),
+        ("a=h:1,a=h:2,c=h:3", "duplicate member name \"a\""),
+        ("a=h:1,b=H:01,c=h:3", "duplicate peer address h:1"),
         ("a=h:1 witness", "all members are witnesses"),
         (
             "a=h:1\nrecover a 1",
-            "line 2: write `recover NAME CLUSTER-ID INDEX@TERM`",
+            "line 2: expected `recover NAME CLUSTER-ID INDEX@TERM`",
         ),
-        ("a=h:1\nrecover b 1 1@1", "the survivor b is not listed"),
+        (
+            "a=h:1\nrecover b 1 1@1",
+            "member \"b\" in the `recover` line is not listed",
+        ),
         (
             "a=h:1\nrecover a 1 1@1\nrecover a 2 1@1",
-            "line 3: only one survivor",
+            "line 3: only one `recover` line",
         ),
     ] {
         let error = text.parse::<Wanted>().unwrap_err().to_string();

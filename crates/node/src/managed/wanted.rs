@@ -10,7 +10,9 @@ use super::PriorData;
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 
-/// The members that a cluster should have: one, or three or more, with different names and addresses.
+/// The desired membership of a managed cluster, parsed from a members file.
+///
+/// The file must list either one member or at least three. Names and addresses must be unique.
 ///
 /// ```text
 /// # One member on each line, or separated by commas.
@@ -19,8 +21,8 @@ use crate::codec::frame::ClusterId;
 /// c=10.0.0.3:2380 witness
 /// ```
 ///
-/// After the loss of a majority, a line `recover NAME CLUSTER-ID INDEX@TERM` names the member from which a new cluster
-/// begins.
+/// To recover from quorum loss, add the line `recover NAME CLUSTER-ID INDEX@TERM`. It selects the surviving member
+/// whose data is used to bootstrap a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     /// In the order of their names.
@@ -29,46 +31,48 @@ pub struct Wanted {
     has_https: bool,
 }
 
-/// One member of the list.
+/// An entry in the members file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WantedMember {
-    /// Its name.
+    /// The member name.
     pub name: String,
-    /// The address at which its peers reach it, as `host:port`.
+    /// The peer address, as `host:port`.
     pub address: String,
-    /// The kind that it gets when it joins.
+    /// Whether the member joins as a full member or as a witness.
     pub kind: MemberKind,
 }
 
-/// A person's decision that a cluster has lost its majority for good. `Display` writes its line.
+/// A `recover` line in the members file, with which an operator declares permanent quorum loss and selects the member
+/// to recover from. `Display` formats the line.
 ///
-/// It names that cluster and the end of the survivor's log. So it works only once, and not after that log has grown.
+/// The line includes the cluster ID and the surviving member's last log entry. It therefore takes effect only once,
+/// and is ignored if that member's log has grown.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
 #[display("recover {survivor} {cluster} {last}")]
 pub struct Recovery {
-    /// The name of the member whose data the new cluster gets.
+    /// The name of the surviving member whose data is used to bootstrap the new cluster.
     pub survivor: String,
-    /// The id of the cluster that is lost.
+    /// The ID of the cluster that lost quorum.
     pub cluster: ClusterId,
-    /// The last entry of the survivor's log.
+    /// The last entry in the surviving member's Raft log.
     pub last: EntryId,
 }
 
-/// The reason why a text is no list of members, as a sentence that says what to do.
+/// The error returned when a members file is invalid. The message explains how to correct the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct WantedError(String);
 
 impl Wanted {
-    /// All members, in the order of their names.
+    /// Returns all members, sorted by name.
     #[must_use]
     pub fn members(&self) -> &[WantedMember] {
         &self.members
     }
 
-    /// The member with this name.
+    /// Returns the member with the given name, if it is listed.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&WantedMember> {
         self.members.iter().find(|member| member.name == name)
@@ -89,13 +93,13 @@ impl Wanted {
         others.map(|member| member.address.clone()).collect()
     }
 
-    /// The survivor that a person has named, if there is one.
+    /// Returns the file's `recover` line, if there is one.
     #[must_use]
     pub fn recovery(&self) -> Option<&Recovery> {
         self.recovery.as_ref()
     }
 
-    /// True if an address was written with `https://`. A process without TLS between peers refuses such a list.
+    /// Returns true if any address uses `https://`. A member without peer TLS rejects such a file.
     #[must_use]
     pub fn has_https(&self) -> bool {
         self.has_https
@@ -118,7 +122,9 @@ impl Wanted {
         self.has_https |= item.contains("https://");
         match *item.split_whitespace().collect::<Vec<_>>() {
             [] => {}
-            ["recover", ..] if self.recovery.is_some() => return Err("only one survivor can be named".into()),
+            ["recover", ..] if self.recovery.is_some() => {
+                return Err("only one `recover` line is allowed".into());
+            }
             ["recover", survivor, cluster, last] => {
                 self.recovery = Some(Recovery::parse(survivor, cluster, last).ok_or(RECOVER)?);
             }
@@ -137,32 +143,34 @@ impl Wanted {
         for WantedMember { name, address, .. } in &self.members {
             if !names.insert(name) {
                 return Err(format!(
-                    "the name {name} is listed twice: give each member its own"
+                    "duplicate member name {name:?}; each member needs a unique name"
                 ));
             }
             if !addresses.insert(address) {
                 return Err(format!(
-                    "the address {address} is listed twice: give each member its own"
+                    "duplicate peer address {address}; each member needs a unique address"
                 ));
             }
         }
         let keeps_data = |member: &WantedMember| member.kind == MemberKind::Full;
         let survivor = self.recovery.as_ref().map(|recovery| &recovery.survivor);
         match self.members.len() {
-            0 => Err(format!("no member is listed: {MEMBER}")),
+            0 => Err(format!("no members are listed: {MEMBER}")),
             2 => Err(
-                "two members stop if either fails: list one, or three or more; the third can be a witness"
+                "a two-member cluster loses quorum if either member fails; list one member or at least \
+                 three (the third can be a witness)"
                     .into(),
             ),
-            count if count > MAX_MEMBERS => {
-                Err(format!("{count} members are listed: list at most {MAX_MEMBERS}"))
-            }
+            count if count > MAX_MEMBERS => Err(format!(
+                "{count} members are listed, but the maximum is {MAX_MEMBERS}"
+            )),
             _ if !self.members.iter().any(keeps_data) => {
-                Err("all members are witnesses: one must keep the data".into())
+                Err("all members are witnesses; at least one member must store data".into())
             }
             _ => match survivor.filter(|name| !self.named(name).is_some_and(keeps_data)) {
                 Some(name) => Err(format!(
-                    "the survivor {name} is not listed, or is a witness: name a member with data"
+                    "member {name:?} in the `recover` line is not listed or is a witness; specify a \
+                     listed member that stores data"
                 )),
                 None => Ok(()),
             },
@@ -193,7 +201,7 @@ impl FromStr for Wanted {
 }
 
 impl Recovery {
-    /// The decision for the member `survivor` of `cluster`, whose log ends with `last`.
+    /// Creates a `recover` line for the member `survivor` of `cluster`, whose last log entry is `last`.
     #[must_use]
     pub fn new(survivor: &str, cluster: ClusterId, last: EntryId) -> Self {
         let survivor = survivor.to_owned();
@@ -221,7 +229,10 @@ impl WantedMember {
             .or(address.strip_prefix("https://"));
         let address = url.map_or(address, |url| url.trim_end_matches('/'));
         if address.contains(['/', '@']) {
-            return Err("write the address as HOST:PORT, or as an http:// or https:// URL with nothing else");
+            return Err(
+                "invalid peer address; expected HOST:PORT, or an http:// or https:// URL without a path \
+                 or credentials",
+            );
         }
         let (host, port) = address.rsplit_once(':').ok_or(PORT)?;
         let is_name = |host: &str| {
@@ -237,14 +248,15 @@ impl WantedMember {
         let numeric = in_brackets.unwrap_or(host).parse::<IpAddr>();
         if numeric.is_ok_and(|host| host.is_unspecified()) {
             return Err(
-                "0.0.0.0 and [::] lead to no machine: write the address at which the others reach this member",
+                "0.0.0.0 and [::] are not valid peer addresses; specify an address that the other members \
+                 can connect to",
             );
         }
         let (name, address) = (name.to_owned(), format!("{}:{port}", host.to_ascii_lowercase()));
         Ok(Self { name, address, kind })
     }
 
-    /// The description of a new member in this place.
+    /// Returns the [`MemberInfo`] with which this member is added to the cluster.
     #[must_use]
     pub fn info(&self) -> MemberInfo {
         MemberInfo {
@@ -255,9 +267,10 @@ impl WantedMember {
 }
 
 const QUOTES: [char; 2] = ['"', '\''];
-const MEMBER: &str =
-    "write each member as NAME=HOST:PORT, with the word witness after it if it keeps no data";
-const PORT: &str = "end the address with the peer port, from 1 to 65535, as in a=10.0.0.1:2380";
-const RECOVER: &str = "write `recover NAME CLUSTER-ID INDEX@TERM`, as the survivor's log shows it";
+const MEMBER: &str = "expected each member as NAME=HOST:PORT, optionally followed by `witness`";
+const PORT: &str = "missing or invalid peer port; expected a port from 1 to 65535, as in \
+     a=10.0.0.1:2380";
+const RECOVER: &str = "expected `recover NAME CLUSTER-ID INDEX@TERM`; copy the line from the surviving \
+     member's log output";
 /// As many as a report of health has room for.
 const MAX_MEMBERS: usize = 64;

@@ -1,7 +1,7 @@
-//! The commands and replies of sessions, and their encoding in the log.
+//! Session commands and replies, and their encoding in the Raft log.
 //!
 //! ```text
-//! command     version 1: 1 byte | kind: 1 byte | fields of 8 bytes each, little-endian | the machine's bytes
+//! command     version 1: 1 byte | kind: 1 byte | fields of 8 bytes each, little-endian | wrapped command
 //! 1 Plain                                          command
 //! 2 Open      time to live
 //! 3 Apply     session, seq, acknowledged below     command
@@ -11,7 +11,7 @@
 //! 7 Configure max sessions, max unacknowledged, max session bytes, max bytes, max time to live
 //! ```
 //!
-//! Times are in milliseconds. Only [`Command::Plain`] and [`Command::Apply`] are followed by the machine's bytes.
+//! Times are in milliseconds. Only [`Command::Plain`] and [`Command::Apply`] are followed by a wrapped command.
 
 use std::time::Duration;
 
@@ -19,91 +19,92 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::table::{Refusal, SessionLimits, TimeToLive};
 
-/// The id of a session: the index of the entry that opened it (thesis §6.3), so no two are ever the same.
+/// A session ID. The ID is the index of the log entry that opened the session (Raft thesis §6.3), so it is unique.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display("session {_0}")]
 pub struct SessionId(pub u64);
 
-/// The number of a request within its session. The client counts from 1.
+/// The sequence number of a request within its session, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
-/// A point in the sessions' own time, in milliseconds. That time advances only by entries of the log.
+/// A reading of the replicated clock used for session expiration, in milliseconds. Only log entries advance this
+/// clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 
-/// A command of sessions, around commands `C` of the machine.
+/// A session-layer command. `C` is the command type of the wrapped state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command<C> {
-    /// Applies a command without a session. If it is repeated, it is applied again.
+    /// Applies a command without a session. Retries are not deduplicated.
     Plain(C),
     /// Opens a session.
     Open {
-        /// The time after which the session expires without contact. Adjusted if it is out of bounds.
+        /// How long the session can be inactive before it expires. The value is clamped to the allowed range.
         ttl: TimeToLive,
     },
-    /// Applies a command, unless it was applied in this session before.
+    /// Applies a command, unless the session has already applied a request with the same sequence number.
     Apply {
-        /// The session.
+        /// The session ID.
         session: SessionId,
-        /// The number of the request.
+        /// The request's sequence number.
         seq: Seq,
-        /// The client repeats no request below this number.
+        /// The client will not retry any request with a lower sequence number.
         acknowledged_below: Seq,
-        /// The machine's command.
+        /// The command for the wrapped state machine.
         command: C,
     },
-    /// Renews a session whose client is still there.
+    /// Resets a session's TTL.
     KeepAlive {
-        /// The session.
+        /// The session ID.
         session: SessionId,
-        /// The client repeats no request below this number.
+        /// The client will not retry any request with a lower sequence number.
         acknowledged_below: Seq,
     },
-    /// Ends a session.
+    /// Closes a session.
     Close {
-        /// The session.
+        /// The session ID.
         session: SessionId,
     },
-    /// Advances the sessions' time. Does nothing unless that time is `from`.
+    /// Advances the session clock. Has no effect unless the clock currently equals `from`.
     Advance {
-        /// The sessions' time when the leader began to measure.
+        /// The session clock reading when the leader started measuring.
         from: Moment,
-        /// The time that has passed since.
+        /// The time elapsed since that reading.
         by: Duration,
     },
-    /// Sets the limits, from this entry on.
+    /// Sets the session limits, starting at this log entry.
     Configure(SessionLimits),
 }
 
-/// The reply to a [`Command`], around responses `R` of the machine.
+/// The reply to a [`Command`]. `R` is the response type of the wrapped state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply<R> {
     /// The session was opened.
     Opened(SessionId),
-    /// The command was applied, by this entry or an earlier one of the same request.
+    /// The command was applied, either by this log entry or by an earlier attempt of the same request.
     Applied(R),
-    /// A command about sessions or their time was carried out, or was obsolete.
+    /// A session management command completed, or was ignored because it was obsolete.
     Done,
-    /// This entry applied nothing.
+    /// The request was rejected, and this log entry did not apply a command.
     Refused(Refusal),
 }
 
-/// The reason why bytes are not a command of sessions.
+/// The error returned when a session command cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// The bytes end too soon.
-    #[error("it is cut short")]
+    /// The input is truncated.
+    #[error("the session command is truncated")]
     Short,
-    /// Further bytes follow the command.
-    #[error("{0} bytes follow its end")]
+    /// The input has this many unexpected bytes after the command.
+    #[error("{0} unexpected bytes after the session command")]
     TooLong(usize),
-    /// A version wrote them that this process does not know.
-    #[error("version {0} of the sessions' commands is unknown here; this process may be too old")]
+    /// The format version is not supported by this release.
+    #[error("unsupported session command format version {0}; this member may need to be upgraded")]
     Version(u8),
-    /// No such kind of command exists.
-    #[error("there is no command of sessions of kind {0}")]
+    /// The command type is unknown.
+    #[error("unknown session command type {0}")]
     Kind(u8),
 }
 
@@ -143,10 +144,10 @@ impl Command<Bytes> {
         }
     }
 
-    /// Decodes a command that [`Self::encode`] wrote. The machine's bytes are a view of `bytes`, not a copy.
+    /// Decodes a command that was encoded by [`Self::encode`]. The wrapped command is a zero-copy slice of `bytes`.
     ///
     /// # Errors
-    /// If the bytes are not such a command.
+    /// Fails if `bytes` is not a valid session command.
     pub fn decode(mut bytes: Bytes) -> Result<Self, CommandError> {
         let version = bytes.try_get_u8().map_err(|_| CommandError::Short)?;
         if version != VERSION {

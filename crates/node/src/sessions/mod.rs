@@ -39,7 +39,7 @@ use crate::supervisor::Supervise;
 use stored::{Chunks, TableView};
 use table::{Admission, Kept};
 
-/// A machine with client sessions. A repeated command is applied once.
+/// A state machine wrapper that adds client sessions, so that a retried command is applied only once.
 #[derive(Debug)]
 pub struct Sessions<M: Repeatable> {
     machine: M,
@@ -49,9 +49,9 @@ pub struct Sessions<M: Repeatable> {
 }
 
 impl<M: Repeatable> Sessions<M> {
-    /// Puts sessions around `machine`.
+    /// Wraps `machine` with session support.
     ///
-    /// The `limits` of the leader apply to all nodes.
+    /// The `limits` configured on the current leader apply to all nodes.
     #[must_use]
     pub fn new(machine: M, limits: SessionLimits) -> Self {
         Self {
@@ -61,19 +61,19 @@ impl<M: Repeatable> Sessions<M> {
         }
     }
 
-    /// The table of sessions.
+    /// Returns the session table.
     #[must_use]
     pub fn table(&self) -> &Table {
         &self.table
     }
 
-    /// The machine inside.
+    /// Returns the wrapped state machine.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// The machine inside, for changes of what is not replicated.
+    /// Returns the wrapped state machine mutably. Use this only to modify state that is not replicated.
     pub fn machine_mut(&mut self) -> &mut M {
         &mut self.machine
     }
@@ -134,7 +134,7 @@ impl<M: Repeatable> Machine for Sessions<M> {
     type Answer = M::Answer;
     type Snapshot = View<M>;
 
-    /// The shorter of the two intervals: the machine inside may need more frequent calls.
+    /// The shorter of the session clock interval and the wrapped state machine's upkeep interval.
     const UPKEEP_EVERY: Option<Duration> = match M::UPKEEP_EVERY {
         Some(every) if every.as_nanos() < ADVANCE_EVERY.as_nanos() => Some(every),
         Some(_) | None => Some(ADVANCE_EVERY),
@@ -272,7 +272,7 @@ impl<M: Repeatable + Publishes> Publishes for Sessions<M> {
     type Change = M::Change;
 }
 
-/// A view of the sessions and of the machine inside, at one index.
+/// A snapshot view of the session table and the wrapped state machine at one log index.
 #[derive(derive_more::Debug)]
 #[debug("View {{ table: {table:?}, .. }}")]
 pub struct View<M: Machine> {

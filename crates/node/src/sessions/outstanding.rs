@@ -1,14 +1,14 @@
-//! The client's record of its requests: their numbers, and which of them it may repeat.
+//! Client-side tracking of a session's in-flight requests.
 //!
-//! - Numbers are given in order and never again.
-//! - [`Outstanding::acknowledged_below`] is the first request that may be repeated. So a request that was given up
-//!   is refused as soon as a later one with this number is applied.
+//! - Sequence numbers are assigned in order and are never reused.
+//! - [`Outstanding::acknowledged_below`] is the lowest sequence number that the client may retry. An abandoned
+//!   request is rejected once a later request that acknowledges it has been applied.
 
 use std::collections::BTreeSet;
 
 use super::command::Seq;
 
-/// The requests of one session.
+/// Tracks a session's in-flight requests on the client.
 #[derive(Clone, Debug)]
 pub struct Outstanding {
     next: Seq,
@@ -18,7 +18,8 @@ pub struct Outstanding {
 }
 
 impl Outstanding {
-    /// No requests yet. None may be `window` or more ahead of the oldest one that has not ended.
+    /// Creates an empty tracker. A new request's sequence number must be less than `window` ahead of the oldest
+    /// in-flight request.
     #[must_use]
     pub fn new(window: u64) -> Self {
         Self {
@@ -28,7 +29,7 @@ impl Outstanding {
         }
     }
 
-    /// Begins a request and returns its number. `None` if it would be too far ahead.
+    /// Starts a request and returns its sequence number, or `None` if the window is full.
     pub fn begin(&mut self) -> Option<Seq> {
         let seq = self.next;
         // The table refuses requests that are too far ahead, so they are not even proposed.
@@ -40,12 +41,12 @@ impl Outstanding {
         Some(seq)
     }
 
-    /// Ends a request that has its response or was given up. It is not repeated any more.
+    /// Marks a request as completed or abandoned. The client must not retry it afterward.
     pub fn end(&mut self, seq: Seq) {
         self.open.remove(&seq);
     }
 
-    /// The number below which no request is repeated.
+    /// Returns the lowest sequence number that the client may still send or retry.
     #[must_use]
     pub fn acknowledged_below(&self) -> Seq {
         self.open.first().copied().unwrap_or(self.next)

@@ -85,12 +85,12 @@ fn encode_session(id: SessionId, entry: &Entry, out: &mut BytesMut) {
 /// Reads a table, and leaves the bytes after it in the chunks.
 pub(super) fn decode(chunks: &mut Chunks<'_>) -> Result<Table, RestoreError> {
     if chunks.take(MAGIC.len() as u64)?.as_ref() != MAGIC {
-        return Err(invalid("it does not begin with a table of sessions"));
+        return Err(invalid("the snapshot does not start with a session table"));
     }
     let version = chunks.take(4)?.get_u32_le();
     if version != VERSION {
         return Err(invalid(&format!(
-            "version {version} of the table of sessions is unknown here; this process may be too old"
+            "unsupported session table format version {version}; this member may need to be upgraded"
         )));
     }
     let mut table = Table::new();
@@ -122,7 +122,9 @@ fn decode_session(chunks: &mut Chunks<'_>) -> Result<(SessionId, Entry), Restore
         let seq = Seq(chunks.number()?);
         check_order(entry.kept.last_key_value().map(|(last, _)| *last), seq)?;
         if seq < entry.acknowledged_below {
-            return Err(invalid("a session holds a request that was acknowledged"));
+            return Err(invalid(
+                "the session table contains a request that was already acknowledged",
+            ));
         }
         let kept = decode_kept(chunks)?;
         entry.bytes += kept.bytes();
@@ -138,14 +140,16 @@ fn decode_kept(chunks: &mut Chunks<'_>) -> Result<Kept, RestoreError> {
             let length = chunks.number()?;
             Ok(Kept::Response(chunks.take(length)?))
         }
-        kind => Err(invalid(&format!("there is no kind {kind} of request"))),
+        kind => Err(invalid(&format!(
+            "unknown request type {kind} in the session table"
+        ))),
     }
 }
 
 fn check_order<T: PartialOrd>(last: Option<T>, next: T) -> Result<(), RestoreError> {
     match last.is_none_or(|last| last < next) {
         true => Ok(()),
-        false => Err(invalid("its sessions or requests are out of order")),
+        false => Err(invalid("the session table entries are out of order")),
     }
 }
 
@@ -185,7 +189,7 @@ impl<'a> Chunks<'a> {
                 return Ok(taken.freeze());
             }
             let next = self.rest.next();
-            self.current = next.ok_or_else(|| invalid("its table of sessions is cut short"))??;
+            self.current = next.ok_or_else(|| invalid("the session table is truncated"))??;
         }
     }
 }

@@ -1,13 +1,14 @@
-//! The table of sessions and of their applied requests (thesis §6.3).
+//! The session table, which deduplicates retried requests (Raft thesis §6.3).
 //!
-//! - It depends on the commands alone: [`Table::advance`] sets the time, [`Table::configure`] the limits. Tables
-//!   that got the same calls are equal.
-//! - An applied request is remembered until its client has acknowledged it. Requests below the acknowledged ones
-//!   are refused. So none is applied twice while its session lives, and none after that.
-//! - Memory is bounded: the number of sessions, the requests of each by a window, and the bytes of responses for
-//!   each and for all. A response beyond the bound is not kept, but its request still counts as applied.
+//! - The table is deterministic. Even its clock and limits change only through replicated commands, which call
+//!   [`Table::advance`] and [`Table::configure`].
+//! - An applied request is retained until the client acknowledges it, and acknowledged requests are rejected. A
+//!   request is therefore applied at most once, and never after its session has closed or expired.
+//! - Memory usage is bounded by limits on the number of sessions, the requests per session, and the size of cached
+//!   responses per session and in total. A response that exceeds a limit is not cached, but its request is still
+//!   recorded as applied.
 //!
-//! Left out: the machine, which [`super::Sessions`] has beside the table.
+//! [`super::Sessions`] combines the table with a state machine.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,22 +19,22 @@ use bytes::Bytes;
 
 use super::command::{Moment, Seq, SessionId, millis};
 
-/// Bounds on the memory and the life of sessions.
+/// Limits on session memory usage and lifetime.
 ///
-/// They are part of the replicated state: the limits of the node that leads apply to all. A response for which
-/// there is no room is not kept. A client that repeats its request learns that it was applied, but does not get
-/// the response.
+/// The limits are part of the replicated state, so the leader's limits apply to all nodes. A response that would
+/// exceed a limit is not cached. If the client retries that request, it receives confirmation that the request was
+/// applied, but not the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionLimits {
-    /// The number of sessions. Further ones are refused.
+    /// The maximum number of open sessions. Requests to open more sessions are rejected.
     pub max_sessions: u64,
-    /// The number of requests of a session, counted from the first that is not acknowledged.
+    /// The maximum number of requests per session, counted from the oldest unacknowledged request.
     pub max_unacknowledged: u64,
-    /// The bytes of responses that are kept for one session.
+    /// The maximum size of the cached responses for one session, in bytes.
     pub max_session_bytes: u64,
-    /// The bytes of responses that are kept for all sessions together.
+    /// The maximum total size of the cached responses for all sessions, in bytes.
     pub max_bytes: u64,
-    /// The longest time to live that a session can have.
+    /// The maximum session TTL.
     pub max_ttl: TimeToLive,
 }
 
@@ -78,15 +79,15 @@ impl SessionLimits {
     }
 }
 
-/// The time after which a session expires without contact: whole milliseconds, at least [`MIN_TTL`].
+/// How long a session can be inactive before it expires. A TTL has millisecond precision and is at least [`MIN_TTL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeToLive(u64);
 
 impl TimeToLive {
-    /// The shortest time to live, [`MIN_TTL`].
+    /// The minimum TTL, equal to [`MIN_TTL`].
     pub const MIN: Self = Self(MIN_TTL_MILLIS);
 
-    /// The nearest possible value to `duration`.
+    /// Creates a TTL from `duration`, truncated to whole milliseconds and raised to [`MIN_TTL`] if necessary.
     #[must_use]
     pub fn new(duration: Duration) -> Self {
         Self::from_millis(millis(duration))
@@ -103,56 +104,63 @@ impl TimeToLive {
         self.0
     }
 
-    /// The time to live as a duration.
+    /// Returns the TTL as a `Duration`.
     #[must_use]
     pub fn duration(self) -> Duration {
         Duration::from_millis(self.0)
     }
 }
 
-/// The reason why an entry did nothing for a session. It follows from the log, so all replicas give the same.
+/// The reason why a session request was rejected. The result depends only on the Raft log, so it is the same on all
+/// replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The limit on the number of sessions is reached.
-    #[error("there are {max} sessions already; close some, or wait until they expire")]
+    /// The maximum number of sessions has been reached.
+    #[error(
+        "the limit of {max} sessions has been reached; close unused sessions, or wait for them to expire"
+    )]
     TooManySessions {
-        /// The limit.
+        /// The maximum number of sessions.
         max: u64,
     },
-    /// The id is in use already. Only a snapshot from another log can cause this.
-    #[error("{0} exists already, so the last snapshot must come from another log")]
+    /// The session ID is already in use. This can happen only after restoring a snapshot from a different Raft log.
+    #[error("{0} already exists, which indicates that the last snapshot came from a different Raft log")]
     NameTaken(SessionId),
     /// The session expired, was closed, or never existed.
-    #[error("{0} expired, was closed or never existed")]
+    #[error("{0} has expired, was closed, or never existed")]
     UnknownSession(SessionId),
-    /// The client has acknowledged this request, and promised not to repeat it.
-    #[error("request {} was acknowledged: all below {} are", seq.0, acknowledged_below.0)]
+    /// The client has already acknowledged this request, so the request cannot be retried.
+    #[error(
+        "request {} cannot be retried: the client has already acknowledged all requests below {}",
+        seq.0,
+        acknowledged_below.0
+    )]
     Acknowledged {
-        /// The number of the request.
+        /// The request's sequence number.
         seq: Seq,
-        /// All requests below this number are acknowledged.
+        /// All requests with a lower sequence number have been acknowledged.
         acknowledged_below: Seq,
     },
-    /// The request is too far ahead of the first unacknowledged one. It may be repeated later.
-    #[error("request {} is too far ahead: all below {} may be taken", seq.0, end.0)]
+    /// The session has too many unacknowledged requests. The request can be retried later.
+    #[error("too many unacknowledged requests in the session: sequence number {} must be below {}", seq.0, end.0)]
     BeyondWindow {
-        /// The number of the request.
+        /// The request's sequence number.
         seq: Seq,
-        /// The first number that is too far ahead.
+        /// The first sequence number outside the allowed window.
         end: Seq,
     },
-    /// The request was applied before, but there was no room to keep its response.
-    #[error("the request was applied, but its response was not kept")]
+    /// The request was already applied, but its response is not available from the response cache.
+    #[error("the request was applied, but its response was not cached and cannot be returned")]
     ResponseNotKept,
 }
 
-/// The decision about a request.
+/// The result of checking a request against the session table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// The request is new: apply it, and call [`Table::keep`].
     New,
-    /// The request was applied before, with this response.
+    /// The request is a retry of a request that was already applied.
     Repeated(Kept),
     /// The request must not be applied.
     Refused(Refusal),
@@ -161,24 +169,24 @@ pub enum Admission {
 /// The record of an applied request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kept {
-    /// The request was applied, with this response.
+    /// The request was applied, and this response was cached.
     Response(Bytes),
-    /// The request was applied, and its response was not kept.
+    /// The request was applied, but its response was not cached.
     Applied,
 }
 
-/// The contents of a table in numbers.
+/// Usage statistics for a session table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The number of sessions.
     pub sessions: u64,
-    /// The number of requests that were applied and not acknowledged.
+    /// The number of requests that have been applied but not acknowledged.
     pub requests: u64,
-    /// The bytes of the responses that are kept.
+    /// The total size of the cached responses, in bytes.
     pub bytes: u64,
 }
 
-/// All sessions, with the requests that must not be applied again.
+/// The session table, which tracks open sessions and their applied requests to deduplicate retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
     pub(super) now: Moment,
@@ -202,7 +210,7 @@ pub(super) struct Entry {
 }
 
 impl Table {
-    /// No sessions, time zero, and the default limits.
+    /// Creates an empty table with the default limits and the session clock at zero.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -216,8 +224,8 @@ impl Table {
     /// Opens session `id`.
     ///
     /// # Errors
-    /// If there are too many sessions, or the id is in use. No two entries have the same index, so the latter
-    /// means that the table came from a snapshot of another log.
+    /// Fails if the session limit has been reached or the ID is in use. Log indexes are unique, so a duplicate ID
+    /// means that the table was restored from a snapshot of a different Raft log.
     pub fn open(&mut self, id: SessionId, ttl: TimeToLive) -> Result<(), Refusal> {
         let max = self.limits.max_sessions;
         // Refused rather than making room: new clients must not take the guarantee from those that have it.
@@ -239,7 +247,7 @@ impl Table {
         Ok(())
     }
 
-    /// Decides whether a request may be applied. Also renews the session.
+    /// Checks whether a request should be applied, and resets the session's TTL.
     pub fn admit(&mut self, id: SessionId, seq: Seq, acknowledged_below: Seq) -> Admission {
         if let Err(refusal) = self.keep_alive(id, acknowledged_below) {
             return Admission::Refused(refusal);
@@ -268,7 +276,7 @@ impl Table {
         }
     }
 
-    /// Records that an admitted request was applied, with its response if there is room.
+    /// Records that an admitted request was applied, and caches its response if the limits allow.
     pub fn keep(&mut self, id: SessionId, seq: Seq, response: Option<Bytes>) {
         let limits = self.limits;
         let Some(entry) = self.sessions.get_mut(&id).map(Arc::make_mut) else {
@@ -295,10 +303,10 @@ impl Table {
         );
     }
 
-    /// Renews a session, and forgets the requests that its client acknowledges.
+    /// Resets a session's TTL and discards the requests that the client has acknowledged.
     ///
     /// # Errors
-    /// If the session does not exist.
+    /// Fails if the session does not exist.
     pub fn keep_alive(&mut self, id: SessionId, acknowledged_below: Seq) -> Result<(), Refusal> {
         // `make_mut` copies the session only if a snapshot still refers to it.
         let Some(entry) = self.sessions.get_mut(&id).map(Arc::make_mut) else {
@@ -310,20 +318,20 @@ impl Table {
         Ok(())
     }
 
-    /// Ends a session.
+    /// Closes a session.
     ///
     /// # Errors
-    /// If the session does not exist.
+    /// Fails if the session does not exist.
     pub fn close(&mut self, id: SessionId) -> Result<(), Refusal> {
         let entry = self.sessions.remove(&id).ok_or(Refusal::UnknownSession(id))?;
         self.bytes -= entry.bytes;
         Ok(())
     }
 
-    /// Advances the time and ends expired sessions, provided that the present time is `from`.
+    /// Advances the session clock and removes expired sessions. Has no effect unless the clock currently equals
+    /// `from`.
     ///
-    /// Two leaders may measure the same time, one after the other or at once. The condition keeps it from being
-    /// counted twice.
+    /// This condition prevents an interval from being counted twice when two leaders have both measured it.
     pub fn advance(&mut self, from: Moment, by: Duration) {
         if from != self.now {
             return;
@@ -340,36 +348,36 @@ impl Table {
         self.bytes -= freed;
     }
 
-    /// Sets the limits. Sessions and responses beyond them stay.
+    /// Sets the limits. Existing sessions and cached responses are retained even if they exceed the new limits.
     pub fn configure(&mut self, limits: SessionLimits) {
         self.limits = limits;
     }
 
-    /// The sessions' present time.
+    /// Returns the current reading of the session clock.
     #[must_use]
     pub fn now(&self) -> Moment {
         self.now
     }
 
-    /// The limits in force.
+    /// Returns the current limits.
     #[must_use]
     pub fn limits(&self) -> SessionLimits {
         self.limits
     }
 
-    /// True if the session exists.
+    /// Returns true if the session exists.
     #[must_use]
     pub fn contains(&self, id: SessionId) -> bool {
         self.sessions.contains_key(&id)
     }
 
-    /// True if there are no sessions.
+    /// Returns true if there are no sessions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// The contents in numbers.
+    /// Returns usage statistics for the table.
     #[must_use]
     pub fn usage(&self) -> Usage {
         Usage {
@@ -428,9 +436,9 @@ impl fmt::Display for Usage {
     }
 }
 
-/// The most time that can pass in one step. Anything beyond that is not counted.
+/// The maximum amount by which one log entry can advance the session clock. Any excess is ignored.
 pub const MAX_STEP: Duration = Duration::from_secs(1);
-/// The shortest time to live of a session.
+/// The minimum session TTL.
 pub const MIN_TTL: Duration = Duration::from_millis(MIN_TTL_MILLIS);
 const MIN_TTL_MILLIS: u64 = 100;
 pub(crate) const LIMIT_FIELDS: usize = 5;

@@ -71,7 +71,8 @@ pub fn bootstrap_at<'a>(
             records.segments()
         }
     };
-    let mut state = fill(segments).map_err(|error| StorageError::io("the state", error))?;
+    let mut state =
+        fill(segments).map_err(|error| StorageError::io("failed to load the initial state", error))?;
     write_state(&snapshots, &options, beginning.id, &mut state)?;
     complete(disk, options, beginning.id, files)
 }
@@ -144,7 +145,7 @@ fn write_state(
     };
     let mut writer = snapshots.create_own(&meta)?;
     for chunk in state {
-        let chunk = chunk.map_err(|error| StorageError::io("the state", error))?;
+        let chunk = chunk.map_err(|error| StorageError::io("failed to load the initial state", error))?;
         writer.write_chunk(&chunk)?;
     }
     if let Some(records) = snapshots.records() {

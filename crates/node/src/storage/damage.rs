@@ -93,7 +93,7 @@ impl StorageError {
             }
             Self::Recovery { directory, source } => Some(format!("{directory}: {source}")),
             Self::LostEnd { directory, loss } => Some(format!(
-                "{directory}: {loss}: files of the log are missing, older or damaged"
+                "{directory}: {loss}: WAL files are missing, outdated or corrupt"
             )),
             Self::Outdated { .. } => Some(self.to_string()),
             Self::In {
@@ -101,7 +101,7 @@ impl StorageError {
             } => Some(format!("{directory}: {}", source.damaged()?)),
             Self::Open(OpenError::Damaged {
                 file, offset, what, ..
-            }) => Some(format!("{} is damaged at byte {offset}: {what}", file.display())),
+            }) => Some(format!("{} is corrupt at byte {offset}: {what}", file.display())),
             Self::OpenSegments(error @ quorate_segments::OpenError::Damaged { .. }) => {
                 Some(error.to_string())
             }
@@ -152,11 +152,14 @@ impl StorageError {
 /// The remedy for a damaged segment that no other member can send.
 pub(super) fn segment_advice(error: &quorate_segments::OpenError) -> &'static str {
     match matches!(error, quorate_segments::OpenError::Damaged { .. }) {
-        true => "; restore that file from a copy of this very directory, or the cluster from a backup",
+        true => {
+            "; restore the file from a copy of this member's data directory, or restore the cluster from \
+             a backup"
+        }
         false => "",
     }
 }
 
-const PEERS_COST: &str = "the member learns anew which directories its peers have";
+const PEERS_COST: &str = "the member records its peers' data directory IDs again when they reconnect";
 const STARTS_COST: &str =
-    "the member learns anew how far its peers were, to notice older copies of their directories";
+    "the member rebuilds the record of peer progress that it uses to detect outdated data directories";

@@ -7,67 +7,73 @@ use quorate_raft::EntryId;
 use super::{Contradiction, Loss, damage, room};
 use crate::codec::DecodeError;
 
-/// The reason why storage cannot be opened, or cannot go on.
+/// An error that occurred while opening or accessing a node's storage.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// Another process uses the directory.
+    /// The data directory cannot be locked, typically because another process is using it.
     #[error(transparent)]
     Locked(#[from] quorate_wal::LockError),
     /// The directory belongs to another cluster or node.
     #[error(
-        "{directory} belongs to {what} {found}, this is {what} {expected}; choose another data directory, or start with the settings of its owner"
+        "{directory} belongs to {what} {found}, but this process is configured for {what} {expected}; use \
+         a different data directory, or start with the settings that the directory was created with"
     )]
     Foreign {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// "cluster" or "node".
+        /// Which ID does not match: "cluster" or "node".
         what: &'static str,
-        /// The expected owner.
+        /// The configured ID.
         expected: String,
-        /// The owner that was found.
+        /// The ID recorded in the data directory.
         found: String,
     },
-    /// The directory holds the data of another kind of machine.
+    /// The data directory was written by a different type of state machine.
     #[error(
-        "it holds the data of {found}, and was opened for {expected}; open it with {start}, or choose another data directory"
+        "the data directory was written by {found}, but was opened for {expected}; open it with {start}, \
+         or use a different data directory"
     )]
     OtherKind {
-        /// The kind that wrote the data.
+        /// The type of state machine that wrote the data.
         found: String,
-        /// The kind of the machine that was given.
+        /// The type of state machine that was configured.
         expected: String,
-        /// The call that starts a machine of the right kind.
+        /// The API to use to start the correct type of state machine.
         start: &'static str,
     },
     /// The directory contains another data store.
     #[error(
-        "{directory} is not a data directory of Quorate, and contains {found}, which belongs to another data store; correct the path, or move that data away"
+        "{directory} is not a Quorate data directory: it contains {found}, which belongs to another data \
+         store; correct the path, or move that data elsewhere"
     )]
     NotEmpty {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The name of one of these files.
+        /// The name of a file that belongs to the other data store.
         found: String,
     },
-    /// A restore into the directory has begun and has not finished.
+    /// A restore into the data directory was interrupted or is still running.
     #[error(
         "{directory}: a restore into this directory was interrupted or is still running, so its data is incomplete. Wait for the restore, or run it again. To start without its data instead, delete {staging}"
     )]
     UnfinishedRestore {
         /// The data directory.
         directory: String,
-        /// The temporary directory of the restore.
+        /// The restore's staging directory.
         staging: String,
     },
-    /// An older copy of the directory was written into the files of the running node.
+    /// The node's files were overwritten with an older copy while the node was running.
     #[error(
-        "an older copy was written over the files of this running member, so it has stopped. Replace the member, or restore the copy into an empty directory"
+        "this member stopped because its data files were overwritten with an older copy while it was \
+         running. Replace the member, or restore the copy into an empty directory"
     )]
     Overwritten,
-    /// A managed member cannot set its data aside, because files on another file system do not fit.
+    /// A managed member does not have enough disk space to copy its old data from another file system to `set-aside`.
     #[error(
-        "{directory}: cannot move the old data to set-aside, because the part of it that is on another file system does not fit. Nothing was moved. Free another {} MiB on this disk",
+        "{directory}: not enough disk space to move the old data to the set-aside subdirectory, because \
+         some files must be copied from another file system. Nothing was moved. Free another {} MiB on \
+         this disk",
         missing_bytes.div_ceil(1 << 20)
     )]
     NoSpaceToSetAside {
@@ -76,58 +82,66 @@ pub enum StorageError {
         /// The additional free space that the move needs.
         missing_bytes: u64,
     },
-    /// The directory has the layout of etcd's data.
+    /// The directory appears to be an etcd data directory.
     #[error(
-        "{directory} looks like etcd's data (member/wal, member/snap), which cannot be opened; stop etcd's writers, run `etcdctl snapshot save backup.db` while etcd runs, and make a new directory of that with `quorate snapshot restore` (docs/3-run/migration.md)"
+        "{directory} appears to be an etcd data directory (member/wal, member/snap), which Quorate cannot \
+         open. To migrate, stop all writes to etcd, run `etcdctl snapshot save backup.db` while etcd is \
+         running, and create a new data directory with `quorate snapshot restore` (see \
+         `quorate docs migration`)"
     )]
     EtcdData {
-        /// The directory.
+        /// The data directory path.
         directory: String,
     },
-    /// The path, or a part of it, is a file.
+    /// The path or one of its components is not a directory.
     #[error("{directory} is not a directory; choose another path")]
     NotADirectory {
-        /// The path.
+        /// The data directory path.
         directory: String,
     },
-    /// The file with the directory's identity cannot be used.
+    /// The `IDENTITY` file, which records the cluster ID and node ID, is missing or invalid.
     #[error(
-        "{directory}/IDENTITY is not usable: {problem}; restore it from a copy of this very directory, or replace the member by a new one"
+        "{directory}/IDENTITY is not usable: {problem}; restore the file from a copy of this member's \
+         data directory, or replace the member"
     )]
     Identity {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The problem and its remedy.
+        /// A description of the problem.
         problem: String,
     },
-    /// The file with the peers' directories cannot be used.
+    /// The `PEERS` file, which records the peers' data directory IDs, is invalid.
     #[error(
-        "{directory}/PEERS is not usable: {problem}; delete it: the node learns anew which directories its peers have"
+        "{directory}/PEERS is not usable: {problem}; delete the file, and the member will rebuild it when \
+         its peers reconnect"
     )]
     Peers {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The problem and its remedy.
+        /// A description of the problem.
         problem: String,
     },
-    /// The file with the node's progress cannot be used.
+    /// The `PROGRESS` file, which records the node's startup count and log position, is invalid.
     #[error(
-        "{directory}/PROGRESS is not usable: {problem}. Without that file its peers would take the node for an older copy: restore it from a copy of this very directory, or replace the member by a new one"
+        "{directory}/PROGRESS is not usable: {problem}. Without this file, peers would reject the data \
+         directory as outdated; restore the file from a copy of this member's data directory, or replace \
+         the member"
     )]
     Progress {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The problem.
+        /// A description of the problem.
         problem: String,
     },
-    /// The file with the peers' starts cannot be used.
+    /// The `STARTS` file, which records the peers' startup counts and log positions, is invalid.
     #[error(
-        "{directory}/STARTS is not usable: {problem}. It only serves to notice older copies of other members' directories: delete that file"
+        "{directory}/STARTS is not usable: {problem}; delete the file, which is used only to detect peers \
+         with outdated data directories"
     )]
     Starts {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The problem.
+        /// A description of the problem.
         problem: String,
     },
     /// A newer release wrote a metadata file in a format that this release cannot read. The file is not corrupt.
@@ -140,141 +154,150 @@ pub enum StorageError {
         /// The format versions and the remedy.
         problem: String,
     },
-    /// The log lacks entries or a vote that the node is known to have had.
+    /// The WAL is missing entries or a vote that the node previously persisted.
     #[error(
-        "{directory}: {loss}: files of the log are missing, older or damaged. Restore the directory from a copy taken after the node last stopped, or replace the member by a new one (`Replica::replace`), which gets everything from the others"
+        "{directory}: {loss}: WAL files are missing, outdated or corrupt. Restore the data directory from \
+         a copy taken after the node last stopped, or use `Replica::replace` to replace the member with a \
+         new one that replicates the data from the cluster"
     )]
     LostEnd {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The missing part.
+        /// The data that is missing.
         loss: Loss,
     },
-    /// The directory must not be used any more: a peer has shown that it is an older copy or has lost entries, or the
-    /// log of a managed member does not name that member.
+    /// The data directory must no longer be used. Either a peer detected that it is an older copy or has lost
+    /// entries, or a managed member is not part of the membership in its own Raft log.
     #[error("{directory}: {reason}")]
     Outdated {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The proof and the remedy.
+        /// How the problem was detected, and how to resolve it.
         reason: String,
     },
-    /// The number of known peers has reached its limit, so most of them must be strangers.
-    #[error("{directory}/PEERS lists {most} peers already, and no further ones are accepted")]
+    /// The number of recorded peers has reached its limit.
+    #[error("{directory}/PEERS has reached the limit of {most} peers; new peers are rejected")]
     TooManyPeers {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The limit.
+        /// The maximum number of peers.
         most: usize,
     },
-    /// The log and the snapshots contradict each other.
+    /// The WAL and the snapshots are inconsistent.
     #[error(
-        "{directory}: {source}; restore the directory from a copy taken after the node last stopped, or replace the member by a new one"
+        "{directory}: {source}; restore the data directory from a copy taken after the node last stopped, \
+         or replace the member"
     )]
     Recovery {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The contradiction.
+        /// The inconsistency that was detected.
         source: Contradiction,
     },
-    /// The log cannot be opened.
+    /// The WAL cannot be opened.
     #[error(transparent)]
     Open(#[from] quorate_wal::OpenError),
-    /// The log cannot be written.
+    /// The WAL cannot be written.
     #[error(transparent)]
     Wal(#[from] quorate_wal::WalError),
-    /// The log cannot be read.
+    /// The WAL cannot be read.
     #[error(transparent)]
     Read(#[from] quorate_wal::ReadError),
-    /// A snapshot's file cannot be written or read.
+    /// A snapshot file cannot be written or read.
     #[error("snapshot {id}: {source}")]
     Snapshot {
-        /// The id of the snapshot.
+        /// The snapshot ID.
         id: EntryId,
-        /// The cause.
+        /// The underlying error.
         source: quorate_wal::CheckpointError,
     },
     /// The snapshots cannot be listed or removed.
     #[error(transparent)]
     Snapshots(#[from] quorate_wal::CheckpointError),
-    /// The segments cannot be written.
+    /// The segment files cannot be written.
     #[error(transparent)]
     Segments(#[from] quorate_segments::SegmentsError),
-    /// The segments of a snapshot cannot be opened.
+    /// The segment files that a snapshot references cannot be opened.
     #[error("{0}{advice}", advice = damage::segment_advice(.0))]
     OpenSegments(#[from] quorate_segments::OpenError),
-    /// The list of segments in a snapshot cannot be used.
+    /// A snapshot's segment list is invalid.
     #[error("snapshot {id}: {source}")]
     List {
-        /// The id of the snapshot.
+        /// The snapshot ID.
         id: EntryId,
-        /// The cause.
+        /// The underlying error.
         source: quorate_segments::ListError,
     },
-    /// The snapshot lists segments, and this node's machine has none.
+    /// The snapshot references segment files, but the node's state machine does not use them.
     #[error(
-        "snapshot {id} keeps its records in segments, and this state machine has none; use the program that wrote it"
+        "snapshot {id} stores its records in segment files, which this state machine does not use; open \
+         it with the application that wrote it"
     )]
     NeedsSegments {
-        /// The id of the snapshot.
+        /// The snapshot ID.
         id: EntryId,
     },
     /// The snapshot does not exist.
-    #[error("there is no snapshot {id}")]
+    #[error("snapshot {id} does not exist")]
     NoSnapshot {
-        /// The id of the snapshot.
+        /// The snapshot ID.
         id: EntryId,
     },
-    /// The snapshot only records that the machine's store has synced.
-    #[error("snapshot {id} has no copy of the store, so one with a copy is made first")]
+    /// The snapshot records only that the embedded store was synced, and does not include the store's contents.
+    #[error(
+        "snapshot {id} does not include the embedded store's contents; a full snapshot will be created \
+         first"
+    )]
     NoCopy {
-        /// The id of the snapshot.
+        /// The snapshot ID.
         id: EntryId,
     },
-    /// The same snapshot is being written already.
-    #[error("snapshot {id} is being written already")]
+    /// The snapshot is already being written.
+    #[error("snapshot {id} is already being written")]
     Busy {
-        /// The id of the snapshot.
+        /// The snapshot ID.
         id: EntryId,
     },
-    /// This program does not understand a record whose checksum is correct.
-    #[error("the {what} on disk cannot be understood: {source}; was it written by a newer version?")]
+    /// A record has a valid checksum, but this release cannot decode it.
+    #[error(
+        "failed to decode the stored {what}: {source}; the data may have been written by a newer release"
+    )]
     Record {
         /// The kind or name of the record.
         what: String,
-        /// The cause.
+        /// The underlying error.
         source: DecodeError,
     },
-    /// An error of the disk or of the data on it, with the directory in which it occurred.
+    /// Another storage error, annotated with the data directory in which it occurred.
     #[error("{directory}: {source}{advice}")]
     In {
         /// The data directory.
         directory: String,
-        /// The error.
+        /// The underlying error.
         source: Box<StorageError>,
-        /// The remedy; empty if the error names it.
+        /// The suggested action, or an empty string if there is nothing to add to the underlying error.
         advice: &'static str,
     },
-    /// The operating system refused the data directory itself.
+    /// An I/O error occurred on the data directory itself.
     #[error("{directory}: {source}")]
     Directory {
-        /// The directory.
+        /// The data directory path.
         directory: String,
-        /// The cause.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The operating system refused a file or directory in the data directory.
+    /// An I/O error occurred on a file or subdirectory in the data directory.
     #[error("{path}: {source}")]
     Io {
         /// The path within the data directory.
         path: String,
-        /// The cause.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl StorageError {
-    /// Adds the data directory to an error that only names paths inside of it.
+    /// Adds the data directory path to an error whose message contains only relative paths.
     #[must_use]
     pub fn within(self, directory: &str) -> Self {
         if self.names_directory() || matches!(self, Self::Locked(_)) {
@@ -287,7 +310,7 @@ impl StorageError {
         }
     }
 
-    /// True for the errors whose message starts with the path of the data directory.
+    /// Returns true if the error message starts with the data directory path.
     #[must_use]
     pub fn names_directory(&self) -> bool {
         match self {
@@ -332,7 +355,7 @@ impl StorageError {
         let causes = std::iter::successors(Some(self as &dyn std::error::Error), |error| error.source());
         let mut system_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
         if system_errors.any(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-            return "; run as the user who owns these files, or give them to this user with `chown -R`";
+            return "; run as the user who owns these files, or change their owner with `chown -R`";
         }
         disk_full_advice(self)
     }
@@ -359,9 +382,7 @@ impl StorageError {
 /// The remedy for a full disk; empty for all other errors.
 pub fn disk_full_advice(error: &(dyn std::error::Error + 'static)) -> &'static str {
     match room::is_full(error) {
-        true => {
-            "; free some disk space: the log reserves a whole segment at a time, which is 64 MiB unless set otherwise"
-        }
+        true => "; free some disk space: the WAL preallocates one whole file at a time (64 MiB by default)",
         false => "",
     }
 }

@@ -28,7 +28,7 @@ pub fn refuse_data_store(disk: &dyn Disk, directory: &str) -> Result<(), Storage
     let has_run_here = has(SET_ASIDE);
     if let Some(found) = remains.find(|path| !has_run_here || has_state(path)) {
         let problem = format!(
-            "it is missing, though there is the data of a node beside it ({})",
+            "the file is missing, but the directory contains member data ({})",
             found.display()
         );
         return Err(StorageError::Identity { directory, problem });

@@ -43,13 +43,13 @@ pub trait Starter {
 #[derive(Debug, derive_more::Display)]
 pub enum Healing {
     /// A flipped bit was corrected.
-    #[display("{_0} was corrected by its checksum; check the disk and the memory")]
+    #[display("{_0} was corrected using the checksum; check the disk and memory for hardware faults")]
     Corrected(FlippedBit),
     /// The node cannot start from its newest snapshot, for this reason.
-    #[display("the node looks for another snapshot to start from: {_0}")]
+    #[display("cannot start from the latest snapshot; looking for another snapshot: {_0}")]
     NeedsSnapshot(String),
     /// The node starts from this snapshot instead.
-    #[display("the snapshot was replaced; check the disk (the new one is {_0})")]
+    #[display("replaced the unusable snapshot with snapshot {_0}; check the disk for errors")]
     Replaced(EntryId),
 }
 

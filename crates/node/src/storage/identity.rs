@@ -176,7 +176,7 @@ fn decode(text: &[u8]) -> Result<Identity, ParseError> {
     };
     // This compares every byte, the checksum included, and refuses anything behind it.
     if text != format(identity).as_bytes() {
-        return Err("its checksum does not match".into());
+        return Err("checksum mismatch".into());
     }
     Ok(identity)
 }
@@ -187,8 +187,8 @@ fn field<T, E>(
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<T, String> {
     let value = line.and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    let value = value.ok_or_else(|| format!("it has no line {name:?} where there should be one"))?;
-    parse(value).map_err(|_| format!("its line {name:?} is malformed"))
+    let value = value.ok_or_else(|| format!("the {name:?} line is missing"))?;
+    parse(value).map_err(|_| format!("the {name:?} line is malformed"))
 }
 
 const TITLE: &str = "quorate data directory";

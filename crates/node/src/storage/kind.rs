@@ -104,7 +104,9 @@ impl Data<'_> {
         }
         let mut start = Vec::new();
         for chunk in self.snapshots.read(self.snapshot)? {
-            start.extend_from_slice(&chunk.map_err(|error| StorageError::io("the snapshot", error))?);
+            start.extend_from_slice(
+                &chunk.map_err(|error| StorageError::io("failed to read the snapshot", error))?,
+            );
             if start.len() >= SESSIONS_MAGIC.len() {
                 break;
             }
@@ -151,7 +153,7 @@ fn other_kind(found: &str, expected: &str) -> StorageError {
     StorageError::OtherKind {
         found: found.to_owned(),
         expected: expected.to_owned(),
-        start: known.map_or("the machine that wrote it", |known| known.start),
+        start: known.map_or("the state machine that wrote it", |known| known.start),
     }
 }
 

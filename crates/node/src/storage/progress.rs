@@ -76,7 +76,7 @@ pub struct ProgressNote {
 #[non_exhaustive]
 pub enum Loss {
     /// Entries at the end of the log.
-    #[error("the log ends at {last}, and this node had entries up to {had}")]
+    #[error("the Raft log ends at entry {last}, but this node previously stored entries up to index {had}")]
     Entries {
         /// The last entry of the log.
         last: EntryId,
@@ -84,7 +84,7 @@ pub enum Loss {
         had: Index,
     },
     /// The term, or the vote in it.
-    #[error("the log knows of term {found}, and this node had voted in term {had}")]
+    #[error("the latest term in the WAL is {found}, but this node previously voted in term {had}")]
     Vote {
         /// The newest term in the log.
         found: Term,
@@ -400,13 +400,13 @@ fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
     let numbers = |name: &'static str| -> Result<Vec<u64>, String> {
         let words = field(&lines, name).unwrap_or_default().split_whitespace();
         let numbers = words.map(u64::from_str).collect::<Result<_, _>>();
-        numbers.map_err(|_| format!("its line {name:?} is malformed"))
+        numbers.map_err(|_| format!("the {name:?} line is malformed"))
     };
     let number = |name, nth: usize| Ok::<_, String>(numbers(name)?.get(nth).copied());
     let starts = field(&lines, "starts").unwrap_or_default();
     let (count, named) = starts.split_once(' ').unwrap_or((starts, ""));
     let mut start = StartRecord {
-        number: count.parse().map_err(|_| "its line \"starts\" is malformed")?,
+        number: count.parse().map_err(|_| "the \"starts\" line is malformed")?,
         ..StartRecord::default()
     };
     let named = named

@@ -33,19 +33,22 @@ pub(super) enum LogAction {
 #[non_exhaustive]
 pub enum Contradiction {
     /// Entries were compacted, but no snapshot contains them.
-    #[error("the log begins after {base} and there is no snapshot")]
+    #[error("the Raft log was compacted up to entry {base}, but no snapshot exists")]
     NoSnapshot {
         /// The entry before the log's first.
         base: EntryId,
     },
     /// There is a snapshot, but no log.
-    #[error("there is a snapshot at {snapshot} and no log, so the node has forgotten its vote")]
+    #[error("snapshot {snapshot} exists but the WAL is missing, so the node's Raft vote has been lost")]
     NoLog {
         /// The snapshot.
         snapshot: EntryId,
     },
     /// Entries are missing between the snapshot and the log.
-    #[error("the newest snapshot is at {snapshot} but the log begins after {base}")]
+    #[error(
+        "log entries are missing: the latest snapshot ends at entry {snapshot}, but the Raft log starts \
+         after entry {base}"
+    )]
     Gap {
         /// The snapshot.
         snapshot: EntryId,
@@ -54,7 +57,8 @@ pub enum Contradiction {
     },
     /// The log and the snapshot have different committed entries at the same index.
     #[error(
-        "the snapshot is at {snapshot} but the log begins after {base}: one of them is not of this group"
+        "term mismatch: the snapshot ends at entry {snapshot}, but the Raft log starts after entry \
+         {base}, so one of them belongs to a different Raft group"
     )]
     Terms {
         /// The snapshot.
@@ -64,7 +68,9 @@ pub enum Contradiction {
     },
     /// An older copy of the directory was written over it, and newer files remain.
     #[error(
-        "it holds a mixture of two states: an older copy (at log index {copy}) was restored over it, and newer files such as {file} remain. To use that copy, move this directory away and restore the copy into an empty one"
+        "the data directory contains a mix of old and new files: an older copy (at log index {copy}) was \
+         restored over it, but newer files such as {file} remain. To use the older copy, move this \
+         directory elsewhere and restore the copy into an empty directory"
     )]
     Mixture {
         /// The commit index of the older copy.
@@ -73,14 +79,22 @@ pub enum Contradiction {
         file: String,
     },
     /// Another data directory was copied over this one.
-    #[error("it holds a mixture of two data directories, as {} and {} show. To use a copy, move this directory away and restore the copy into an empty one", files[0], files[1])]
+    #[error(
+        "files from two different data directories are mixed together (for example, {} and {}). To \
+         restore a copy, move this directory elsewhere and restore the copy into an empty directory",
+        files[0],
+        files[1]
+    )]
     TwoDirectories {
         /// One file of each directory.
         files: [String; 2],
     },
     /// The only watermark belongs to other data. The files do not show which of two causes applies.
     #[error(
-        "it may hold a mixture of two data directories, because {file} belongs to other data. If a copy was unpacked here, move this directory away and restore the copy into an empty one. If instead release 0.2.1 replaced this member's data after a rollback, delete that file"
+        "files from two different data directories may be mixed together: {file} does not match this \
+         member's data. If a copy was extracted here, move this directory elsewhere and restore the copy \
+         into an empty directory. If instead release 0.2.1 replaced this member's data after a rollback, \
+         delete that file"
     )]
     ForeignWatermark {
         /// The name of the watermark.
@@ -88,7 +102,8 @@ pub enum Contradiction {
     },
     /// The directory was in use, and its log is wholly or partly missing.
     #[error(
-        "it is incomplete: log files in wal are missing, because they were deleted or a copy was interrupted"
+        "the data directory is incomplete: WAL files are missing from the wal subdirectory because they \
+         were deleted or a copy operation was interrupted"
     )]
     Incomplete,
 }

@@ -271,7 +271,7 @@ impl Snapshots {
         let meta = stored::decode_snapshot_meta(self.file(id)?.meta())
             .map_err(|source| StorageError::record(format!("snapshot {id}"), source))?;
         if meta.id != id {
-            let source = crate::codec::DecodeError::Missing("header of its name");
+            let source = crate::codec::DecodeError::Missing("header matching the file name");
             return Err(StorageError::record(format!("snapshot {id}"), source));
         }
         Ok(meta)

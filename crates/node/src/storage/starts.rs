@@ -53,7 +53,7 @@ struct Known {
 #[non_exhaustive]
 pub enum OldCopy {
     /// The directory has had later starts.
-    #[error("it reports start {found}, and start {known} was seen before")]
+    #[error("the member reports a startup count of {found}, but previously reported {known}")]
     Earlier {
         /// The number of the start that the peer reports.
         found: u64,
@@ -61,13 +61,19 @@ pub enum OldCopy {
         known: u64,
     },
     /// The directory has had another start with this number.
-    #[error("it has no record of its start {known}, which was seen before")]
+    #[error(
+        "the data directory has no record of process start number {known}, which the member previously \
+         reported"
+    )]
     Forked {
         /// The number of the start.
         known: u64,
     },
     /// The log ends before entries that the peer acknowledged.
-    #[error("its log ends at {found}, and it had acknowledged entries up to {known}")]
+    #[error(
+        "the member's Raft log ends at index {found}, but it previously acknowledged entries up to index \
+         {known}"
+    )]
     Shorter {
         /// The end of the log.
         found: Index,
@@ -92,12 +98,16 @@ pub enum AtAddress {
 pub enum Unproven {
     /// Another process has the member's address.
     #[error(
-        "another process with that id answers at that address, so the caller runs on a copy of that member's data directory. Stop the copy; \
-         for a test cluster, restore a backup"
+        "another process with the same member ID is running at the member's peer address, so the \
+         connecting process must be using a copy of the member's data directory. Stop that process; to \
+         create a test cluster, restore a backup instead"
     )]
     Copy,
     /// Nothing shows who has the member's address.
-    #[error("that node does not answer at that address. The caller is admitted once it can be reached there")]
+    #[error(
+        "the member does not respond at its peer address, so its identity cannot be confirmed. \
+         Connections will be accepted once that address is reachable"
+    )]
     Unreachable,
 }
 
@@ -260,7 +270,7 @@ fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Known>, whole_file::ParseError>
     let peers = lines.iter().map(|line| peer(line));
     peers
         .collect::<Option<_>>()
-        .ok_or_else(|| "a line of it is malformed".into())
+        .ok_or_else(|| "the file contains a malformed line".into())
 }
 
 fn peer(line: &str) -> Option<(NodeId, Known)> {

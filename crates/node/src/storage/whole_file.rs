@@ -73,7 +73,8 @@ pub(super) fn flipped_bit(text: &[u8]) -> Option<Bit> {
 pub(super) enum ParseError {
     /// A newer release wrote the file. This is not corruption, so the file must not be deleted or set aside.
     #[error(
-        "its format is {found}, this program's is {supported}; use the version of the program that wrote it"
+        "the file has format version {found}, but this release supports version {supported}; use the \
+         release that wrote the file"
     )]
     Newer { found: u32, supported: u32 },
     #[error("{0}")]
@@ -116,13 +117,13 @@ impl From<&str> for ParseError {
 /// Verifies a file, and returns the lines between the first two, which name its kind and format, and the checksum.
 pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<Vec<&'a str>, ParseError> {
     if text.is_empty() {
-        return Err("it is empty, or the disk cannot read it".into());
+        return Err("the file is empty or unreadable".into());
     }
     let is_flipped = flipped_bit(text).is_some();
-    let text = std::str::from_utf8(text).map_err(|_| "it is not text".to_owned())?;
+    let text = std::str::from_utf8(text).map_err(|_| "the file is not valid UTF-8".to_owned())?;
     let mut lines: Vec<&str> = text.lines().collect();
     if lines.first() != Some(&title) {
-        return Err(format!("it does not begin with the line {title:?}").into());
+        return Err(format!("the file does not start with the line {title:?}").into());
     }
     // The format comes before the checksum, because a newer version may have another checksum.
     let found = lines
@@ -136,11 +137,11 @@ pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<V
                 supported: format,
             });
         }
-        Some(_) | None => return Err("its second line names no format".into()),
+        Some(_) | None => return Err("the format version on line 2 is missing or invalid".into()),
     }
     let body = text.rfind("crc32c ").map(|end| text[..end].to_owned());
     if body.map(sealed).as_deref() != Some(text) {
-        return Err("its checksum does not match".into());
+        return Err("checksum mismatch".into());
     }
     lines.pop();
     Ok(lines.split_off(2))

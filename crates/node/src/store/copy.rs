@@ -77,10 +77,16 @@ pub(super) fn take<M: Machine>(
     match &reader.take(WITH_COPY.len())?[..] {
         WITH_COPY => {}
         WITHOUT_COPY => Err(io::Error::other(format!(
-            "the store in `{FOLDER}` is lost or outdated: it ends at entry {}, and had synced entry {}. Put its own folder in the place of this one, or replace the member",
+            "the embedded store in `{FOLDER}` is missing or outdated: it ends at entry {}, but was \
+             previously synced up to entry {}. Restore this member's up-to-date store directory, or \
+             replace the member",
             old.applied.index, id.index
         )))?,
-        _ => return Err(RestoreError::Invalid("it has no store".to_owned())),
+        _ => {
+            return Err(RestoreError::Invalid(
+                "the snapshot was not created from an embedded store".to_owned(),
+            ));
+        }
     }
     // First, so that a program that refuses the snapshot leaves the store as it is.
     let memory = reader.part()?;

@@ -27,7 +27,11 @@ pub(crate) struct Mark {
 
 impl Mark {
     pub(crate) fn read(store: &mut dyn Store) -> io::Result<Option<Self>> {
-        let damaged = || io::Error::other("its mark is damaged, or is of a newer release");
+        let damaged = || {
+            io::Error::other(
+                "the embedded store's commit metadata is corrupt or was written by a newer release",
+            )
+        };
         let bytes = store.mark()?;
         bytes.map(|it| Self::decode(&it).ok_or_else(damaged)).transpose()
     }
@@ -65,18 +69,29 @@ impl Mark {
 pub fn claim(store: &mut dyn Store, owner: u128, last: Index) -> io::Result<Option<String>> {
     let problem = match Mark::read(store)? {
         None if super::is_empty(store)? => {
-            let mark = Mark { owner, ..Mark::default() };
+            let mark = Mark {
+                owner,
+                ..Mark::default()
+            };
             return store.commit(&mark.encode(), Durability::Synced).map(|()| None);
         }
-        None => "has rows that no member has written: move it away, and begin a cluster from it with `Setup::bootstrap`".to_owned(),
-        Some(mark) if mark.owner != owner => "belongs to another cluster or member: put this member's own back, or replace the member".to_owned(),
+        None => {
+            "contains rows that were not written through Quorate; move it out of the data directory, and \
+             use `Setup::bootstrap` to create a cluster from it"
+                .to_owned()
+        }
+        Some(mark) if mark.owner != owner => {
+            "belongs to another cluster or member; restore this member's own store, or replace the member"
+                .to_owned()
+        }
         Some(Mark { logged, .. }) if logged > last => format!(
-            "has applied entry {logged}, and the log ends at {last}: put the newer log back, or replace the member"
+            "has applied entry {logged}, but the Raft log ends at entry {last}; restore the newer log, or \
+             replace the member"
         ),
         Some(_) => return Ok(None),
     };
     Ok(Some(format!(
-        "the store in `{}` {problem}. Its contents were not changed",
+        "the embedded store in `{}` {problem}. The store was not modified",
         super::FOLDER
     )))
 }

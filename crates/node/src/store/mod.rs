@@ -19,51 +19,54 @@ use std::path::Path;
 pub use copy::Copying;
 pub use mark::{claim, resume};
 
-/// A transactional store that holds the state of a machine. One thread calls all methods, and any error stops the node.
+/// An embedded transactional store, such as SQLite or redb, that holds a state machine's data. All methods are called
+/// from a single thread, and any error stops the node.
 pub trait Store: Swap + Send {
-    /// Opens the store in this folder, or creates an empty one there, and begins a transaction.
+    /// Opens the store in the given directory, creating an empty store if none exists, and begins a transaction.
     fn open(&mut self, folder: &Path) -> io::Result<()>;
 
-    /// The mark of the last commit, or `None` if there was no commit.
+    /// Returns the `mark` bytes saved by the last [`Self::commit`], or `None` if nothing has been committed.
     fn mark(&mut self) -> io::Result<Option<Vec<u8>>>;
 
-    /// Commits all writes since the last commit together with `mark`, atomically, and begins the next transaction.
-    /// Nothing else may commit.
+    /// Atomically commits all pending writes together with `mark`, and begins the next transaction. `mark` is opaque
+    /// metadata from which the node resumes after a restart. No other code may commit to the store.
     fn commit(&mut self, mark: &[u8], durability: Durability) -> io::Result<()>;
 
-    /// Fails if a command has met an error that other members may not have, such as a full disk. It is called after
-    /// each command, before its response is sent.
+    /// Returns an error if a command encountered a local failure that might not occur on other members, such as a
+    /// full disk. Called after each command, before its response is sent.
     fn check(&mut self) -> io::Result<()>;
 
-    /// All rows as of the last commit, without the mark, in an order in which [`Self::insert`] can take them. They are
-    /// read while later transactions commit, and must not show those.
+    /// Returns all rows as of the last commit, excluding the `mark` metadata, in an order that [`Self::insert`]
+    /// accepts. The rows are read while later transactions commit, and must not reflect those transactions.
     fn checkpoint(&mut self) -> io::Result<Checkpoint>;
 
-    /// Deletes all rows before a checkpoint is installed. Its rows follow in several transactions; the last is synced.
+    /// Deletes all rows before a checkpoint is installed. The checkpoint's rows are then inserted in several
+    /// transactions, the last of which is synced to disk.
     fn clear(&mut self) -> io::Result<()>;
 
-    /// Writes the next row of a checkpoint.
+    /// Inserts the next row of the checkpoint that is being installed.
     fn insert(&mut self, row: Row) -> io::Result<()>;
 }
 
-/// The promise of a commit.
+/// The durability guarantee that a commit must provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// A crash may undo it together with all later ones, but never a part of it.
+    /// The commit is atomic, but a crash may roll it back together with all later commits.
     Unsynced,
-    /// It and all earlier ones survive a loss of power.
+    /// The commit and all earlier commits survive a power failure.
     Synced,
 }
 
-/// The contents of a store at one commit.
+/// An iterator over a store's contents as of one commit.
 pub type Checkpoint = Box<dyn Iterator<Item = io::Result<Row>> + Send>;
 
-/// One row, key or definition in a store. Equal contents must give equal rows on all members.
+/// A row, key-value pair or schema definition in a store. Identical store contents must produce identical rows on all
+/// members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The name of its table, which also names a difference between members.
+    /// The table name, which is also used to report where the members' states have diverged.
     pub table: String,
-    /// Its content, in the store's own encoding.
+    /// The row data, in an encoding that the store defines.
     pub bytes: Vec<u8>,
 }
 

@@ -184,13 +184,13 @@ impl Comparison {
         (self.doubts.overdue, self.doubts.is_too_slow) = (Duration::ZERO, false);
         if let Some(place) = own.difference(&verdict.digest) {
             let since = match agreed {
-                0 => "and was never found equal".to_owned(),
-                _ => format!("and was equal at entry {agreed}"),
+                0 => "no earlier comparison matched".to_owned(),
+                _ => format!("the states last matched at entry {agreed}"),
             };
             let members = Vec::from_iter(verdict.members.iter().copied().map(NodeId));
             let others = list(members.iter().copied());
             let text = format!(
-                "this member's state at entry {check} differs{place} from the one that {others} had there, {since}"
+                "this member's state at entry {check} differs{place} from the state of {others}; {since}"
             );
             // A member that goes on needs the next verdict soon.
             self.pause = LEAST_PAUSE;
@@ -258,7 +258,8 @@ impl Comparison {
             .find(|(one, other)| one.1.difference(&other.1).is_some())
             .map(|(one, other)| {
                 format!(
-                    "sees that the states of {} and {} differ at entry {}; the other members must decide",
+                    "detected that the states of {} and {} differ at entry {}; waiting for state hashes \
+                     from the other members",
                     one.0, other.0, self.memory.check
                 )
             });

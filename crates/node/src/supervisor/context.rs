@@ -16,27 +16,28 @@ use crate::encoding::fields::Fields;
 use crate::encoding::{self, Summary, hash_bytes, mix};
 use crate::machine::StateMachine;
 
-/// The entry that is being applied: its index, version, time and seed, which are the same on all members. It also sets
-/// timers and publishes changes.
+/// Provides the index, version, timestamp and random seed of the log entry being applied. These values are identical
+/// on all members. Also use the context to set timers and publish changes.
 #[derive(Debug)]
 pub struct Context<'a, S> {
     effects: &'a mut Effects,
     machine: PhantomData<fn(S)>,
 }
 
-/// A machine that tells subscribers what has changed. See [`Context::publish`].
+/// A state machine that publishes a stream of changes to subscribers. See [`Context::publish`].
 pub trait Publishes {
-    /// One change, as subscribers get it.
+    /// The change event that subscribers receive.
     type Change: Serialize + DeserializeOwned + Send + 'static;
 
-    /// The bytes of the latest changes that are kept for subscribers, in memory and in each snapshot. A change counts
-    /// 64 bytes more than its encoding. All changes of a command stay until later commands have published this much.
+    /// How many bytes of recent changes are retained for subscribers, both in memory and in each snapshot. Each
+    /// change counts as its encoded size plus 64 bytes. All changes from one command are retained until later
+    /// commands have published this many bytes.
     const KEPT_BYTES: usize = 4 << 20;
 }
 
-/// A machine whose commands can wait in a timer. Every state machine is one.
+/// Specifies the command type that a state machine's timers can schedule. Implemented for every state machine.
 pub trait HasCommands {
-    /// The machine's command.
+    /// The state machine's command type.
     type Timed: Serialize + DeserializeOwned;
 }
 
@@ -81,41 +82,43 @@ impl Effects {
 }
 
 impl<S> Context<'_, S> {
-    /// The index of the entry in the log. It grows with each command, but not always by one. Timers that fire at an
-    /// entry see its index too.
+    /// Returns the entry's log index. The index increases with each command, but not always by one. Timers that fire
+    /// at an entry share that entry's index.
     #[must_use]
     pub fn index(&self) -> Index {
         self.effects.id.index
     }
 
-    /// The term of the leader that wrote the entry. A command whose fencing token is lower comes from an earlier leader.
+    /// Returns the term of the leader that appended the entry. A command that carries a lower fencing token was
+    /// issued by an earlier leader.
     #[must_use]
     pub fn term(&self) -> Term {
         self.effects.id.term
     }
 
-    /// The version whose rules count for this entry. It is below the machine's `VERSION` until all members run that.
+    /// Returns the state machine version in effect for this entry. During a rolling upgrade, the result is lower than
+    /// `VERSION` until all members have been upgraded.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.effects.version
     }
 
-    /// The time at which the command was proposed, by the clocks of a majority of the voters. It goes back only if you
-    /// call `Replica::rewind_time`.
+    /// Returns the time at which the command was proposed, based on the clocks of a majority of the voting members.
+    /// The time never decreases unless you call `Replica::rewind_time`.
     #[must_use]
     #[allow(clippy::disallowed_types, reason = "it comes from the log, not from a clock")]
     pub fn now(&self) -> std::time::SystemTime {
         UNIX_EPOCH + Duration::from_micros(self.effects.time)
     }
 
-    /// A random number for this command. It can be guessed, so do not use it for secrets.
+    /// Returns a pseudorandom seed for this command. The seed is predictable, so do not use it to generate secrets.
     #[must_use]
     pub fn seed(&self) -> u64 {
         let Effects { id, time, calls, .. } = &*self.effects;
         [id.index.0, id.term.0, *time, *calls].into_iter().fold(0, mix)
     }
 
-    /// Removes the timer `name`. Returns false if there is none.
+    /// Cancels the timer `name`. Returns false if no such timer exists.
     pub fn cancel_timer(&mut self, name: &str) -> bool {
         self.effects.timers.remove(name).is_some()
     }
@@ -133,7 +136,7 @@ impl<S> Context<'_, S> {
         };
         let report = |error| {
             let index = self.effects.id.index;
-            let detail = format!("has dropped {what} at entry {index}: {error}. {NOT_COMPARED}");
+            let detail = format!("dropped {what} at entry {index}: {error}. {NOT_COMPARED}");
             self.effects
                 .notices
                 .set_trouble(Trouble::Unwritable, Some(detail));
@@ -146,11 +149,12 @@ impl<S> Context<'_, S> {
 }
 
 impl<S: HasCommands> Context<'_, S> {
-    /// Lets all members apply `command` when `after` has passed, counted from [`Self::now`]. It replaces an earlier
-    /// timer of the same name, survives restarts and changes of the leader, and fires once. Its response is dropped.
+    /// Schedules `command` to be applied on all members at [`Self::now`] plus `after`, replacing any timer with the
+    /// same name. The timer survives restarts and leader changes, and fires once. The command's response is
+    /// discarded.
     ///
-    /// A timer fires before any later command whose time has reached it. If `command` cannot be read back as it was
-    /// written, no timer is set, and the node's health says so.
+    /// A timer fires before any later command whose timestamp is at or after the timer's deadline. If `command` does
+    /// not survive a serialization round trip unchanged, the timer is not set and the node reports a health finding.
     pub fn set_timer(&mut self, name: impl Into<String>, after: Duration, command: S::Timed) {
         let name = name.into();
         let position = mix(self.index().0, hash_bytes(name.as_bytes()));
@@ -162,12 +166,13 @@ impl<S: HasCommands> Context<'_, S> {
 }
 
 impl<S: Publishes> Context<'_, S> {
-    /// Adds a change to the stream that subscribers read.
+    /// Publishes a change to subscribers.
     ///
-    /// If it cannot be read back as it was written, it is dropped, and the node's health says so.
+    /// If the change does not survive a serialization round trip unchanged, it is dropped and the node reports a
+    /// health finding.
     pub fn publish(&mut self, change: S::Change) {
         let position = self.effects.notices.last_change().saturating_add(1);
-        if let Some(bytes) = self.encode(format_args!("a change"), ("change", position), &change) {
+        if let Some(bytes) = self.encode(format_args!("a published change"), ("change", position), &change) {
             self.effects
                 .notices
                 .changes()
@@ -176,4 +181,4 @@ impl<S: Publishes> Context<'_, S> {
     }
 }
 
-const NOT_COMPARED: &str = "Its outputs since the last comparison may not be compared";
+const NOT_COMPARED: &str = "Outputs since the last state comparison may not be checked for divergence";

@@ -44,8 +44,8 @@ impl Doubts {
         if let Some(name) = fields::differing(&own.outputs, &other.outputs) {
             let [from, to] = checks;
             let text = format!(
-                "has another `{name}` than {member} between the entries {from} and {to}: look for a clock, chance or the \
-                 order of a hash map in `apply`"
+                "produced a different `{name}` than {member} between entries {from} and {to}; check \
+                 whether `apply` depends on a clock, random numbers or hash map iteration order"
             );
             self.outputs = Some((text, Duration::ZERO));
         }
@@ -85,21 +85,28 @@ impl Doubts {
 
     pub(super) fn of_coverage(&self) -> Option<String> {
         if self.is_reconciling {
-            return Some("reconciles, and its reads may differ until it is found equal".to_owned());
+            return Some(
+                "is reconciling its state with the other members; reads may be inconsistent until the \
+                 states match"
+                    .to_owned(),
+            );
         }
         if self.overdue >= LONGEST_OVERDUE {
             return Some(format!(
-                "has waited {} for a comparison of its state: start the members that are missing, or else raise \
-                 `limits.max_command_bytes`",
+                "has been waiting {} to compare its state with the other members; start any members that \
+                 are down, or otherwise increase `limits.max_command_bytes`",
                 Span(self.overdue)
             ));
         }
         if self.is_too_slow {
-            return Some("has hashed its store too late for the last comparison".to_owned());
+            return Some(
+                "did not finish hashing its embedded store in time for the last state comparison".to_owned(),
+            );
         }
         let (member, gap) = self.gaps.first_key_value()?;
         Some(format!(
-            "is not compared with {member} {gap}. That ends when both run the same program"
+            "cannot compare its state with {member} {gap}. Comparison resumes when both members run the \
+             same application version"
         ))
     }
 }

@@ -97,8 +97,13 @@ pub(crate) fn encode_command<A: Application>(command: &A::Command) -> Result<Byt
 
 impl<A: Application> Supervisor<A> {
     pub(crate) fn new(mut application: A) -> Self {
-        const { assert!(A::VERSION >= 1, "the VERSION of a machine counts from 1") };
-        const { assert!(A::OLDEST_VERSION <= A::VERSION, "OLDEST_VERSION is above VERSION") };
+        const { assert!(A::VERSION >= 1, "a state machine's VERSION must be at least 1") };
+        const {
+            assert!(
+                A::OLDEST_VERSION <= A::VERSION,
+                "OLDEST_VERSION must not exceed VERSION"
+            )
+        };
         let (commands, state) = (Shape::of::<A::Command>(), Shape::of::<A::State>());
         let program = Program {
             version: A::VERSION,
@@ -142,8 +147,9 @@ impl<A: Application> Supervisor<A> {
     fn apply_command(&mut self, id: EntryId, bytes: &[u8]) -> Result<A::Response, String> {
         let (command, stamp) = self.decode(bytes).map_err(|error| {
             format!(
-                "{error}. If a newer program wrote it, upgrade this member; if an older one did, keep its variants \
-                 and fields, and give new fields `#[serde(default)]`"
+                "{error}. If a newer application version wrote the command, upgrade this member. If an \
+                 older version wrote it, keep the old variants and fields in the command type, and mark \
+                 new fields `#[serde(default)]`"
             )
         })?;
         self.begin(id);
@@ -192,9 +198,12 @@ impl<A: Application> Supervisor<A> {
         for name in self.effects.timers.due(now) {
             if let Some(command) = self.effects.timers.take_if_due(&name, now) {
                 let command = encoding::decode_whole(&command).map_err(|error| {
-                    format!("the command of the timer {name:?} cannot be read: {error}. Keep it in the program until it has fired")
+                    format!(
+                        "failed to decode the command for timer {name:?}: {error}. The application must \
+                         support this command until the timer has fired"
+                    )
                 })?;
-                let culprit = || format!("the command of the timer {name:?}");
+                let culprit = || format!("the command for timer {name:?}");
                 blaming(culprit, || self.application.apply(command, &mut self.effects))?;
             }
         }
@@ -213,14 +222,15 @@ impl<A: Application> Supervisor<A> {
         let (oldest, newest) = (A::OLDEST_VERSION, A::VERSION);
         if version > newest {
             return Err(format!(
-                "version {version} of the machine is in effect, and this program has version {newest}. A version \
-                 that all members have run cannot be rolled back: start a program of version {version}"
+                "the cluster uses state machine version {version}, but this application supports only up \
+                 to version {newest}. An upgrade cannot be rolled back after all members have run it; \
+                 start a build with version {version}"
             ));
         }
         if version < oldest {
             return Err(format!(
-                "version {version} of the machine is in effect, and this program has the rules only from version \
-                 {oldest} on: start a program whose `OLDEST_VERSION` is at most {version}"
+                "the data uses state machine version {version}, but this application supports only \
+                 version {oldest} and later; start a build whose `OLDEST_VERSION` is at most {version}"
             ));
         }
         Ok(())
@@ -254,7 +264,7 @@ impl<A: Application> Supervisor<A> {
             .application
             .embedded_store()
             .map_or(Ok(false), store::is_empty);
-        if is_empty.map_err(|error| format!("the store cannot be read: {error}"))? {
+        if is_empty.map_err(|error| format!("failed to read the embedded store: {error}"))? {
             self.advance(time)?;
             self.migrate_to(version)?;
         }
@@ -407,7 +417,9 @@ impl<A: Application> Supervise for Supervisor<A> {
         let upgrade = self.effects.notices.upgrade();
         upgrade.allows(stamp.needs, version)?;
         match other_shape.and_then(|recorded| recorded.shape.misfit(&value, stamp.blank)) {
-            Some(misfit) => Err(upgrade.refusal(&format!("it has {misfit}, which not all members know"))),
+            Some(misfit) => {
+                Err(upgrade.refusal(&format!("it contains {misfit}, which not all members support")))
+            }
             None => Ok(()),
         }
     }
@@ -483,6 +495,6 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 }
 
-const NEWER_RELEASE: &str = "a newer release of Quorate has written it: upgrade this member";
+const NEWER_RELEASE: &str = "the entry was written by a newer Quorate release; upgrade this member";
 /// The time after a rewind in which stamps do not advance the time. It is far longer than a proposal is in flight.
 const SETTLING: Duration = Duration::from_secs(60);

@@ -112,14 +112,18 @@ pub(crate) fn is_own(entry: &[u8]) -> bool {
 /// An entry of the supervisor's in words.
 pub(crate) fn describe(entry: &[u8]) -> Option<String> {
     Some(match Own::of_entry(entry)? {
-        Own::Upgrade(upgrade) => format!("all members run version {}", upgrade.version),
-        Own::Time(time) => format!("timers are due: the time is {time} microseconds since 1970"),
-        Own::Shift(Shift { to, .. }) => format!("the time is set to {to} microseconds since 1970"),
-        Own::Check(_) => "the members compare their states".to_owned(),
-        Own::Found(found) => format!("a member has hashed its state at entry {}", found.check),
-        Own::Verdict(found) => format!("the states at entry {} were compared", found.check),
-        Own::Turn(turn) if turn.begins => "a member asks to pause for a snapshot".to_owned(),
-        Own::Turn(_) => "a member has ended its pause".to_owned(),
+        Own::Upgrade(upgrade) => format!("all members run state machine version {}", upgrade.version),
+        Own::Time(time) => {
+            format!("fire the timers that are due at {time} microseconds since the Unix epoch")
+        }
+        Own::Shift(Shift { to, .. }) => {
+            format!("set the cluster time to {to} microseconds since the Unix epoch")
+        }
+        Own::Check(_) => "start a state comparison between members".to_owned(),
+        Own::Found(found) => format!("a member's state hash at entry {}", found.check),
+        Own::Verdict(found) => format!("result of the state comparison at entry {}", found.check),
+        Own::Turn(turn) if turn.begins => "a member requested a pause to take a snapshot".to_owned(),
+        Own::Turn(_) => "a member resumed after a pause".to_owned(),
     })
 }
 

@@ -176,17 +176,18 @@ pub struct Program {
     pub can_rewind: bool,
 }
 
-/// A command that was not applied, because not all members know it yet.
+/// The error returned when a command is not applied because some members do not support it yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the command was not applied, because {reason}")]
+#[error("the command was not applied because {reason}")]
 pub struct TooNew {
     reason: String,
     may_pass_soon: bool,
 }
 
 impl TooNew {
-    /// True if no member is known to run another program. The upgrade is then recorded as soon as all were heard. So
-    /// the proposer tries again instead of failing at once.
+    /// Returns true if no member is known to run a different application version. In that case, the upgrade takes
+    /// effect as soon as all members have reported their versions, so the proposer retries instead of failing
+    /// immediately.
     #[must_use]
     pub fn may_pass_soon(&self) -> bool {
         self.may_pass_soon
@@ -217,7 +218,7 @@ pub fn begin_checked_snapshot<M: Machine>(machine: &mut M) -> io::Result<M::Snap
     {
         let troubles = supervisor
             .notices()
-            .describe_troubles("the state in memory cannot be saved");
+            .describe_troubles("failed to save the in-memory state");
         return Err(io::Error::other(troubles.join("; ")));
     }
     Ok(view)

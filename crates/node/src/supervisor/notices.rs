@@ -46,9 +46,9 @@ impl Pause {
     #[must_use]
     pub fn describe(self) -> &'static str {
         match self {
-            Self::Comparison => "pauses to hash its state",
-            Self::Snapshot => "pauses to begin a snapshot",
-            Self::Healing => "pauses until it has the state of another member",
+            Self::Comparison => "is paused to hash its state",
+            Self::Snapshot => "is paused to take a snapshot",
+            Self::Healing => "is paused to fetch a snapshot from another member",
         }
     }
 }
@@ -122,9 +122,11 @@ impl Notices {
         let (from, to, upgrade) = (micros(self.log_time()), micros(time_of_day), self.upgrade());
         let reason = match list(upgrade.without_rewind.clone()) {
             old if !old.is_empty() => {
-                format!("{old} must be heard, and run a release of Quorate after 0.2.0")
+                format!("{old} must be reachable and run a Quorate release newer than 0.2.0")
             }
-            _ if !upgrade.is_recorded => "the members do not run the same program yet".to_owned(),
+            _ if !upgrade.is_recorded => {
+                "the members are not all running the same application version yet".to_owned()
+            }
             _ => return Ok(Own::Shift(Shift { from, to }).into_entry()),
         };
         let may_pass_soon = false;
@@ -173,7 +175,7 @@ impl Notices {
     /// member's name.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
-        self.describe_troubles("keeps its whole log, because it can make no snapshot")
+        self.describe_troubles("cannot compact its Raft log because snapshots fail")
     }
 
     /// As [`Self::troubles`]. `snapshot_consequence` introduces the cause of a failed snapshot.
@@ -247,25 +249,25 @@ impl Upgrade {
         match needs <= version {
             true => Ok(()),
             false => Err(self.refusal(&format!(
-                "it needs version {needs}, and version {version} is in effect"
+                "it requires state machine version {needs}, but version {version} is in effect"
             ))),
         }
     }
 
     pub(super) fn refusal(&self, cause: &str) -> TooNew {
         let remedy = match (self.others.as_slice(), self.unheard.as_slice()) {
-            ([], []) => "propose it again when all members run the new program".to_owned(),
+            ([], []) => "retry after all members have been upgraded".to_owned(),
             ([], unheard) => format!(
-                "start the new program on {}, or remove what is gone for good",
+                "start the new application version on {}, or remove any permanently lost members",
                 list(unheard.iter().copied())
             ),
             (others, _) => format!(
-                "all members must run the same program first, and it is another on {}",
+                "all members must run the same application version first, but the version differs on {}",
                 list(others.iter().copied())
             ),
         };
         TooNew {
-            reason: format!("{cause}: {remedy}"),
+            reason: format!("{cause}; {remedy}"),
             may_pass_soon: self.others.is_empty(),
         }
     }

@@ -87,7 +87,7 @@ impl Record {
     }
 }
 
-/// A snapshot of a [`Typed`](crate::Typed) machine: the part of the encoded state that is still to be read.
+/// A snapshot of a [`Typed`](crate::Typed) state machine. It holds the serialized state that has not been read yet.
 #[derive(Debug)]
 pub struct EncodedState(pub(super) Result<Bytes, SnapshotError>);
 

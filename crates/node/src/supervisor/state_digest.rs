@@ -93,9 +93,10 @@ impl StateDigest {
             return None;
         }
         match other.fields.is_empty() {
-            true => Some("at all, because that member has other fields and runs Quorate 0.2.0".to_owned()),
-            false => fields::unmatched(&self.fields, &other.fields)
-                .map(|name| format!("in `{name}`, which that member lacks or has with another type")),
+            true => Some("because that member has different fields and runs Quorate 0.2.0".to_owned()),
+            false => fields::unmatched(&self.fields, &other.fields).map(|name| {
+                format!("for the field `{name}`, which is missing or has a different type on that member")
+            }),
         }
     }
 

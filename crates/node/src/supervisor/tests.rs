@@ -252,7 +252,10 @@ fn a_version_counts_from_the_entry_at_which_all_run_it() {
     cluster.pass(2);
     assert_eq!(cluster.propose(1, Command::Add(5)), Ok(5));
     let too_new = cluster.propose(1, Command::Double);
-    assert_refused(too_new, "it needs version 2, and version 1 is in effect");
+    assert_refused(
+        too_new,
+        "it requires state machine version 2, but version 1 is in effect",
+    );
     cluster.restart::<1>(2);
     cluster.pass(2);
     (2..=3).for_each(|node| cluster.restart::<2>(node));
@@ -302,7 +305,7 @@ fn the_member_that_differs_stops_even_if_it_leads_and_again_after_a_restart() {
     let mut cluster = Cluster::of([1, 0, 0].map(new::<1>));
     cluster.pass(1);
     assert_eq!(cluster.totals(), [0, 0]);
-    let expected = "entry 2 differs in `total` from the one that n2, n3 had there, and was never found equal";
+    let expected = "entry 2 differs in `total` from the state of n2, n3; no earlier comparison matched";
     assert!(cluster.stopped[&1].contains(expected), "{:?}", cluster.stopped);
 
     // Its snapshot is from between the check and the verdict.
@@ -339,7 +342,7 @@ fn two_that_differ_wait_for_the_third_and_say_so() {
     cluster.running.insert(NodeId(3), third);
     cluster.pass(7);
     assert!(
-        cluster.stopped[&1].contains("was equal at entry 2"),
+        cluster.stopped[&1].contains("last matched at entry 2"),
         "{:?}",
         cluster.stopped
     );
@@ -465,7 +468,8 @@ fn a_check_that_too_few_have_answered_is_repeated() {
     // Both followers stall just after the check, until the leader has given it up.
     let stalled = cluster.running.split_off(&NodeId(2));
     cluster.pass(6);
-    let is_check = |entry: &&Bytes| describe(entry).is_some_and(|text| text.contains("compare their states"));
+    let is_check =
+        |entry: &&Bytes| describe(entry).is_some_and(|text| text.contains("start a state comparison"));
     assert_eq!(cluster.log.iter().filter(is_check).count(), 2);
     cluster.running.extend(stalled);
     cluster.pass(6);

@@ -47,7 +47,7 @@ pub use sender::{Out, Sender, Sent};
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
     /// The other end has refused the offer or the request.
-    #[error("refused: {0}")]
+    #[error("rejected by the peer: {0}")]
     Refused(Refusal),
     /// The other end does not keep to the protocol.
     #[error("unexpected {0} frame")]
@@ -56,10 +56,10 @@ pub enum TransferError {
     #[error(transparent)]
     Broken(io::Error),
     /// The snapshot that is being sent is damaged, or has a form that the peer cannot restore. The owner must have a new one made.
-    #[error("the snapshot cannot be sent as it is: {0}")]
+    #[error("the snapshot must be recreated before it can be sent: {0}")]
     Damaged(io::Error),
     /// The snapshot cannot be sent in the form that the peer's release needs, and a new one would be no better.
-    #[error("the snapshot cannot be sent to a member of an older release: {0}")]
+    #[error("the snapshot cannot be sent to a member that runs an older release: {0}")]
     Unsendable(io::Error),
     /// The sender has sent a wrong or oversized part.
     #[error(transparent)]

@@ -121,7 +121,7 @@ impl Receiver {
         let refuse = |reason: String| Ok(Received::Refuse(Refusal::because(reason)));
         match received {
             Err(TransferError::Disk(error)) if error.is_full() => {
-                refuse("this node's disk has no space for a snapshot".to_owned())
+                refuse("the receiving node does not have enough disk space for the snapshot".to_owned())
             }
             Err(TransferError::Disk(
                 error @ (StorageError::Busy { .. } | StorageError::NeedsSegments { .. }),
@@ -175,7 +175,8 @@ impl Receiver {
         let meta = self.announced(stream, &offer.announcement)?;
         if let Some(index) = self.progress.as_ref().and_then(ProgressFile::disputed) {
             return Ok(Received::Refuse(Refusal::because(format!(
-                "this node keeps its log, because a leader has lacked its committed entries up to {index}: {}",
+                "the receiving node rejects snapshots to preserve committed entries (up to index {index}) \
+                 that were missing from a leader's log: {}",
                 IncompleteLeader::ADVICE
             ))));
         }
@@ -245,7 +246,7 @@ impl Receiver {
             return Ok(None);
         };
         if offer.term < finished.term {
-            return refuse("a later leader has delivered a snapshot");
+            return refuse("a newer leader has already delivered a snapshot");
         }
         let stored = self.snapshots.ids().map_err(TransferError::Disk)?;
         // A leader that offers again in the same term has compacted the entries that follow the finished snapshot.
@@ -268,7 +269,9 @@ impl Receiver {
             Message::InstallSnapshot(meta) if is_addressed && Some(meta.id.index) >= stream.requested => {
                 Ok(meta.clone())
             }
-            _ => Err(TransferError::Unexpected("misaddressed or unwanted offer in a")),
+            _ => Err(TransferError::Unexpected(
+                "misaddressed or unrequested snapshot offer",
+            )),
         }
     }
 

@@ -106,7 +106,7 @@ impl Sender {
     ) -> Result<Option<Self>, Refusal> {
         if !members.is_member(to) || !members.is_member(from) || members.kind(from) != MemberKind::Full {
             return Err(Refusal::because(
-                "only a member with data sends snapshots, and only to members",
+                "snapshots can be sent only between cluster members, and not by a witness",
             ));
         }
         let newest = snapshots.newest().ok().flatten();
@@ -130,7 +130,9 @@ impl Sender {
     /// The answer to a request for a snapshot that is still to be made.
     #[must_use]
     pub fn not_yet(least: Index) -> Refusal {
-        Refusal::because(format!("it has no snapshot that reaches entry {least} yet"))
+        Refusal::because(format!(
+            "no snapshot that includes entry {least} is available yet"
+        ))
     }
 
     /// The id of the snapshot.
@@ -156,7 +158,7 @@ impl Sender {
             self.form = Form::Whole;
             Frame::SnapshotOffer(offer)
         } else if (LISTS_SINCE..CHANGES_SINCE).contains(&version) && self.outgoing.has_changes() {
-            let why = "the other member's release needs the index in one piece, so a new snapshot is made";
+            let why = "the receiving member's release does not support incremental snapshots";
             return Err(TransferError::Damaged(io::Error::new(
                 io::ErrorKind::Unsupported,
                 why,

@@ -156,7 +156,7 @@ fn an_older_copy_is_used_only_if_no_later_data_remains() {
             if last == 8 && !has_snapshot {
                 assert_eq!(open(&disk).1.stored.last, id(5, 1));
             } else {
-                check_refused(&disk, options(7), "mixture of two states");
+                check_refused(&disk, options(7), "mix of old and new files");
             }
         }
     }
@@ -170,7 +170,7 @@ fn a_copy_from_the_same_process_run_is_recognized() {
     save_snapshot(&storage.snapshots(), &meta(8, 1), &["state"]);
     storage.progress().write().unwrap();
     unpack(&archive, &disk);
-    check_refused(&disk, options(7), "mixture of two states");
+    check_refused(&disk, options(7), "mix of old and new files");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::codec::start::{StartRecord, WireStart};
 #[display("{_0:032x}")]
 pub struct Incarnation(pub u128);
 
-/// The id of a cluster. Nodes of different clusters refuse each other.
+/// A cluster ID. A node rejects connections from peers that have a different cluster ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display("{_0:016x}")]
 pub struct ClusterId(pub u64);
@@ -231,7 +231,7 @@ impl TryFrom<WireHello> for Hello {
                 STREAM_MESSAGES => StreamKind::Messages,
                 STREAM_BULK => StreamKind::Bulk,
                 STREAM_SIGNALS => StreamKind::Signals,
-                _ => return Err(DecodeError::Missing("known kind of stream")),
+                _ => return Err(DecodeError::Missing("supported stream type")),
             },
             start: wire.start.map(StartRecord::from),
         })

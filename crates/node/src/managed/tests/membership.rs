@@ -170,7 +170,7 @@ fn manual_change_is_refused_only_if_it_contradicts_the_list() {
     let present = || target([1, 2, 3]);
     let moved = MemberContext::at("b", "moved:1").into_info();
     for (change, advice) in [
-        (present().with_voter(NodeId(9), info("x")), Some("add NAME=x:1")),
+        (present().with_voter(NodeId(9), info("x")), Some("Add NAME=x:1")),
         (present().with_voter(NodeId(9), info("d")), Some("Start \"d\"")),
         (present().with_learner(NodeId(9), info("d")), Some("Start \"d\"")),
         (

@@ -196,7 +196,8 @@ fn unused_name(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
     let unused = names.find(|name| disk.file_id(name).is_err());
     unused.ok_or_else(|| {
         io::Error::other(
-            "another program keeps replacing it; stop that, and move the *.displaced-* files away",
+            "another process keeps replacing the file; stop that process, and move the *.displaced-* \
+             files out of the data directory",
         )
     })
 }

@@ -27,12 +27,12 @@ impl SnapshotFile {
         let (mut header, mut named) = (&own.meta()[..], Vec::new());
         if let Some(rest) = header.strip_prefix(MARK) {
             header = rest;
-            named = layers::decode(&mut header).ok_or_else(|| damaged(name, "its header is cut"))?;
+            named = layers::decode(&mut header).ok_or_else(|| damaged(name, "the header is truncated"))?;
         }
         let chunks = named
             .iter()
             .try_fold(own.chunks(), |sum, layer| sum.checked_add(layer.chunks));
-        chunks.ok_or_else(|| damaged(name, "its header has impossible values"))?;
+        chunks.ok_or_else(|| damaged(name, "the header contains invalid values"))?;
         let open =
             |layer: Layer| match CheckpointReader::open(disk, Path::new(DIR), &layers::name_of(layer.number))
             {
@@ -129,7 +129,7 @@ impl SnapshotFile {
 }
 
 fn lost(layer: &Layer) -> CheckpointError {
-    let what = "the file is missing, or is not the one that the snapshot names";
+    let what = "the file is missing or does not match the snapshot that references it";
     damaged(&layers::name_of(layer.number), what)
 }
 

@@ -135,9 +135,9 @@ impl Snapshots {
             .and_then(|file| file.check(number).map_err(error_of(id)));
         match checked {
             Err(error) if error.needs_other_snapshot() => {
-                records
-                    .store()
-                    .notice(format!("{error}; the snapshot is written anew; check this disk"));
+                records.store().notice(format!(
+                    "{error}; rewriting the snapshot; check the disk for errors"
+                ));
                 records.layers.lock().save_single_files();
                 true
             }

@@ -281,9 +281,7 @@ pub(super) fn machine_chunks(id: EntryId, reader: &SnapshotFile) -> Result<u32, 
         .first_chunk()
         .map(|bytes| u32::from_le_bytes(*bytes))
         .filter(|count| *count < last);
-    count.ok_or_else(|| {
-        StorageError::record(format!("snapshot {id}"), DecodeError::Missing("list of segments"))
-    })
+    count.ok_or_else(|| StorageError::record(format!("snapshot {id}"), DecodeError::Missing("segment list")))
 }
 
 pub(super) fn read_list(id: EntryId, reader: &SnapshotFile) -> Result<Option<SegmentList>, StorageError> {

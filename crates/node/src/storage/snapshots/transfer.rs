@@ -213,7 +213,7 @@ impl Outgoing {
     fn listed(&self) -> io::Result<&Segments> {
         self.segments
             .as_ref()
-            .ok_or_else(|| io::Error::other("the snapshot has no list of segments"))
+            .ok_or_else(|| io::Error::other("the snapshot has no segment list"))
     }
 }
 
@@ -253,7 +253,7 @@ impl Incoming {
         match (&mut self.stage, parts) {
             (Stage::Chunks { list, .. }, []) => {
                 let list = SegmentList::decode(list)
-                    .map_err(|_| wrong("its list is damaged, or of a newer release"))?;
+                    .map_err(|_| wrong("the segment list is corrupt or was written by a newer release"))?;
                 self.stage = Stage::Records(Box::new(self.records.store().receive(&list)?));
             }
             (Stage::Chunks { next, list }, _) => {
@@ -263,7 +263,7 @@ impl Incoming {
                     } else if !chunk.is_empty() && list.len() + chunk.len() <= MAX_LIST {
                         list.extend_from_slice(chunk);
                     } else {
-                        return Err(wrong("its list has no end"));
+                        return Err(wrong("the segment list is too large or contains an empty chunk"));
                     }
                     *next += 1;
                 }
@@ -274,7 +274,9 @@ impl Incoming {
                     records: records.clone(),
                 })?;
             }
-            (Stage::Records(_), _) => return Err(wrong("it is not a dictionary with records")),
+            (Stage::Records(_), _) => {
+                return Err(wrong("expected a compression dictionary followed by records"));
+            }
         }
         Ok(())
     }
@@ -286,7 +288,7 @@ impl Incoming {
     pub fn finish(self) -> Result<(), StorageError> {
         let listed = match self.stage {
             Stage::Records(receiver) => receiver.finish().map_err(StorageError::from),
-            Stage::Chunks { .. } => Err(wrong("chunks are missing")),
+            Stage::Chunks { .. } => Err(wrong("snapshot chunks are missing")),
         };
         match listed {
             Ok((list, hold)) => self.writer.finish_with(&self.records, &list, hold).map(drop),

@@ -68,7 +68,7 @@ impl<A: Application> Supervisor<A> {
         let (timers, changes) = (self.effects.timers.schedule(), self.effects.notices.last_change());
         let all = (self.application.state(), timers, changes);
         let parts = &["", "(the timers)", "(the number of changes)"];
-        let culprit = || "the state's `Serialize`".to_owned();
+        let culprit = || "the state's `Serialize` implementation".to_owned();
         blaming(culprit, || Summary::of_parts(&all, parts, most_work))
     }
 

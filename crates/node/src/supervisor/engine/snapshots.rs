@@ -65,8 +65,8 @@ impl<A: Application> Supervisor<A> {
         let read_back: fn(&[u8], &_) -> _ = encoding::read_back::<A::State>;
         Some(ReadBack(Box::new(move || {
             let outcome = catch_unwind(AssertUnwindSafe(|| read_back(&bytes, &summary)));
-            let outcome =
-                outcome.unwrap_or_else(|_| Err("the state's `Deserialize` has panicked".to_owned()));
+            let outcome = outcome
+                .unwrap_or_else(|_| Err("the state's `Deserialize` implementation panicked".to_owned()));
             notices.set_trouble(Trouble::Snapshot, outcome.as_ref().err().cloned());
             outcome.is_ok()
         })))
@@ -104,7 +104,7 @@ impl<A: Application> Supervisor<A> {
             && !known.iter().any(|field| found.contains_key(*field))
         {
             return Err(format!(
-                "it has fields such as `{name}`, and none that this machine has"
+                "none of the snapshot's fields (such as `{name}`) exist in this state machine"
             ));
         }
         let state = encoding::decode(state)?;
@@ -114,8 +114,9 @@ impl<A: Application> Supervisor<A> {
             && let Some(name) = fields::lost(&record.fields, &Summary::by_field(&state).fields)
         {
             return Err(format!(
-                "it has the field `{name}`, which this program does not know. Start the program that has written it. \
-                 To remove a field, raise `VERSION`"
+                "the snapshot contains the field `{name}`, which this application version does not \
+                 recognize. Start the version that wrote the snapshot. To remove a field, increase \
+                 `VERSION`"
             ));
         }
         Ok((state, record))

@@ -89,7 +89,7 @@ fn a_changed_rule_stops_the_first_upgraded_member_and_a_new_field_is_reported() 
     cluster.restart_as::<Books<Frozen, 2, 0>>(2);
     cluster.book(2);
     let gap = cluster.member(2).own().notices().not_compared().unwrap();
-    assert!(gap.contains("in `frozen`"), "{gap}");
+    assert!(gap.contains("for the field `frozen`"), "{gap}");
     cluster.restart_as::<Books<Frozen, 2, 1>>(3);
     cluster.book(3);
     assert_eq!(Vec::from_iter(cluster.stopped.keys()), [&3]);
@@ -109,7 +109,7 @@ fn a_snapshot_loses_a_field_only_to_a_later_version() {
 fn changes_that_differ_are_reported() {
     let troubles = |noise| books(noise).member(1).own().notices().troubles().concat();
     assert_eq!(troubles([7, 7, 7]), "");
-    assert!(troubles([7, 7, 8]).contains("another `change` than n3"));
+    assert!(troubles([7, 7, 8]).contains("a different `change` than n3"));
 }
 
 #[test]
@@ -135,10 +135,7 @@ fn members_with_a_large_state_never_all_pause_and_each_is_compared() {
     // The last two would have to pause together.
     (0..20).for_each(|_| cluster.book(QUICK_WORK));
     let overdue = cluster.member(1).own().notices().not_compared().unwrap();
-    assert!(
-        overdue.contains("start the members that are missing"),
-        "{overdue}"
-    );
+    assert!(overdue.contains("start any members that are down"), "{overdue}");
 }
 
 #[test]
