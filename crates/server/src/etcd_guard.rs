@@ -52,25 +52,23 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     let what = match (read_member(&directory), read(&directory, GUARD)) {
         // Storage refuses a directory that is all etcd's, with the steps of a migration.
         (Found::OtherFiles, Found::Nothing) if !has_data => return Ok(()),
-        (Found::OtherFiles, _) => "has files of etcd's or of another user's, which cannot be read",
-        (Found::Nothing, Found::Token(_)) if has_data => "was deleted, wholly or in part",
+        (Found::OtherFiles, _) => "contains etcd data files, or unreadable files owned by another user",
+        (Found::Nothing, Found::Token(_)) if has_data => "was partly or completely deleted",
         (Found::Token(found), Found::Token(own)) if found != own => "was replaced",
         _ if is_created_again(&directory) => "was replaced",
-        (Found::Token(_), Found::Nothing) => "was put here without GUARD",
-        (Found::NoToken, Found::Nothing) if !has_data => "was put here without GUARD",
+        (Found::Token(_), Found::Nothing) => "exists without the matching GUARD marker file",
+        (Found::NoToken, Found::Nothing) if !has_data => "exists without the matching GUARD marker file",
         _ => return Ok(()),
     };
     let [file, guard] = [MEMBER, GUARD].map(|name| word(&path.join(name)));
     Err(StartError::MemberFile(format!(
-        "{file} {what}. Unlike etcd, Quorate keeps its data beside `member` and not in it, so nothing was restored or \
-         wiped. To wipe this member, move the whole directory away (docs/3-run/disaster-recovery.md#replacing-a-failed-member). To restore the \
-         cluster, move the whole directory away on every member, and run `quorate snapshot restore` as \
-         docs/3-run/disaster-recovery.md#restoring-a-backup says. To start with {}, move {file} and {guard} away, so that neither is left",
-        if has_data {
-            "the data that is here"
-        } else {
-            "no data"
-        },
+        "{file} {what}. A script written for etcd may have tried to restore or wipe this member. Quorate \
+         does not store its data in `member/`, so nothing was restored or wiped. To wipe this member, move \
+         the entire data directory away (see `quorate docs disaster-recovery replacing-a-failed-member`). \
+         To restore the cluster, move the entire data directory away on every member and run \
+         `quorate snapshot restore` (see `quorate docs disaster-recovery restoring-a-backup`). To start \
+         with {}, move both {file} and {guard} out of the data directory, if they exist",
+        if has_data { "the existing data" } else { "no data" },
     )))
 }
 
@@ -78,7 +76,8 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
 fn place(directory: &OsDisk) {
     if let Err(error) = try_place(directory) {
         let path = directory.root().join(MEMBER);
-        tracing::warn!(%error, "{} could not be written: it may not stop etcd, or a script that replaces it", path.display());
+        tracing::warn!(%error, "failed to write marker files in {}; the data directory may not be \
+             protected against accidental use by etcd or by scripts written for etcd", path.display());
     }
 }
 
@@ -151,7 +150,7 @@ fn rewrite_if_pruned(directory: &OsDisk) {
         log_files.is_ok_and(|names| names.is_empty()) && text_of(directory, DATABASE_MARKER).is_ok();
     if is_pruned && try_place(directory).is_ok() {
         let file = directory.root().join(LOG_MARKER);
-        tracing::warn!(file = %file.display(), "rewrote a needed file that another program had deleted");
+        tracing::warn!(file = %file.display(), "recreated a required marker file that another program had deleted");
     }
 }
 
@@ -260,16 +259,16 @@ const MEMBER: &str = "member";
 const LOG_MARKER: &str = "member/wal/README.wal";
 const DATABASE_MARKER: &str = "member/snap/db/README";
 const TEXT: &str = "\
-This is a data directory of Quorate. etcd cannot read it, and would serve an empty store from it.
-The folder `member` is here to keep etcd from starting: do not change it.
-It holds no data. To copy, restore or wipe this member, take the whole directory.
+This is a Quorate data directory. etcd cannot read Quorate's data and would serve an empty store.
+The `member` directory exists to prevent etcd from starting here. It contains no data; do not modify it.
+To copy, restore or wipe this member, operate on the entire data directory.
 
-To go back to etcd with all data (docs/3-run/migration.md has the steps for a cluster):
+To migrate the data back to etcd (for a multi-member cluster, see `quorate docs migration`):
 
-1. Stop the clients that write.
+1. Stop all clients that write to the cluster.
 2. Save a backup:  quorate snapshot save backup.db --endpoints URL
    or, if Quorate is stopped:  quorate snapshot save backup.db --data-dir THIS-DIRECTORY
-3. Restore it into a new directory:  etcdutl snapshot restore backup.db --data-dir NEW-DIRECTORY
-   with the name and the URLs of the member. etcd 3.4 has that command in etcdctl.
-4. Start etcd on the new directory.
+3. Restore the backup into a new directory:  etcdutl snapshot restore backup.db --data-dir NEW-DIRECTORY
+   Also pass the member's name and URLs. With etcd 3.4, use etcdctl instead of etcdutl.
+4. Start etcd with the new data directory.
 ";

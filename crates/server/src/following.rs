@@ -19,7 +19,9 @@ impl Following {
         *self.0.lock() = pairing.map(|pairing| (pairing.clone(), Instant::now()));
         match (was_closed, self.is_closed()) {
             (false, true) => tracing::info!("{CLOSED}"),
-            (true, false) => tracing::info!("this cluster accepts writes: it follows no other"),
+            (true, false) => tracing::info!(
+                "this cluster now accepts writes and is no longer a read-only replica of another cluster"
+            ),
             (false, false) | (true, true) => {}
         }
     }
@@ -48,8 +50,9 @@ impl Following {
     /// The sentences that health shows.
     pub(crate) fn remarks(&self) -> impl Iterator<Item = String> + use<> {
         let lag = self.report().map(|(pairing, _)| match self.is_failing() {
-            true => "following has a problem: see `quorate ctl follow status`".to_owned(),
-            false => format!("the copy lags by {} revisions", pairing.lag()),
+            true => "live migration replication is failing; run `quorate ctl follow status` for details"
+                .to_owned(),
+            false => format!("live migration replication lag is {} revisions", pairing.lag()),
         });
         self.is_closed().then(|| CLOSED.to_owned()).into_iter().chain(lag)
     }
@@ -61,5 +64,6 @@ impl Following {
     }
 }
 
-const CLOSED: &str = "this cluster refuses writes: it is the copy of another";
+const CLOSED: &str =
+    "this cluster rejects writes because it is a read-only replica of another cluster (live migration)";
 const SILENT_AFTER: Duration = Duration::from_secs(10);

@@ -52,7 +52,8 @@ pub(crate) fn start_identity(
             // Its unit may be that of the member whose place it takes.
             Some(introduced) => {
                 tracing::info!(
-                    "a running cluster has added this member: joins it, instead of beginning a new one"
+                    "this member was already added to a running cluster; joining that cluster instead of \
+                     bootstrapping a new one"
                 );
                 Ok(joining(introduced, config))
             }

@@ -44,7 +44,7 @@ impl MemberNames {
     /// The name and the id of a member, or just the id if the name is not known.
     pub(crate) fn describe(&self, member: u64) -> String {
         match self.get(member) {
-            Some(name) => format!("{name} ({member:016x})"),
+            Some(name) => format!("\"{name}\" ({member:016x})"),
             None => format!("{member:016x}"),
         }
     }
@@ -84,8 +84,8 @@ mod tests {
         names.add_published(&keyspace);
         assert_eq!(
             names.describe_in("follows n10 in term 3, not n12, none, n1@2: (n10+n11)"),
-            "follows b (000000000000000a) in term 3, not 000000000000000c, none, 0000000000000001@2: \
-             (b (000000000000000a)+000000000000000b)"
+            "follows \"b\" (000000000000000a) in term 3, not 000000000000000c, none, 0000000000000001@2: \
+             (\"b\" (000000000000000a)+000000000000000b)"
         );
     }
 }

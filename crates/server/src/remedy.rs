@@ -78,7 +78,8 @@ impl StartError {
 }
 
 /// The way to replace a member of a cluster that manages its members.
-pub(crate) const START_EMPTY: &str = "move its data away, and start it with an empty directory";
+pub(crate) const START_EMPTY: &str =
+    "move its data directory away, and restart it with an empty data directory";
 
 /// A committed command that could not be applied because the keyspace's storage failed.
 #[derive(Debug)]
@@ -92,7 +93,7 @@ impl StorageFailure {
     pub(crate) fn with_general_advice(&self) -> ApplyError {
         let ApplyError(problem) = self.without_advice();
         ApplyError(format!(
-            "{problem}; start this member again while the others run, or replace it"
+            "{problem}; restart this member while the other members are running, or replace this member"
         ))
     }
 
@@ -118,7 +119,8 @@ pub(crate) async fn last_words(stopped: Stopped, node: &Node) -> Stopped {
         return stopped;
     };
     if node.is_managed && node.raft().configuration.members().len() > 1 {
-        let advice = "Start it again while the others run. If it then stops again and they have a leader";
+        let advice = "Restart this member while the other members are running. If this member fails again \
+             although the cluster has a leader";
         return Stopped::Failed(format!("{problem}. {advice}, {START_EMPTY}").into());
     }
     let config = node.config().clone();
@@ -226,36 +228,40 @@ impl fmt::Display for RepairSteps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, data_dir, backup) = (&self.name, &self.data_dir, &self.backup);
         let otherwise = match self.aside.is_none() {
-            true => "start those that are down first",
+            true => "first start the members that are down",
             false => {
-                "keep the directory, start the others, and start this one again: it can fetch a snapshot from any of \
-                 them. `quorate snapshot save --data-dir DIR --partial` saves the part that is readable"
+                "keep the data directory, start the other members, and restart this member so that it can \
+                 fetch a snapshot from one of them. To save the data that is still readable, run \
+                 `quorate snapshot save --data-dir DIR --partial`"
             }
         };
         match &self.source {
             DataSource::Others(endpoints) => write!(
                 f,
-                "If the other members have a leader, {name} comes back with an empty directory: {}, which says how to \
-                 start it. Keep the old directory until all are well. If they have no leader, {otherwise}",
+                "If the other members have a leader, replace member \"{name}\" with a new, empty member by \
+                 running `{}`, which prints the command to start the new member. Keep any old data until \
+                 all members are healthy. If the other members have no leader, {otherwise}",
                 self.replace(&endpoints.join(","))
             ),
             DataSource::OthersSomewhere => write!(
                 f,
-                "Its other members, if it has any, cannot be read from it. If one of them runs, put its client URL in the \
-                 place of URL, and {name} comes back with an empty directory: {}, which says how to start it. If none runs, \
-                 {otherwise}",
+                "The cluster membership cannot be read from the data directory. If another member is \
+                 running, replace member \"{name}\" with a new, empty member by running `{}`, where URL is \
+                 the client URL of the running member. The output shows how to start the new member. If no \
+                 other member is running, {otherwise}",
                 self.replace("URL")
             ),
             DataSource::Directory => write!(
                 f,
-                "To save what can be read of it, and go on from there: quorate snapshot save {backup} --partial --data-dir \
-                 {data_dir} && {}; then start it as before",
+                "To recover the data that is still readable, run \
+                 `quorate snapshot save {backup} --partial --data-dir {data_dir} && {}`, then start the \
+                 member with its usual flags",
                 self.restore(backup)
             ),
             DataSource::Backup => write!(
                 f,
-                "None of its keys can be read. To go on from a backup, put its path in the place of FILE: {}; then start it as \
-                 before",
+                "No keys can be recovered from the data directory. To restore from a backup, run `{}`, \
+                 where FILE is the path of the backup, then start the member with its usual flags",
                 self.restore("FILE")
             ),
         }
@@ -356,12 +362,12 @@ mod tests {
         let mut config = ServerConfig::new("b", "missing");
         config.initial_cluster = "a=https://h:1,b=http://localhost:2380".parse().unwrap();
         let text = RepairSteps::of(&config).to_string();
-        assert!(text.contains("--endpoints https://h:2379,"), "{text}");
+        assert!(text.contains("--endpoints https://h:2379`"), "{text}");
         assert!(text.contains("member replace --dead b --name b"), "{text}");
         config.initial_cluster = "b=http://localhost:2380".parse().unwrap();
         let text = RepairSteps::of(&config).to_string();
         assert!(
-            text.contains("--endpoints URL,") && !text.contains("snapshot restore"),
+            text.contains("--endpoints URL`") && !text.contains("snapshot restore"),
             "nothing proves that there are no others: {text}"
         );
     }

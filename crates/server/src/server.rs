@@ -100,7 +100,8 @@ pub enum StartError {
     Tls(#[from] quorate_tls::TlsError),
     /// None of the members in `--initial-cluster` told the new member its identity.
     #[error(
-        "--initial-cluster-state is existing and the data directory is empty, so this node joins the members in --initial-cluster: {0}"
+        "failed to join the cluster listed in --initial-cluster (the data directory is empty and \
+         --initial-cluster-state is \"existing\"): {0}"
     )]
     Join(quorate::InquiryError),
     /// Never returned: no start reads the salt of a restored member.
@@ -121,7 +122,7 @@ pub enum StartError {
         way_back: Box<RepairSteps>,
     },
     /// A file is damaged, and the member can run without it.
-    #[error("{problem}. To go on without it: rm {file}; {cost}")]
+    #[error("{problem}. To start without this file, run `rm {file}`; {cost}")]
     SpareFile {
         /// The damage.
         problem: String,
@@ -132,7 +133,9 @@ pub enum StartError {
     },
     /// The data directory is empty, but another member remembers this one.
     #[error(
-        "{directory} is empty, though {member} says that this member was in touch before: its data is lost, and it must not begin another cluster. {way_back}"
+        "data directory {directory} is empty, but {member} reports that this member has already been part \
+         of the cluster; refusing to bootstrap a new cluster because this member has lost its data. \
+         {way_back}"
     )]
     DataLost {
         /// The data directory.
@@ -143,7 +146,10 @@ pub enum StartError {
         way_back: Box<RepairSteps>,
     },
     /// The survivor that the list of members names cannot make a new cluster of its data, for this reason.
-    #[error("this member is named as the survivor, but no cluster can be made of its data: {0}")]
+    #[error(
+        "failed to recover the cluster from this member's data, as requested by the `recover` line in \
+         the members file: {0}"
+    )]
     Recovery(String),
     /// The data cannot be opened, belongs to another member or cluster, or is in use.
     #[error(transparent)]
@@ -461,11 +467,11 @@ fn shared(config: &ServerConfig) -> Shared {
 fn listen_advice(source: &io::Error, flag: &str) -> String {
     let kind = source.kind();
     if kind == io::ErrorKind::AddrInUse {
-        format!("stop what uses it, or choose another with {flag}")
+        format!("stop the process that is using the address, or choose another address with {flag}")
     } else if kind == io::ErrorKind::AddrNotAvailable {
-        format!("it is not an address of this machine: give one with {flag}")
+        format!("the address does not belong to this machine, so set {flag} to a local address")
     } else {
-        format!("correct {flag}")
+        format!("check the value of {flag}")
     }
 }
 
@@ -554,8 +560,8 @@ pub(crate) fn group_config(config: &ServerConfig, identity: &Identity) -> quorat
     replica
 }
 
-const REMOVED: &str = "it was removed from the cluster, for good: it can come back only as a new member, which is added first \
-                       and has an empty directory";
+const REMOVED: &str = "this member was permanently removed from the cluster; to rejoin, add it as a new \
+     member and start it with an empty data directory";
 /// Election timeouts are drawn in whole ticks. Two ticks to a heartbeat spread the candidates well enough.
 const HEARTBEAT_TICKS: u32 = 2;
 const CALLER_BYTES: u64 = 64 << 10;

@@ -39,24 +39,22 @@ pub enum Scheme {
 #[non_exhaustive]
 pub enum UrlError {
     /// The text does not begin with a supported scheme.
-    #[error(
-        "URL {0:?} must start with http:// or https://, or unix:// or unixs:// for clients on this machine"
-    )]
+    #[error("URL {0:?} must start with http:// or https:// (client URLs may also use unix:// or unixs://)")]
     Scheme(String),
     /// The text has no port, or the port is not a number.
     #[error("URL {0:?} must end with a port, as in http://127.0.0.1:2379")]
     Port(String),
     /// The port is larger than 65,535.
-    #[error("URL {0:?}: its port is larger than 65535")]
+    #[error("URL {0:?} has an invalid port; the maximum is 65535")]
     LargePort(String),
     /// The host is missing or malformed, or something follows the port.
     #[error("URL {0:?} must have the form http://host:port or https://host:port")]
     Form(String),
     /// The path of the socket is missing or malformed.
-    #[error("URL {0:?} must name a socket, as in unix:///run/quorate.sock")]
+    #[error("URL {0:?} must include a socket path, as in unix:///run/quorate.sock")]
     Socket(String),
     /// A Unix socket was given for peers, which other machines cannot reach.
-    #[error("members cannot reach each other at {0}: use http:// or https:// URLs for peers")]
+    #[error("cannot use Unix socket {0} as a peer URL; use an http:// or https:// URL")]
     NotForPeers(Url),
 }
 
@@ -123,17 +121,16 @@ impl Url {
     /// `localhost`.
     pub fn resolve(&self) -> std::io::Result<SocketAddr> {
         let Endpoint::Port { host, port } = &self.endpoint else {
-            return Err(std::io::Error::other("a socket has no address"));
+            return Err(std::io::Error::other("a Unix socket URL has no IP address"));
         };
         let mut addrs: Vec<SocketAddr> = (host.as_str(), *port)
             .to_socket_addrs()
-            .map_err(|error| std::io::Error::other(format!("{host:?} cannot be resolved: {error}")))?
+            .map_err(|error| std::io::Error::other(format!("failed to resolve host {host:?}: {error}")))?
             .collect();
         addrs.sort_by_key(SocketAddr::is_ipv6);
-        addrs
-            .first()
-            .copied()
-            .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::NotFound, "the host has no address"))
+        addrs.first().copied().ok_or_else(|| {
+            std::io::Error::new(std::io::ErrorKind::NotFound, "no IP address found for the host")
+        })
     }
 }
 

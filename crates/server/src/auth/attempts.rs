@@ -103,7 +103,8 @@ impl LoginLimiter {
         let weight = 1 + (user.len() + password.len()) / BYTES_OF_LOGIN;
         let Some(place) = self.enter(network_of(client.ip()), client.port(), weight) else {
             if self.told_of_refusals.is_due((), Instant::now().into_std()) {
-                tracing::warn!(%client, "logins are refused, because too many wait already: let clients keep their tokens");
+                tracing::warn!(%client, "rejecting authentication requests because too many are queued; \
+                     configure clients to reuse their auth tokens");
             }
             return Err(EtcdError::RequestTooManyRequests.into());
         };
@@ -202,7 +203,8 @@ impl LoginLimiter {
         if self.told.is_due((), now.into_std()) {
             let (address, _) = pair;
             let user: String = user.escape_debug().take(MAX_SHOWN).collect();
-            tracing::warn!(%address, user, "logins are delayed: too many have failed (--max-failed-logins)");
+            tracing::warn!(%address, user, "rate limiting authentication requests for this user and \
+                 address after too many failed attempts (--max-failed-logins)");
         }
         Some(next)
     }

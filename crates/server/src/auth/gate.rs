@@ -348,7 +348,8 @@ fn admit_to_witness(demand: RequiredRight) -> Result<Caller, Status> {
         | RequiredRight::Decided
         | RequiredRight::PerRequest => Ok(Caller::Anonymous),
         RequiredRight::Root | RequiredRight::CurrentRoot => Err(Status::failed_precondition(
-            "quorate: this member is a witness: it knows no users; ask another member",
+            "quorate: cannot check permissions because this member is a witness and stores no users; send \
+             the request to another member",
         )),
     }
 }

@@ -39,7 +39,10 @@ pub(crate) async fn follow(node: Arc<Node>) {
             && let Err(status) = alarms.look().await
         {
             let error = status.message();
-            tracing::warn!(%error, "the alarm of a member that is gone could not be lifted yet");
+            tracing::warn!(
+                %error,
+                "failed to check alarms or to clear the alarm of a removed or unreachable member; retrying"
+            );
         }
     }
 }
@@ -57,11 +60,11 @@ impl Alarms<'_> {
         let active: BTreeSet<Alarm> = self.node.alarms().await?.into_iter().collect();
         for alarm in active.difference(&self.logged) {
             let (name, source) = (alarm_name(alarm.kind), source(self.node, alarm).await?);
-            tracing::warn!("alarm {name} of {source}. {}", consequence(alarm.kind));
+            tracing::warn!("{name} alarm raised for {source}; {}", consequence(alarm.kind));
         }
         for alarm in self.logged.difference(&active) {
             let (name, member) = (alarm_name(alarm.kind), describe(self.node, alarm.member));
-            tracing::info!("the alarm {name} of {member} is over");
+            tracing::info!("{name} alarm cleared for {member}");
         }
         self.logged.clone_from(&active);
         self.lift_for_gone(&active).await
@@ -124,11 +127,11 @@ pub(crate) async fn shortage(node: &Node, alarm: &Alarm) -> Result<Option<Resour
 pub(crate) async fn source(node: &Node, alarm: &Alarm) -> Result<String, Status> {
     let shortage = shortage(node, alarm).await?;
     let cause = match (alarm.kind, shortage) {
-        (AlarmKind::Corrupt, _) => "its data differ from those of the others",
-        (AlarmKind::NoSpace, Some(Resource::Quota)) => "its keys take up its quota",
-        (AlarmKind::NoSpace, Some(Resource::Memory)) => "its keys take up its memory",
-        (AlarmKind::NoSpace, Some(Resource::Disk)) => "its disk is almost full",
-        (AlarmKind::NoSpace, None) => "it is short of space, or somebody raised the alarm by hand",
+        (AlarmKind::Corrupt, _) => "data is inconsistent between members",
+        (AlarmKind::NoSpace, Some(Resource::Quota)) => "storage quota exceeded",
+        (AlarmKind::NoSpace, Some(Resource::Memory)) => "key index memory limit reached",
+        (AlarmKind::NoSpace, Some(Resource::Disk)) => "disk is almost full",
+        (AlarmKind::NoSpace, None) => "out of space, or the alarm was raised manually",
     };
     Ok(format!(
         "{}{CAUSE_SEPARATOR}{cause}",
@@ -147,9 +150,10 @@ fn describe(node: &Node, member: MemberId) -> String {
 fn consequence(kind: AlarmKind) -> &'static str {
     match kind {
         AlarmKind::NoSpace => {
-            "All members refuse writes that need more space, until the data is within the quota and a quorum has space"
+            "all members reject writes that need more space until the data is within the quota and a \
+             quorum of members has free space"
         }
-        AlarmKind::Corrupt => "All members refuse writes, until it is replaced",
+        AlarmKind::Corrupt => "all members reject writes until the corrupt member is replaced",
     }
 }
 

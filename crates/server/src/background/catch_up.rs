@@ -83,7 +83,7 @@ pub(crate) fn deliver(shared: &Shared, request: CatchUp, history: Result<History
         Err(Error::Compacted { compacted }) => Err(Compacted { compacted }),
         Err(error) => {
             // No member has this revision, and watchers must not skip it. Their clients list again, as after a compaction.
-            tracing::warn!(%error, "the watchers that need this history are canceled");
+            tracing::warn!(%error, "failed to read revision history; canceling the watchers that need it");
             Err(Compacted {
                 compacted: request.from().next(),
             })

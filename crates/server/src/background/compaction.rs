@@ -40,10 +40,10 @@ pub(crate) async fn compact(node: Arc<Node>, policy: AutoCompaction) {
             continue;
         }
         match node.propose(Caller::Member, Command::Compact { revision }).await {
-            Ok(_) => tracing::info!(revision = revision.0, "the history was compacted automatically"),
+            Ok(_) => tracing::info!(revision = revision.0, "completed automatic compaction"),
             Err(status) => {
                 let error = status.message();
-                tracing::info!(revision = revision.0, %error, "the history was not compacted");
+                tracing::info!(revision = revision.0, %error, "automatic compaction failed");
             }
         }
     }

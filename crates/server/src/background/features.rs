@@ -30,10 +30,10 @@ impl Node {
         let members = appliers(&self.raft().configuration).filter_map(|member| {
             let reason = match features.get(&member) {
                 Some(known) if known.has(feature) => return None,
-                Some(_) => "an older release that cannot do it",
+                Some(_) => "runs an older release without this feature",
                 None => "not started yet",
             };
-            Some(format!("{} ({reason})", self.name_of(NodeId(member.0))))
+            Some(format!("\"{}\" ({reason})", self.name_of(NodeId(member.0))))
         });
         members.collect()
     }
@@ -99,7 +99,7 @@ pub(crate) async fn keep_published(node: Arc<Node>, own: Member) {
             return;
         }
         while let Err(status) = publish(&node, &own).await {
-            tracing::debug!(%status, "this member is not published again yet");
+            tracing::debug!(%status, "failed to republish member attributes to the cluster; retrying");
             tokio::time::sleep(PUBLISH_AGAIN_AFTER).await;
         }
     }

@@ -91,7 +91,7 @@ async fn revoke_batch(node: Arc<Node>, expired: Vec<(LeaseId, LeaseEpoch)>) {
     }
     let entry = LogEntry::Expiries(expired.clone()).encode();
     if let Err(error) = node.replica().propose(entry).await {
-        return tracing::debug!(leases = expired.len(), %error, "expired leases were not revoked");
+        return tracing::debug!(leases = expired.len(), %error, "failed to revoke expired leases");
     }
     let (clock, now) = (node.shared().leases.lock(), node.shared().now());
     let ended = expired
@@ -105,7 +105,7 @@ async fn revoke(node: &Node, lease: (LeaseId, LeaseEpoch)) {
         Ok(_) => {
             node.metrics().leases_expired.inc();
         }
-        Err(status) => tracing::debug!(lease = %lease.0, %status, "an expired lease was not revoked"),
+        Err(status) => tracing::debug!(lease = %lease.0, %status, "failed to revoke expired lease"),
     }
 }
 
@@ -125,7 +125,12 @@ async fn propose_probes(node: &Node, probed: &Notify) {
                 shared.leases.lock().confirm(probe);
                 probed.notify_one();
             }
-            Err(error) => tracing::debug!(%error, "overdue leases are kept because the log does not commit"),
+            Err(error) => {
+                tracing::debug!(
+                    %error,
+                    "postponing revocation of expired leases because a Raft proposal failed to commit"
+                )
+            }
         }
     }
 }
@@ -145,7 +150,7 @@ async fn propose_checkpoints(node: &Node) {
                 .await
         {
             // The next checkpoint covers this time too.
-            tracing::debug!(%error, "a checkpoint of leases was not committed");
+            tracing::debug!(%error, "failed to commit lease checkpoint");
         }
     }
 }

@@ -32,10 +32,13 @@ pub(crate) async fn run(node: Arc<Node>, priority: Priority) {
         {
             Ok(()) => tracing::info!(
                 priority = priority.0,
-                "the cluster has this member's new --leader-priority"
+                "updated this member's --leader-priority in the cluster configuration"
             ),
             Err(error) => {
-                tracing::debug!(%error, "the cluster does not have this member's --leader-priority yet")
+                tracing::debug!(
+                    %error,
+                    "failed to update this member's --leader-priority in the cluster configuration; retrying"
+                )
             }
         }
         tokio::time::sleep(RETRY_AFTER).await;

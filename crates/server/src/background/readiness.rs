@@ -35,13 +35,13 @@ pub(crate) async fn prepare(node: Arc<Node>, own: Member, ready: watch::Sender<b
             biased;
             () = &mut publishing => {}
             () = left_alone(&node) => {
-                tracing::warn!("there is no leader: only reads that may be old (serializable) are answered");
+                tracing::warn!("no leader is available; serving only serializable reads, which may return stale data");
                 ready.send_replace(true);
                 // A leader may still appear, and the others must then learn the name of this member.
                 publishing.await;
             }
         }
-        tracing::debug!(name = own.name, "this member is published");
+        tracing::debug!(name = own.name, "published member attributes to the cluster");
         ready.send_replace(true);
     };
     tokio::select! {
@@ -80,7 +80,9 @@ async fn publish(node: &Node, own: &Member) {
                 space::adopt_alarm(node).await;
                 return corruption::check_start(node, own).await;
             }
-            Err(status) => tracing::debug!(%status, "this member is not published yet"),
+            Err(status) => {
+                tracing::debug!(%status, "failed to publish member attributes to the cluster; retrying")
+            }
         }
         tokio::time::sleep(features::PUBLISH_AGAIN_AFTER).await;
     }
@@ -102,19 +104,25 @@ pub(crate) fn own_member(node: &Node, client_urls: Vec<String>) -> Member {
 }
 
 /// Logs at intervals why clients have to wait.
+///
+/// On a first start, waiting for the other members is expected, so only the second and later reports are warnings.
 async fn report(node: &Node) -> Infallible {
+    let name = node.config().name.as_str();
+    let mut is_expected = node.raft().last.index == Index(0);
     tokio::time::sleep(FIRST_REPORT).await;
     loop {
-        tracing::warn!(
-            name = node.config().name,
-            "{}: {}",
-            if node.is_ready() {
-                "clients that write have to wait"
-            } else {
-                "clients have to wait"
-            },
-            awaited(node).await
-        );
+        let impact = if node.is_ready() {
+            "cannot serve writes yet"
+        } else {
+            "cannot serve client requests yet"
+        };
+        let reason = awaited(node).await;
+        if is_expected {
+            tracing::info!(name, "{impact}: {reason}");
+        } else {
+            tracing::warn!(name, "{impact}: {reason}");
+        }
+        is_expected = false;
         tokio::time::sleep(LOG_PERIOD).await;
     }
 }
@@ -125,7 +133,7 @@ async fn awaited(node: &Node) -> String {
         let leader = node.name_of(leader);
         let (applied, committed) = (status.applied_index, status.commit_index);
         return format!(
-            "this member follows {leader} and has applied its log up to {applied} of {committed}"
+            "catching up with leader \"{leader}\" (applied index {applied}, commit index {committed})"
         );
     }
     // A member that joins a cluster has an empty log too, but does not know the members yet.
@@ -178,8 +186,9 @@ fn moved(members: &Configuration, own: NodeId, advertised: &[Url], endpoints: &[
         false => format!("ETCDCTL_ENDPOINTS={} ", endpoints.join(",")),
     };
     Some(format!(
-        "no leader reaches this member: the others look for it at {logged}, and it is at {advertised}. If it has moved: \
-         {endpoints}quorate ctl member update {:x} --peer-urls={advertised}",
+        "no leader can connect to this member because its registered peer address is {logged}, but it now \
+         advertises {advertised}. If the address has changed, run: {endpoints}quorate ctl member update \
+         {:x} --peer-urls={advertised}",
         own.0
     ))
 }
@@ -188,10 +197,11 @@ fn moved(members: &Configuration, own: NodeId, advertised: &[Url], endpoints: &[
 /// data directory, so correcting the flag is not enough.
 fn new_cluster(members: &InitialCluster, data_dir: &Path) -> String {
     format!(
-        "this new cluster, {members}, has no leader yet: start a majority of its members. If a name or a URL is wrong, stop this \
-         member, correct it, delete the new data directory {0}, and start again. If the others run already, this member \
-         belongs to no new cluster: stop it, delete {0}, add it (`quorate member add`), and start it with \
-         --initial-cluster-state existing",
+        "waiting for the new cluster ({members}) to elect its first leader; start a majority of its \
+         members. If a member name or URL is wrong, stop this member, correct the setting, delete the \
+         newly created data directory {0}, and restart. If the other members already form a cluster, stop \
+         this member, delete {0}, run `quorate member add`, and restart with --initial-cluster-state \
+         existing",
         data_dir.display()
     )
 }
@@ -216,23 +226,26 @@ impl Missing<'_> {
 
     fn leader(&self, data_dir: &str) -> String {
         if self.members.is_unknown() {
-            return "no member of the cluster has confirmed yet that this one belongs to it".to_owned();
+            return "waiting for an existing member to confirm that this member belongs to the cluster"
+                .to_owned();
         }
         // During a membership change, an election needs majorities of the old and of the new voters.
         let voters = self.members.voters().iter().chain(self.members.outgoing());
         let mut away: Vec<String> = voters
             .filter(|voter| !self.is_there(**voter))
-            .map(|voter| (self.name)(*voter))
+            .map(|voter| format!("\"{}\"", (self.name)(*voter)))
             .collect();
         // A voter that stays is in both lists.
         away.sort();
         away.dedup();
         if self.has_quorum() {
-            return "there is no leader yet, but enough members are connected to elect one".to_owned();
+            return "a quorum of members is connected, but no leader has been elected yet".to_owned();
         }
         format!(
-            "there is no leader, because too few members are connected for a majority. Not connected: {}. If they are \
-             gone for good, stop this one and take a backup of what it has: quorate snapshot save --data-dir {data_dir}",
+            "cannot elect a leader because too few members are connected to form a quorum (unreachable \
+             members: {}). If those members are permanently lost, stop this member and back up its data \
+             with `quorate snapshot save --data-dir {data_dir}`; see \
+             `quorate docs disaster-recovery quorum-loss`",
             away.join(", ")
         )
     }
@@ -261,10 +274,10 @@ mod tests {
     #[test]
     fn whoever_waits_says_for_whom() {
         let alone = awaited(&[]);
-        assert!(alone.contains("Not connected: m2, m3."), "{alone}");
+        assert!(alone.contains(r#"(unreachable members: "m2", "m3")"#), "{alone}");
         assert!(alone.contains("--data-dir /data"), "{alone}");
         let electing = awaited(&[3]);
-        assert!(!electing.contains("backup"), "{electing}");
+        assert!(!electing.contains("back up"), "{electing}");
     }
 
     #[test]

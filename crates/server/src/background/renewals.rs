@@ -77,7 +77,8 @@ impl Renewals {
         let Ok(_room) = Arc::clone(&self.room).try_acquire_owned() else {
             if self.told.is_due((), Instant::now()) {
                 tracing::warn!(
-                    "renewals of leases are refused, because {MAX_WAITING} wait already: check the health of the cluster"
+                    "rejecting lease keep-alive requests because {MAX_WAITING} are already queued; check \
+                     cluster health"
                 );
             }
             return Err(EtcdError::RequestTooManyRequests.into());

@@ -182,7 +182,7 @@ fn next_snapshot_bytes(used: &Shared) -> u64 {
 /// Checks the free space regularly, and raises and lifts the alarm, until the server stops.
 pub(crate) async fn watch(node: Arc<Node>) {
     tracing::info!(
-        "the index of keys and the leases may take up to {} of memory; values and history are on disk",
+        "memory limit for the key index and leases is {}; values and revision history are stored on disk",
         Size(node.space.index.bytes())
     );
     let mut watch = Watch {
@@ -204,7 +204,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
         }
         if let Err(status) = watch.look().await {
             let error = status.message();
-            tracing::warn!(%error, "the alarm NOSPACE could not be raised or lifted");
+            tracing::warn!(%error, "failed to raise or clear the NOSPACE alarm; retrying");
             // Refused requests wake the loop too, so without a pause it would spin while proposals fail.
             tokio::time::sleep(CHECK_SPACE_EVERY).await;
         }
@@ -277,7 +277,10 @@ impl Watch {
                     alarm: self.own,
                 })
                 .await?;
-                tracing::info!("a quorum has enough space again: this member has lifted its alarm NOSPACE");
+                tracing::info!(
+                    "cleared this member's NOSPACE alarm because a quorum of members has enough \
+                     free space again"
+                );
             }
             // A later alarm is somebody else's.
             (AlarmDecision::Clear, _) if !is_raised && is_current => {
@@ -316,7 +319,7 @@ impl Watch {
         let replica = self.node.replica();
         let mut findings = Vec::new();
         if let Some(Shortage::Memory(bytes)) = self.shortage {
-            let detail = format!("has filled the {} of memory for its index of keys", Size(bytes));
+            let detail = format!("has reached the {} memory limit for its key index", Size(bytes));
             findings.push(Finding::new(
                 replica.node(),
                 Cause::MemoryFull,
@@ -339,7 +342,7 @@ impl Watch {
             if self.propose(Command::Compact { revision }).await.is_ok() {
                 tracing::info!(
                     revision = revision.0,
-                    "the history was compacted by one more revision, to free the memory of deleted keys"
+                    "compacted one additional revision to free the memory used by deleted keys"
                 );
             }
         }
@@ -413,24 +416,28 @@ impl fmt::Display for Shortage {
         match self {
             Shortage::Quota(bytes) => write!(
                 f,
-                "the keys and their history take up the quota of {}: delete and compact until at most {} are in use ({HOW}), or raise --quota-backend-bytes",
+                "keys and revision history have reached the storage quota of {}; increase \
+                 --quota-backend-bytes, or reduce usage to {} or less ({HOW})",
                 Size(*bytes),
                 Size(bytes - bytes / 16)
             ),
             Shortage::Memory(bytes) => write!(
                 f,
-                "the index of keys and the leases take up the {} that fit into memory: delete and compact ({HOW}), or give this member more memory",
+                "the key index and leases have reached their memory limit of {}; give this member more \
+                 memory, or reduce usage ({HOW})",
                 Size(*bytes)
             ),
             Shortage::Disk => f.write_str(
-                "the disk is almost full, and the other members are not a quorum with space: free disk space, or start the members that are down (docs/3-run/disaster-recovery.md#disk-full-or-quota-exceeded)",
+                "this member's disk is almost full, and too few other members have free space to form a \
+                 quorum; free disk space, or start any members that are down; see \
+                 `quorate docs disaster-recovery disk-full-or-quota-exceeded`",
             ),
         }
     }
 }
 
-const HOW: &str =
-    "`quorate ctl del`, then `quorate ctl compaction` to the present revision; the alarm then ends by itself";
+const HOW: &str = "delete keys with `quorate ctl del`, then compact to the current revision with \
+     `quorate ctl compaction`; the NOSPACE alarm then clears automatically";
 const LOOK_IN_SHORTAGE_EVERY: Duration = Duration::from_millis(200);
 /// Disk space that must stay free in addition to the room for a snapshot.
 const DISK_MARGIN: u64 = 8 << 20;

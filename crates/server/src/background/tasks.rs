@@ -23,7 +23,9 @@ pub(crate) async fn removed(node: &Node) {
                 .announced()
                 .names
                 .describe_in(&at_start.configuration.to_string()),
-            "the log of this member does not name it: it waits to be told that it is one; if it was removed, its data directory is no longer needed"
+            "this member is not in the cluster membership recorded in its Raft log; waiting for the \
+             cluster to confirm its membership. If the member was removed, its data directory is no longer \
+             needed"
         );
     }
     if node.watch_raft().wait_for(is_removed).await.is_err() {

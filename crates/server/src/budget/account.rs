@@ -248,8 +248,9 @@ impl Account {
                 client_bytes = self.held(share),
                 used_bytes = pool.used(),
                 limit_bytes = pool.limit(),
-                "a client was refused, because the memory for {} is used up: the metric \
-                 quorate_client_address_memory_bytes shows who holds it; stop that client, or give this member more memory",
+                "rejected client request because the \"{}\" memory pool is full; use the \
+                 quorate_client_address_memory_bytes metric to find the client that uses the most memory \
+                 and stop that client, or give this member more memory",
                 share.name()
             );
         }
@@ -353,7 +354,8 @@ const PROOF_OF_SPEED: usize = 4 << 20;
 /// The memory of a frame in the queues of the HTTP library.
 const PIECE_OVERHEAD: usize = 384;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const NO_STREAMS: &str = "quorate: this member has no memory for more streams, watchers and waiting calls; close some, \
-                          ask another member, or give this one more memory";
-const NO_CONNECTIONS: &str = "quorate: this member has as many connections as its memory and files allow; close some, ask \
-                              another member, or give this one more memory or files (ulimit -n)";
+const NO_STREAMS: &str = "quorate: this member has reached its memory limit for streams, watchers and \
+     waiting requests; close unused streams or watchers, use another member, or give this member more \
+     memory";
+const NO_CONNECTIONS: &str = "quorate: too many client connections; close unused connections, use another \
+     member, or increase this member's memory or open file limit (ulimit -n)";

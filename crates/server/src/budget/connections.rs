@@ -102,7 +102,7 @@ impl Budget {
         if self.may_log(reason.name()) {
             let (client, connections) = (account.address(), all.of_address(account.address().ip()) + 1);
             let (limit, unsent_bytes) = (all.limit, account.owed());
-            tracing::warn!(%client, connections, limit, unsent_bytes, "a connection was closed: {}", reason.text());
+            tracing::warn!(%client, connections, limit, unsent_bytes, "closed client connection: {}", reason.text());
         }
     }
 }
@@ -186,15 +186,16 @@ impl Closing {
     fn text(self) -> &'static str {
         match self {
             Closing::Replaced | Closing::Surplus => {
-                "this member has as many as its memory and files allow; look for a client that leaks connections at this \
-                 address, or give the member more memory or files (ulimit -n)"
+                "the connection limit was reached; check whether a client at this address is leaking \
+                 connections, or increase this member's memory or open file limit (ulimit -n)"
             }
             Closing::Stalled => {
-                "its client has stopped reading or sending, and holds what others need; look at that client"
+                "the client stopped reading or sending data while holding resources that are needed \
+                 elsewhere; check whether the client is hung"
             }
             Closing::TooLarge => {
-                "its client holds far more memory than this member has for it; look at that client, or give the member \
-                 more memory"
+                "the client's memory usage far exceeds the request memory budget; check the client's \
+                 request and response sizes, or give this member more memory"
             }
         }
     }

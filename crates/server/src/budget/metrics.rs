@@ -47,33 +47,45 @@ impl Budget {
             gauges(by_share(figure).into_iter().chain(others))
         };
         let (open, limit) = self.connection_counts();
-        let name = ("quorate_client_memory_bytes", "Memory that clients hold.");
+        let name = (
+            "quorate_client_memory_bytes",
+            "Memory used to serve clients in bytes, by memory pool.",
+        );
         family(encoder, name, "use", all(Pool::used, self.events.used(), open))?;
         let name = (
             "quorate_client_memory_limit_bytes",
-            "The most that they may hold.",
+            "Maximum memory available for serving clients in bytes, by memory pool.",
         );
         family(encoder, name, "use", all(Pool::limit, self.events.limit(), limit))?;
-        let name = ("quorate_client_memory_waiters", "Calls that wait for memory.");
+        let name = (
+            "quorate_client_memory_waiters",
+            "Number of client requests waiting for memory, by memory pool.",
+        );
         family(encoder, name, "use", gauges(by_share(Pool::waiting)))?;
         let refused = |share: Share| (share.name(), ConstCounter::new(self.pool(share).refusals.get()));
-        let name = ("quorate_client_memory_refusals", "Refusals for lack of memory.");
+        let name = (
+            "quorate_client_memory_refusals",
+            "Total number of requests and watchers rejected because a memory pool was full.",
+        );
         family(encoder, name, "use", Share::ALL.map(refused).into())?;
         let name = (
             "quorate_client_address_memory_bytes",
-            "The addresses that hold the most.",
+            "Memory used to serve each of the five client addresses with the highest usage, in bytes.",
         );
         family(encoder, name, "address", gauges(largest_holders(self)))
     }
 
     fn encode_connections(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let (open, limit) = self.connection_counts();
-        let name = ("quorate_client_connections", "Connections of clients.");
+        let name = (
+            "quorate_client_connections",
+            "Current and maximum number of open client connections.",
+        );
         family(encoder, name, "count", gauges([("open", open), ("limit", limit)]))?;
         let closed = |why: Closing| (why.name(), ConstCounter::new(self.closed[why as usize].get()));
         let name = (
             "quorate_client_connections_closed",
-            "Connections closed for the sake of others.",
+            "Total number of client connections closed by overload protection, by reason.",
         );
         family(encoder, name, "reason", Closing::ALL.map(closed).into())
     }

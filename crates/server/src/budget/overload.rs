@@ -27,7 +27,8 @@ impl Overload {
             false => OVERLOAD_SECONDS,
         };
         if was_overloaded != (self.seconds_left > 0) {
-            let text = "refuses or disconnects clients that hold too much of its memory or connections, and its log names them";
+            let text = "is rejecting or disconnecting clients that use too much memory or too many \
+                 connections (see the member's log for their addresses)";
             let finding = || Finding::new(node.replica().node(), Cause::Overloaded, Effect::Warning, text);
             node.replica()
                 .set_findings("budget", Vec::from_iter((!was_overloaded).then(finding)));

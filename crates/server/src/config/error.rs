@@ -19,17 +19,21 @@ pub enum ConfigError {
     #[error(transparent)]
     Security(#[from] SecurityError),
     /// The name is empty.
-    #[error("the member has no name: give it one with --name")]
+    #[error("member name is empty; set --name")]
     NoName,
     /// A part of `--initial-cluster` is not `name=URL`.
     #[error("--initial-cluster: {0:?} must have the form name=http://host:port")]
     ClusterForm(String),
     /// The member is missing from `--initial-cluster`.
-    #[error("--initial-cluster has no member named {0:?}: add {0}=<its peer URL>, or correct --name")]
+    #[error(
+        "--initial-cluster has no member named {0:?}; add {0}=<peer URL> to --initial-cluster, or \
+         correct --name"
+    )]
     NotAMember(String),
     /// The advertised peer URLs differ from those in `--initial-cluster`.
     #[error(
-        "--initial-advertise-peer-urls {advertised} differs from --initial-cluster, which has {listed} for {name:?}: make them equal"
+        "--initial-advertise-peer-urls is {advertised}, but --initial-cluster lists {listed} for member \
+         {name:?}; use the same URLs in both flags"
     )]
     PeerUrlsDiffer {
         /// The member's name.
@@ -40,27 +44,40 @@ pub enum ConfigError {
         listed: String,
     },
     /// Two members share a peer URL.
-    #[error("--initial-cluster: members {0:?} and {1:?} share the peer URL {2}: give each its own")]
+    #[error(
+        "--initial-cluster: members {0:?} and {1:?} have the same peer URL {2}; peer URLs must be unique"
+    )]
     SharedPeerUrl(String, String, Url),
     /// A list of URLs is empty.
-    #[error("{0} needs {1}")]
+    #[error("{0} requires {1}")]
     ListenUrls(&'static str, &'static str),
     /// Clients and peers are configured to use the same address.
-    #[error("--listen-client-urls and --listen-peer-urls both name {0}: give each its own port")]
+    #[error(
+        "--listen-client-urls and --listen-peer-urls both contain {0}; use different ports for clients \
+         and peers"
+    )]
     SharedListenUrl(Url),
     /// `--initial-cluster-state` is neither of its two values.
     #[error("--initial-cluster-state {0:?} must be \"new\" or \"existing\"")]
     ClusterState(String),
     /// The member is to join a cluster, but no other member is listed.
     #[error(
-        "--initial-cluster-state is existing and {0} has no data, so this node joins a cluster: name its members in --initial-cluster, or give the directory the member had"
+        "cannot join a cluster: --initial-cluster-state is \"existing\" and data directory {0} has no \
+         data, but --initial-cluster lists no other members; add the existing members to \
+         --initial-cluster, or set --data-dir to this member's previous data directory"
     )]
     NobodyToJoin(String),
     /// A witness is missing from `--initial-cluster`.
-    #[error("--initial-witnesses: {0:?} is not in --initial-cluster: add it there, or correct the name")]
+    #[error(
+        "--initial-witnesses: member {0:?} is not in --initial-cluster; add the member to \
+         --initial-cluster, or correct the name"
+    )]
     UnknownWitness(String),
     /// All members are witnesses, so that none would keep the data.
-    #[error("--initial-witnesses names all members: at least one must keep the data")]
+    #[error(
+        "--initial-witnesses lists every member, but witnesses store no keys; at least one member must \
+         not be a witness"
+    )]
     OnlyWitnesses,
     /// The election timeout does not fit the heartbeat interval, or is too long.
     #[error(

@@ -70,7 +70,7 @@ fn advertised_urls_must_be_those_of_the_cluster() {
 #[test]
 fn two_members_cannot_share_a_url() {
     let text = error_with_member("c", "http://10.0.0.2:2380");
-    assert_says(&text, &["share"]);
+    assert_says(&text, &["same peer URL"]);
 }
 
 #[test]
@@ -107,13 +107,13 @@ fn urls_and_certificates_must_agree() {
     let text = error(secured);
     assert_says(&text, &["--peer-cert-file"]);
     let text = error(|config| config.peer_tls = Some(MemberTls::Automatic(TlsProtocol::default())));
-    assert_says(&text, &["would not be secured", "--listen-peer-urls"]);
+    assert_says(&text, &["would not be encrypted", "--listen-peer-urls"]);
     let text = error_with_member("d", "https://10.0.0.4:2380");
-    assert_says(&text, &["differ in http:// and https://"]);
+    assert_says(&text, &["use different schemes"]);
     let text = error(|config| config.client_tls = Some(ClientTls::Automatic(TlsProtocol::default())));
-    assert_says(&text, &["would not be secured", "--listen-client-urls"]);
+    assert_says(&text, &["would not be encrypted", "--listen-client-urls"]);
     let text = error(|config| config.listen_client_urls = vec!["https://h:1".parse().unwrap()]);
-    assert_says(&text, &["https://h:1 needs a certificate"]);
+    assert_says(&text, &["https://h:1 requires a TLS certificate"]);
     let mut config = three("a");
     secured(&mut config);
     config.peer_tls = Some(MemberTls::Automatic(TlsProtocol::default()));
@@ -147,7 +147,7 @@ fn witnesses_are_members_and_leave_somebody_with_the_data() {
     let text = error(|config| config.initial_witnesses = witnesses(&["d"]));
     assert_says(&text, &["\"d\""]);
     let text = error(|config| config.initial_witnesses = witnesses(&["a", "b", "c"]));
-    assert_says(&text, &["keep the data"]);
+    assert_says(&text, &["must not be a witness"]);
     let mut config = three("a");
     config.initial_witnesses = witnesses(&["c"]);
     let identity = config.check().unwrap();

@@ -181,9 +181,9 @@ mod tests {
     #[tokio::test]
     async fn an_address_that_cannot_be_listened_on_says_why() {
         let text = bind(&["http://192.0.2.1:2379"]).err().unwrap();
-        assert!(text.contains("not an address of this machine"), "{text}");
+        assert!(text.contains("does not belong to this machine"), "{text}");
         let text = bind(&["http://nowhere.invalid:2379"]).err().unwrap();
-        assert!(text.contains("cannot be resolved"), "{text}");
+        assert!(text.contains("failed to resolve host"), "{text}");
     }
 
     #[tokio::test]
@@ -207,7 +207,10 @@ mod tests {
         let url = format!("unix://{}", path.display());
         let bound = bind(&[&url]).unwrap();
         let text = bind(&[&url]).err().unwrap();
-        assert!(text.contains("stop what uses it"), "{text}");
+        assert!(
+            text.contains("stop the process that is using the address"),
+            "{text}"
+        );
         drop(bound);
         assert!(!path.exists());
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());

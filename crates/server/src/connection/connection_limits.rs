@@ -46,7 +46,8 @@ impl ClientConnections {
             self.refused.inc();
             if self.throttle.is_due((), Instant::now()) {
                 let most = self.max_per_address;
-                tracing::warn!(%address, "a connection was closed: its address has {most} already (--max-connections-per-address)");
+                tracing::warn!(%address, "rejected client connection because its address has reached the \
+                     limit of {most} connections (--max-connections-per-address)");
             }
         }
         permit

@@ -79,8 +79,8 @@ const FIRST_READ: usize = 1024;
 /// Before a client knows the server's limits it may send 64 KiB of bodies (RFC 9113, section 6.9.2), and
 /// headers.
 const MAX_HELD: usize = 256 << 10;
-const SILENT: &str = "the client did not begin a request in time";
-const TOO_MUCH: &str = "the client sent too much before it was served";
+const SILENT: &str = "timed out waiting for the client's first request";
+const TOO_MUCH: &str = "client sent too much data before the member was ready to serve requests";
 
 #[cfg(test)]
 mod tests {

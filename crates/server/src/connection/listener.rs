@@ -92,7 +92,7 @@ pub(crate) async fn serve(
                 // Most likely the process has run out of file descriptors, and trying again at once would
                 // only spin.
                 Err(error) => {
-                    tracing::warn!(%error, "a client connection was not accepted");
+                    tracing::warn!(%error, "failed to accept client connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -134,7 +134,7 @@ impl Common {
         tokio::select! {
             () = self.converse(stream, account) => {}
             () = revoked(certificate) => {
-                tracing::warn!(%peer, "a connection was closed: its client's certificate was revoked");
+                tracing::warn!(%peer, "closed client connection: the client certificate was revoked");
             }
         }
     }
@@ -156,7 +156,7 @@ impl Common {
         let (is_http2, read) = match begun {
             Ok(beginning) => (beginning.is_http2(), beginning.into_bytes()),
             Err(error) => {
-                return tracing::debug!(%peer, %error, "a client connection ended without a request");
+                return tracing::debug!(%peer, %error, "client connection closed before its first request");
             }
         };
         let calls = Calls {
@@ -174,7 +174,7 @@ impl Common {
             false => Box::pin(self.serve_http1(stream, calls)).await,
         };
         if let Err(error) = outcome {
-            tracing::debug!(%peer, %error, "a client connection broke");
+            tracing::debug!(%peer, %error, "client connection failed");
         }
     }
 
@@ -223,7 +223,7 @@ impl Common {
         if beginning.is_http2() && !*ready.borrow() {
             tokio::select! {
                 opened = ready.wait_for(|ready| *ready) => if opened.is_err() {
-                    return Err(io::Error::other("the member was stopped before it was ready"));
+                    return Err(io::Error::other("member stopped before it was ready to serve requests"));
                 },
                 held = beginning.hold(stream) => held?,
             }
@@ -244,11 +244,11 @@ async fn shake_hands(
     match tls.enter(stream).await {
         Ok(shaken) => Some(shaken),
         Err(error) if tls.is_due(Instant::now()) => {
-            tracing::warn!(%peer, %error, "a client was refused");
+            tracing::warn!(%peer, %error, "rejected client connection: TLS handshake failed");
             None
         }
         Err(error) => {
-            tracing::debug!(%peer, %error, "a client was refused");
+            tracing::debug!(%peer, %error, "rejected client connection: TLS handshake failed");
             None
         }
     }
@@ -265,25 +265,25 @@ async fn revoked(certificate: Option<CertificateWatch>) {
 /// Sets the TCP options of a connection. `window` is the bytes that the budget charges for a request that waits.
 fn prepare(stream: &TcpStream, peer: SocketAddr, window: usize) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%peer, %error, "TCP_NODELAY was refused");
+        tracing::debug!(%peer, %error, "failed to set socket option TCP_NODELAY");
     }
     // The system would take megabytes for each client that does not read, and a cgroup counts them.
     #[cfg(target_os = "linux")]
     if let Err(error) = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
-        tracing::debug!(%peer, %error, "TCP_NOTSENT_LOWAT was refused");
+        tracing::debug!(%peer, %error, "failed to set socket option TCP_NOTSENT_LOWAT");
     }
     // The same holds for each client that sends quickly. Linux doubles the size that it is given.
     if window <= SMALL_WINDOW
         && let Err(error) = SockRef::from(stream).set_recv_buffer_size((window / 2).max(LEAST_RECEIVE_BUFFER))
     {
-        tracing::debug!(%peer, %error, "SO_RCVBUF was refused");
+        tracing::debug!(%peer, %error, "failed to set socket option SO_RCVBUF");
     }
     // HTTP/1.1 has no pings, so only TCP can notice that a client which listens to a stream has gone.
     let probes = TcpKeepalive::new()
         .with_time(PROBE_TIME)
         .with_interval(PROBE_TIME);
     if let Err(error) = SockRef::from(stream).set_tcp_keepalive(&probes) {
-        tracing::debug!(%peer, %error, "SO_KEEPALIVE was refused");
+        tracing::debug!(%peer, %error, "failed to set socket option SO_KEEPALIVE");
     }
 }
 

@@ -45,7 +45,7 @@ impl ReadFilter for Metered {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.is_overdue(context) {
-            let problem = "the client did not complete the header of a request in time";
+            let problem = "timed out reading request headers from the client";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, problem)));
         }
         let before = buffer.filled().len();

@@ -65,7 +65,7 @@ pub enum MemberTls {
 #[non_exhaustive]
 pub enum SecurityError {
     /// A URL begins with `https://`, but there is no certificate.
-    #[error("{url} needs a certificate: give {files}, or {automatic}")]
+    #[error("{url} requires a TLS certificate; set {files}, or use {automatic}")]
     NoCertificate {
         /// The URL.
         url: Url,
@@ -76,15 +76,15 @@ pub enum SecurityError {
     },
     /// There are certificates, but no URL begins with `https://`.
     #[error(
-        "a certificate is given, but no URL in {urls} begins with https://: connections would not be secured; write https:// \
-         there, or leave the certificate out"
+        "a TLS certificate is configured, but no URL in {urls} begins with https://, so connections would \
+         not be encrypted; use an https:// URL, or remove the certificate settings"
     )]
     Unused {
         /// The flag that contains the URLs.
         urls: &'static str,
     },
     /// Some peer URLs begin with `http://` and others with `https://`.
-    #[error("the peer URLs {0} and {1} differ in http:// and https://: use TLS for all peers or for none")]
+    #[error("peer URLs {0} and {1} use different schemes; use either http:// or https:// for all peer URLs")]
     Mixed(Url, Url),
 }
 
@@ -198,22 +198,26 @@ fn peer_client_pair(
     };
     let (shown, urls) = (given.unwrap_or(pair), &config.initial_advertise_peer_urls);
     let problem = if !shown.is_for_clients()? {
-        "it is not for client authentication: give one that is with --peer-client-cert-file and --peer-client-key-file"
+        "it is not valid for client authentication; set --peer-client-cert-file and --peer-client-key-file \
+         to a certificate and key that allow client authentication"
     } else if given.is_some()
         && *allowed == AllowedPeers::MemberHost
         && refused_urls(shown, urls).len() == urls.len()
     {
-        "it does not name this member's host: use one that does, or list the common names of all peer certificates in \
-         --peer-cert-allowed-cn on each member"
+        "it is not valid for this member's host; use a certificate issued for the host in the peer URL, or \
+         list the common names of all peer certificates in --peer-cert-allowed-cn on every member"
     } else {
         return Ok(given.cloned());
     };
     let file = shown.cert_file.clone();
-    let problem = format!("other members refuse this certificate, because {problem}");
+    let problem = format!("other members will reject this peer certificate because {problem}");
     let has_peers = config.initial_cluster.iter().count() > 1 || managed.is_some_and(Managed::has_peers);
     // The member can run if its other certificate will do, or if it connects to nobody.
     if pair.is_for_clients()? || !has_peers {
-        tracing::warn!(file = %file.display(), "{problem}. Until then this member shows --peer-cert-file");
+        tracing::warn!(
+            file = %file.display(),
+            "{problem}. Using --peer-cert-file for outgoing peer connections until this is fixed"
+        );
         return Ok(None);
     }
     Err(TlsError::Malformed { file, problem })
@@ -228,8 +232,9 @@ fn warn_of_other_hosts(config: &ServerConfig) {
         tracing::warn!(
             %url,
             file = %pair.cert_file.display(),
-            "the certificate is not valid for the host in this client URL, and clients refuse it there: correct \
-             --advertise-client-urls, or use a certificate for that host"
+            "the server certificate is not valid for the host in this advertised client URL, so clients \
+             that use the URL will reject it; correct --advertise-client-urls, or use a certificate issued \
+             for that host"
         );
     }
 }

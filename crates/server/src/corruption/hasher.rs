@@ -134,7 +134,10 @@ pub(crate) async fn hash_states(node: Arc<Node>) {
             }
             // A snapshot has replaced the keyspace, so this member cannot say what its state was there.
             Ok(None) => {}
-            Err(status) => tracing::warn!(error = status.message(), "this member cannot hash its state"),
+            Err(status) => tracing::warn!(
+                error = status.message(),
+                "failed to hash local data for the corruption check"
+            ),
         }
     }
 }

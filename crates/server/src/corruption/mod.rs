@@ -50,13 +50,16 @@ pub(crate) async fn ask(node: Arc<Node>, own: Member, every: Duration) {
         }
         let silent = node.members_without(Feature::StateHash);
         if !silent.is_empty() && silent != known {
-            tracing::warn!("the members' data are compared without {}", silent.join(", "));
+            tracing::warn!(
+                "periodic corruption check skips these members: {}",
+                silent.join(", ")
+            );
         }
         known = silent;
         let compare = StateCheck::Compare(CheckReason::Periodic);
         if let Err(status) = announce(&node, &own, Some(compare)).await {
             let error = status.message();
-            tracing::info!(%error, "the members' data could not be compared this time");
+            tracing::info!(%error, "failed to start the periodic corruption check; retrying at the next interval");
         }
     }
 }
@@ -91,19 +94,23 @@ pub(crate) async fn check_start(node: &Node, own: &Member) {
         return;
     }
     let compared = tokio::time::timeout(node.config().request_timeout(), compare_start(node, own)).await;
-    let silent = || Status::deadline_exceeded("no majority has sent the hash of its data in time");
+    let silent = || Status::deadline_exceeded("timed out waiting for data hashes from a majority of members");
     match compared.unwrap_or_else(|_elapsed| Err(silent())) {
-        Ok(true) => tracing::info!("this member's data match those of the majority"),
+        Ok(true) => tracing::info!(
+            "initial corruption check passed: this member's data matches the majority of members"
+        ),
         Ok(false) => {
             let remedy = remedy(node, &own.name);
-            let reason =
-                format!("its data differ from those of the majority, so it does not serve clients: {remedy}");
+            let reason = format!(
+                "initial corruption check failed: this member's data differs from the majority of \
+                     members, so it cannot serve clients; {remedy}"
+            );
             node.announced().unfit.send_replace(Some(reason));
             std::future::pending().await
         }
         Err(status) => {
             let error = status.message();
-            tracing::warn!(%error, "this member serves clients although its data could not be compared with the others'");
+            tracing::warn!(%error, "could not complete the initial corruption check; serving clients anyway");
         }
     }
 }
@@ -189,7 +196,7 @@ impl ComparisonHandler {
         for state in untold {
             if let Err(status) = announce(&self.node, &self.own, Some(StateCheck::Hashed(state))).await {
                 let error = status.message();
-                tracing::info!(%error, "this member could not send the hash of its state to the others");
+                tracing::info!(%error, "failed to publish this member's data hash for the corruption check");
             }
         }
     }
@@ -241,7 +248,8 @@ impl ComparisonHandler {
             let revision = comparison.revision.map_or(0, |revision| revision.0);
             tracing::info!(
                 revision,
-                "compared the data of {compared} of {all} members: they are the same"
+                "periodic corruption check passed: compared {compared} of {all} members and found no \
+                 differences"
             );
         }
     }
@@ -275,14 +283,16 @@ impl ComparisonHandler {
         if member == NOBODY {
             return tracing::error!(
                 revision,
-                "the members' data differ, and no majority has the same: save a backup of each with quorate snapshot save, \
-                 and restore the right one"
+                "corruption check failed: data differs between members, and no majority has identical \
+                 data; back up each member with `quorate snapshot save`, then restore the cluster from the \
+                 backup that has the correct data"
             );
         }
         let name = self.node.name_of(NodeId(member.0));
         tracing::error!(
             revision,
-            "the data of {name} ({member}) differ from those of the majority: {}",
+            "corruption check failed: the data on member \"{name}\" ({member}) differs from the majority \
+             of members; {}",
             remedy(&self.node, &name)
         );
     }
@@ -295,7 +305,7 @@ impl ComparisonHandler {
         let raised = self.node.propose(Caller::Member, command).await;
         if let Err(status) = &raised {
             let error = status.message();
-            tracing::warn!(%error, "the alarm CORRUPT could not be raised yet");
+            tracing::warn!(%error, "failed to raise the CORRUPT alarm; retrying");
         }
         raised.is_ok()
     }
@@ -309,11 +319,15 @@ fn corrupt(member: MemberId) -> Alarm {
 /// The instructions to replace a member whose data are wrong.
 fn remedy(node: &Node, name: &str) -> String {
     if node.is_managed {
-        return format!("stop it, {START_EMPTY}; its alarm, if there is one, ends with its old id");
+        return format!(
+            "stop the corrupt member, {START_EMPTY}; any alarm for the member is cleared when \
+             its old member ID is removed"
+        );
     }
     format!(
-        "put a new node in its place with quorate member replace --force --dead {name} --name NEW --peer-url URL; its \
-         alarm, if there is one, ends with it"
+        "replace the corrupt member by running \
+         `quorate member replace --force --dead {name} --name NEW --peer-url URL`, which also clears any \
+         alarm for the member"
     )
 }
 

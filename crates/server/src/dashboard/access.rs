@@ -66,7 +66,7 @@ pub(super) fn check_form<B>(request: &Request<B>) -> Result<(), Status> {
     match request.method() == Method::POST && kind.is_some_and(|kind| kind == "application/json") {
         true => Ok(()),
         false => Err(Status::invalid_argument(
-            "quorate: POST a request with Content-Type: application/json",
+            "quorate: request must use the POST method with Content-Type: application/json",
         )),
     }
 }
@@ -92,7 +92,8 @@ pub(super) fn check_edit(dashboard: &Dashboard, extensions: &Extensions) -> Resu
         Ok(())
     } else {
         Err(Status::permission_denied(
-            "quorate: the dashboard is read-only: turn authentication on, or start the member with --dashboard-edits",
+            "quorate: the dashboard is read-only; to allow edits, enable authentication or start the \
+             member with --dashboard-edits",
         ))
     }
 }

@@ -39,8 +39,9 @@ pub(super) async fn answer(
     };
     let (text, charge) = read_whole(body, limits, account(&parts.extensions)).await?;
     let json = serde_json::from_slice(&text);
-    let json =
-        json.map_err(|error| Status::invalid_argument(format!("quorate: the request is not JSON: {error}")))?;
+    let json = json.map_err(|error| {
+        Status::invalid_argument(format!("quorate: request body is not valid JSON: {error}"))
+    })?;
     match name {
         "hello" => Ok(json!({
             "id": status::hex(dashboard.node.identity().member_id),
@@ -68,19 +69,19 @@ pub(super) async fn answer(
 
 /// The error for a call that does not exist.
 pub(super) fn unknown(name: &str) -> Status {
-    Status::not_found(format!("quorate: the dashboard has no call {name}"))
+    Status::not_found(format!("quorate: unknown dashboard API method {name}"))
 }
 
 /// Checks that the member has data to show.
 pub(super) fn check_serving(node: &Node) -> Result<(), Status> {
     if !node.is_ready() {
         return Err(Status::unavailable(
-            "quorate: this member is starting, and waits for a majority",
+            "quorate: this member is still starting and is waiting for a quorum",
         ));
     }
     if node.is_witness() {
         return Err(Status::failed_precondition(
-            "quorate: this member is a witness: it keeps no data; open the dashboard of another member",
+            "quorate: this member is a witness and stores no keys; open the dashboard on another member",
         ));
     }
     Ok(())
@@ -170,7 +171,9 @@ impl Fields {
         let number = self.0.get(name).map_or(Some(0), Value::as_i64);
         let number = number.filter(|number| *number >= 0);
         number.ok_or_else(|| {
-            Status::invalid_argument(format!("quorate: {name} must be a whole number, 0 or more"))
+            Status::invalid_argument(format!(
+                "quorate: field \"{name}\" must be a non-negative integer"
+            ))
         })
     }
 

@@ -76,7 +76,7 @@ impl Recorder {
         let millis = request.get("quorate-millis-ago")?.to_str().ok();
         let revision = match millis.and_then(|millis| millis.parse().ok()) {
             Some(millis) => self.revision_before(Duration::from_millis(millis)),
-            None => Err("quorate-millis-ago must be a whole number".to_owned()),
+            None => Err("the quorate-millis-ago header must be a non-negative integer".to_owned()),
         };
         Some(match revision {
             Ok(revision) => ("quorate-revision", revision.into()),

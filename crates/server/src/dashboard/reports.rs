@@ -50,17 +50,16 @@ pub(super) async fn fetch(
         },
     });
     let asked = asked.ok().filter(|asked| asked.len() <= MAX_REQUEST_BYTES);
-    let asked =
-        asked.ok_or_else(|| Status::invalid_argument("quorate: the request for a report is too long"))?;
+    let asked = asked.ok_or_else(|| Status::invalid_argument("quorate: report request is too large"))?;
     // Not `Unavailable`: a client would take that for a failure of this member, and turn to another.
     let silent = |reason: &str| {
         Status::aborted(format!(
-            "quorate: {} sends no report: {reason}",
+            "quorate: failed to fetch the report from member \"{}\": {reason}",
             node.name_of(peer)
         ))
     };
     let response = timeout(TIMEOUT, node.replica().request_of_peer(peer, asked.into())).await;
-    let response = response.map_err(|_| silent("it does not answer"))?;
+    let response = response.map_err(|_| silent("request timed out"))?;
     let response = response.map_err(|reason| silent(&reason))?;
     match serde_json::from_slice::<PeerResponse>(&response) {
         Ok(Ok(report)) => Ok(report),
@@ -68,7 +67,7 @@ pub(super) async fn fetch(
             Err(Status::permission_denied(message))
         }
         Ok(Err((_, message))) => Err(silent(message.trim_start_matches("quorate: "))),
-        Err(_) => Err(silent("its answer cannot be read")),
+        Err(_) => Err(silent("malformed response")),
     }
 }
 
@@ -94,7 +93,7 @@ async fn answer_peer(dashboard: &Dashboard, request: &[u8]) -> Result<Value, Sta
     let request = Some(request).filter(|request| request.len() <= MAX_REQUEST_BYTES);
     let request: Option<PeerRequest> = request.and_then(|request| serde_json::from_slice(request).ok());
     let PeerRequest { name, request, user } =
-        request.ok_or_else(|| Status::invalid_argument("it cannot read the request"))?;
+        request.ok_or_else(|| Status::invalid_argument("report request is malformed or too large"))?;
     let caller = match user {
         None => Caller::Anonymous,
         Some((user, revision)) => Caller::User(Credentials {
@@ -110,7 +109,9 @@ fn encode(answer: Result<Value, Status>) -> Bytes {
     let response: PeerResponse = answer.map_err(|status| (status.code().into(), status.message().to_owned()));
     match serde_json::to_vec(&response) {
         Ok(text) if text.len() <= MAX_RESPONSE_BYTES => text.into(),
-        _ => encode(Err(Status::resource_exhausted("the report is too long"))),
+        _ => encode(Err(Status::resource_exhausted(
+            "report exceeds the maximum response size",
+        ))),
     }
 }
 
@@ -118,7 +119,7 @@ fn member_of(request: &Value) -> Result<Option<NodeId>, Status> {
     let member = &request["member"];
     match member.as_str().and_then(|id| u64::from_str_radix(id, 16).ok()) {
         None if !member.is_null() => Err(Status::invalid_argument(
-            "quorate: member must be the id of a member, in hexadecimal",
+            "quorate: field \"member\" must be a hexadecimal member ID",
         )),
         id => Ok(id.map(NodeId)),
     }

@@ -46,23 +46,28 @@ impl RevisionTimes {
 
     /// The revision at the last look before `now - ago`. The error is a sentence for the user.
     pub(super) fn before(&self, now: Duration, ago: Duration) -> Result<i64, String> {
-        let unknown = "this member knows no times of revisions yet: ask another member, or give a revision";
+        let unknown = "this member has not recorded any revision timestamps yet; use another member, or \
+             specify a revision number instead of a time";
         let oldest = self.spans.front().ok_or(unknown)?;
         let Some(time) = now.checked_sub(ago).filter(|time| *time >= oldest.first) else {
             // If nothing had been written at the first look, nothing had at any time before.
-            return (oldest.revision == Revision::FIRST.0).then_some(oldest.revision).ok_or_else(|| {
-                format!(
-                    "this member knows the times of revisions for the last {}s only, from revision {} on: give a shorter time, or a revision from the dashboard's history",
-                    now.saturating_sub(oldest.first).as_secs(),
-                    oldest.revision
-                )
-            });
+            return (oldest.revision == Revision::FIRST.0)
+                .then_some(oldest.revision)
+                .ok_or_else(|| {
+                    format!(
+                        "this member has revision timestamps only for the last {}s, starting at revision {}; \
+                     specify a more recent time, or a revision number from the key history in the dashboard",
+                        now.saturating_sub(oldest.first).as_secs(),
+                        oldest.revision
+                    )
+                });
         };
         let span = &self.spans[self.spans.partition_point(|span| span.first <= time) - 1];
         match time <= span.last + MAX_GAP {
             true => Ok(span.revision),
             false => Err(
-                "this member was out of touch at that time: ask another member, or give a revision"
+                "this member has no revision timestamp for the requested time because it was not in \
+                 contact with the cluster then; use another member, or specify a revision number"
                     .to_owned(),
             ),
         }
@@ -95,7 +100,7 @@ mod tests {
         }
         let before = |ago| times.before(secs(60), secs(ago));
         assert_eq!([0, 39, 40, 50].map(before), [Ok(30), Ok(9), Ok(5), Ok(5)]);
-        assert!(before(20).unwrap_err().contains("out of touch"));
+        assert!(before(20).unwrap_err().contains("not in contact"));
         assert!(before(51).unwrap_err().contains("last 50s"));
         assert!(before(u64::MAX).is_err());
         let time_of = |revision| times.time_of(secs(61), revision);

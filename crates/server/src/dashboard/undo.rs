@@ -51,7 +51,8 @@ impl Local {
         let (target, current) = (fields.number("target")?, fields.number("current")?);
         if target == 0 || current < target {
             return Err(Status::invalid_argument(
-                "quorate: give the two revisions of a preview",
+                "quorate: fields \"target\" and \"current\" must be the revisions returned by the undo \
+                 preview",
             ));
         }
         let undo = self.undo(fields, selection(fields)?, Revisions { target, current })?;
@@ -69,7 +70,8 @@ impl Local {
                 .collect::<BTreeSet<i64>>()
         {
             return Err(Status::failed_precondition(
-                "quorate: a lease has ended since the preview: look at a new one",
+                "quorate: a lease has expired or been revoked since the undo was previewed; preview the \
+                 undo again",
             ));
         }
         if plan.transactions > 1 {
@@ -81,7 +83,7 @@ impl Local {
         });
         let outcome = writing
             .await
-            .map_err(|_| Status::unavailable("quorate: this member is stopping"))??;
+            .map_err(|_| Status::unavailable("quorate: this member is shutting down"))??;
         Ok(json!({
             "written": outcome.written,
             "before": outcome.revisions.map(|(before, _)| before),
@@ -93,9 +95,9 @@ impl Local {
         let mut except = Exceptions::default();
         for key in fields.get("except").as_array().into_iter().flatten() {
             let key = key.as_str().and_then(|key| BASE64_STANDARD.decode(key).ok());
-            except.add_key(
-                key.ok_or_else(|| Status::invalid_argument("quorate: except must have keys in base64"))?,
-            );
+            except.add_key(key.ok_or_else(|| {
+                Status::invalid_argument("quorate: field \"except\" must contain base64-encoded keys")
+            })?);
         }
         let limits = &self.node.config().limits;
         Ok(Undo {
@@ -127,7 +129,7 @@ fn selection(fields: &Fields) -> Result<Selection, Status> {
         Some("pattern") => Ok(Selection::pattern(&keys)),
         Some("namespace") => Selection::namespace(&keys),
         _ => Err(Status::invalid_argument(
-            "quorate: by must be name, prefix, pattern, namespace or revision",
+            "quorate: field \"by\" must be one of: name, prefix, pattern, namespace, revision",
         )),
     }
 }
@@ -187,7 +189,9 @@ impl Memory {
 }
 
 fn too_large() -> Status {
-    Status::failed_precondition("quorate: these changes are too many for the page: use `quorate ctl undo`")
+    Status::failed_precondition(
+        "quorate: too many changes to undo from the dashboard; use `quorate ctl undo`",
+    )
 }
 
 const MAX_BYTES: usize = 32 << 20;

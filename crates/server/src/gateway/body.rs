@@ -39,18 +39,18 @@ impl From<BodyError> for Status {
     /// The status for a stream whose response has already begun.
     fn from(error: BodyError) -> Status {
         match error {
-            BodyError::TooLong => Status::resource_exhausted("quorate: the request is too long"),
+            BodyError::TooLong => Status::resource_exhausted("quorate: request body is too large"),
             BodyError::Stalled(timeout) => Status::cancelled(stalled(timeout)),
             BodyError::Refused(status) => status,
             BodyError::Broken(error) => {
-                Status::invalid_argument(format!("quorate: the request broke off: {error}"))
+                Status::invalid_argument(format!("quorate: failed to read the request body: {error}"))
             }
         }
     }
 }
 
 pub(super) fn stalled(timeout: Duration) -> String {
-    format!("quorate: the rest of the request did not come within {timeout:?}")
+    format!("quorate: timed out after {timeout:?} waiting for the rest of the request body")
 }
 
 /// The parts of a body. A part that belongs to an unfinished message must arrive within the deadline.

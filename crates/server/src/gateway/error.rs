@@ -70,13 +70,13 @@ pub(super) fn last_line(status: &Status) -> Vec<u8> {
 
 /// The response for an unknown path.
 pub(super) fn not_found(path: &str) -> Response<Body> {
-    let message = format!("quorate: the API has no {path}");
+    let message = format!("quorate: unknown API path {path}");
     with_status(StatusCode::NOT_FOUND, Code::NotFound, &message)
 }
 
 /// The response for any HTTP method other than POST.
 pub(super) fn not_allowed(method: &Method) -> Response<Body> {
-    let message = format!("quorate: POST a request here, {method} is not served");
+    let message = format!("quorate: HTTP method {method} is not allowed; use POST");
     let mut response = with_status(StatusCode::METHOD_NOT_ALLOWED, Code::Unimplemented, &message);
     let allowed = HeaderValue::from_static("POST");
     response.headers_mut().insert(header::ALLOW, allowed);
@@ -86,7 +86,7 @@ pub(super) fn not_allowed(method: &Method) -> Response<Body> {
 /// The response for a body that exceeds the size limit.
 pub(super) fn too_long(max_bytes: usize) -> Response<Body> {
     // etcd answers 429 here, which would make clients send the same request again.
-    let message = format!("quorate: the request is longer than {max_bytes} bytes");
+    let message = format!("quorate: request body exceeds the limit of {max_bytes} bytes");
     with_status(StatusCode::PAYLOAD_TOO_LARGE, Code::ResourceExhausted, &message)
 }
 

@@ -21,7 +21,8 @@ impl Node {
         }
         let keys = cost.keys;
         Err(Status::resource_exhausted(format!(
-            "quorate: the request would delete {keys} keys at once, which is more than this member has memory for; delete them in smaller ranges"
+            "quorate: this member does not have enough memory to delete {keys} keys in one request; delete \
+             them in smaller ranges"
         )))
     }
 }

@@ -38,7 +38,7 @@ impl Memory {
             tracing::info!(
                 before,
                 bytes,
-                "the memory of this member has changed, and its limits follow"
+                "memory limit changed; adjusting the limits derived from it"
             );
         }
         bytes != before

@@ -48,18 +48,7 @@ struct Removal {
 
 impl Applied {
     pub(super) fn new(r: &mut Registry) -> Applied {
-        let (puts, deletes) = (Counter::default(), Counter::default());
-        let (ranges, txns) = (Counter::default(), Counter::default());
-        // Older dashboards use the names of etcd 3.4, so each counter is registered under both names.
-        for space in ["etcd_mvcc", "etcd_debugging_mvcc"] {
-            let mut register = |name: &str, help: &str, counter: &Counter| {
-                r.register(format!("{space}_{name}"), help, counter.clone());
-            };
-            register("put", "Puts", &puts);
-            register("delete", "Deletions", &deletes);
-            register("range", "Ranges", &ranges);
-            register("txn", "Transactions of more than one operation", &txns);
-        }
+        let [puts, deletes, ranges, txns] = operation_counters(r);
         Applied {
             puts,
             deletes,
@@ -68,50 +57,64 @@ impl Applied {
             put_bytes: gauge(
                 r,
                 "etcd_debugging_mvcc_total_put_size_in_bytes",
-                "Bytes of the keys and values that were put",
+                "Total size of the keys and values written by put operations, in bytes",
             ),
-            leases_granted: counter(r, "etcd_debugging_lease_granted", "Leases granted"),
-            leases_revoked: counter(r, "etcd_debugging_lease_revoked", "Leases revoked"),
-            leases_renewed: counter(r, "etcd_debugging_lease_renewed", "Leases renewed"),
+            leases_granted: counter(
+                r,
+                "etcd_debugging_lease_granted",
+                "Total number of leases granted",
+            ),
+            leases_revoked: counter(
+                r,
+                "etcd_debugging_lease_revoked",
+                "Total number of leases revoked",
+            ),
+            leases_renewed: counter(
+                r,
+                "etcd_debugging_lease_renewed",
+                "Total number of lease renewals",
+            ),
             lease_ttl: add(
                 r,
                 "etcd_debugging_lease_ttl_total",
-                "Time to live of granted leases, in seconds",
+                "TTLs of granted leases, in seconds",
                 Histogram::new(exponential_buckets(1.0, 2.0, 24)),
             ),
             commands: add(
                 r,
                 "etcd_server_apply_duration_seconds",
-                "How long applying a command takes",
+                "Latency of applying a committed request, in seconds",
                 Family::new_with_constructor(memory_histogram as fn() -> Histogram),
             ),
             queries: add(
                 r,
                 "etcd_server_range_duration_seconds",
-                "How long answering a range takes",
+                "Latency of range reads, in seconds",
                 Family::new_with_constructor(memory_histogram as fn() -> Histogram),
             ),
             batches: add(
                 r,
                 "etcd_disk_backend_commit_duration_seconds",
-                "How long it takes until a batch of commands is applied and published; no disk is involved",
+                "Latency of applying a batch of committed requests in memory and notifying watchers, in \
+                 seconds",
                 disk_histogram(),
             ),
             slow: counter(
                 r,
                 "etcd_server_slow_apply",
-                "Commands and ranges that took longer than --warning-apply-duration",
+                "Total number of applied requests and range reads that took longer than \
+                 --warning-apply-duration",
             ),
             hashes: add(
                 r,
                 "etcd_mvcc_hash_rev_duration_seconds",
-                "How long hashing the keyspace takes",
+                "Latency of Hash and HashKV operations, in seconds",
                 Histogram::new(exponential_buckets(0.01, 2.0, 15)),
             ),
             restoring: gauge(
                 r,
                 "etcd_server_snapshot_apply_in_progress_total",
-                "Whether a snapshot is being taken over",
+                "1 if this member is applying a snapshot, 0 otherwise",
             ),
             removal: Removal::new(r),
         }
@@ -253,27 +256,60 @@ impl Removal {
             versions: counter(
                 r,
                 "etcd_debugging_mvcc_db_compaction_keys",
-                "Versions of keys that were removed as compacted",
+                "Total number of key versions removed by compaction",
             ),
             steps: add(
                 r,
                 "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-                "How long commands wait for a step of removing compacted history",
+                "Time for which each compaction step blocks requests, in milliseconds",
                 Histogram::new(exponential_buckets(1.0, 2.0, 13)),
             ),
             whole: add(
                 r,
                 "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-                "How long removing compacted history takes in all",
+                "Total duration of each compaction, in milliseconds",
                 Histogram::new(exponential_buckets(100.0, 2.0, 14)),
             ),
             last: gauge(
                 r,
                 "etcd_debugging_mvcc_db_compaction_last",
-                "When compacted history was last removed, in Unix time",
+                "Unix time at which the last compaction finished, in seconds",
             ),
         }
     }
+}
+
+/// Registers the counters of puts, deletes, ranges and transactions, and returns them in that order.
+fn operation_counters(r: &mut Registry) -> [Counter; 4] {
+    let (puts, deletes) = (Counter::default(), Counter::default());
+    let (ranges, txns) = (Counter::default(), Counter::default());
+    // Older dashboards use the names of etcd 3.4, so each counter is registered under both names.
+    for space in ["etcd_mvcc", "etcd_debugging_mvcc"] {
+        let mut register = |name: &str, help: &str, counter: &Counter| {
+            r.register(format!("{space}_{name}"), help, counter.clone());
+        };
+        register(
+            "put",
+            "Total number of put operations processed by this member",
+            &puts,
+        );
+        register(
+            "delete",
+            "Total number of delete operations processed by this member",
+            &deletes,
+        );
+        register(
+            "range",
+            "Total number of range operations processed by this member",
+            &ranges,
+        );
+        register(
+            "txn",
+            "Total number of transactions with more than one operation processed by this member",
+            &txns,
+        );
+    }
+    [puts, deletes, ranges, txns]
 }
 
 fn one(counter: &Counter) -> usize {

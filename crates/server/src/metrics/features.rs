@@ -12,7 +12,8 @@ pub(super) struct FeatureGauges(Family<Labels<2>, Gauge>);
 
 impl FeatureGauges {
     pub(super) fn new(r: &mut Registry) -> FeatureGauges {
-        let help = "Whether this member does what a feature gate of etcd stands for";
+        let help =
+            "1 if the feature behind the named etcd feature gate is enabled on this member, 0 otherwise";
         FeatureGauges(family(r, "etcd_server_feature_enabled", help))
     }
 

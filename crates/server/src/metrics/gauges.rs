@@ -47,11 +47,20 @@ impl Gauges {
         };
         versions(r);
         let mut plain = register(r, MEMBER);
-        let id = family(r, "etcd_server_id", "The member's id");
-        let help = "The version of the cluster, once there is a leader";
+        let id = family(
+            r,
+            "etcd_server_id",
+            "Always 1; the server_id label is the member ID in hexadecimal",
+        );
+        let help = "Always 1 after the first leader election; the cluster_version label is the etcd \
+             version that all members support";
         let cluster_version = family(r, "etcd_cluster_version", help);
         plain.extend(register(r, STORE));
-        let alarms = family(r, "etcd_debugging_server_alarms", "Alarms that are on");
+        let alarms = family(
+            r,
+            "etcd_debugging_server_alarms",
+            "1 for each active alarm, by member ID and alarm type",
+        );
         plain.extend(register(r, FILES));
         plain.extend(register(r, WATCHES));
         plain.extend(register(r, FOLLOWING));
@@ -106,9 +115,9 @@ fn versions(r: &mut Registry) {
     let mut constant = |name, help, label: (&'static str, &'static str)| {
         family::<_, Gauge>(r, name, help).get_or_create(&[label]).set(1);
     };
-    let help = "The version of etcd whose API this is";
+    let help = "Always 1; the server_version label is the etcd API version that this member implements";
     constant("etcd_server_version", help, ("server_version", ETCD_VERSION));
-    let help = "The version of Quorate";
+    let help = "Always 1; the version label is the Quorate version";
     constant("quorate_build_info", help, ("version", env!("CARGO_PKG_VERSION")));
 }
 
@@ -121,17 +130,18 @@ struct AlarmLabels {
 const FOLLOWING: &[Row] = &[
     (
         "quorate_follow_closed",
-        "Whether this cluster is the read-only copy of another",
+        "1 if this cluster is a read-only replica of another cluster during live migration, 0 otherwise",
         Member(|node| node.shared().following.is_closed().into()),
     ),
     (
         "quorate_follow_lag_revisions",
-        "Revisions that the copy lacks",
+        "Replication lag during live migration, in revisions",
         Member(|node| node.shared().following.report().unwrap_or_default().0.lag()),
     ),
     (
         "quorate_follow_failing",
-        "Whether `quorate ctl follow run` is silent or has a problem",
+        "1 if the live migration replicator (`quorate ctl follow run`) is unresponsive or reports an \
+         error, 0 otherwise",
         Member(|node| node.shared().following.is_failing().into()),
     ),
 ];
@@ -139,32 +149,32 @@ const FOLLOWING: &[Row] = &[
 const MEMBER: &[Row] = &[
     (
         "etcd_server_has_leader",
-        "Whether a leader is known",
+        "1 if this member currently has a leader, 0 otherwise",
         Raft(|status| status.leader.is_some().into()),
     ),
     (
         "etcd_server_is_leader",
-        "Whether this member leads",
+        "1 if this member is the leader, 0 otherwise",
         Member(|node| node.is_leader().into()),
     ),
     (
         "etcd_server_is_learner",
-        "Whether this member has no vote",
+        "1 if this member is a learner, 0 otherwise",
         Member(|node| node.is_learner().into()),
     ),
     (
         "etcd_server_proposals_committed_total",
-        "The commit index",
+        "Index of the last committed Raft log entry",
         Raft(|status| status.commit_index.0),
     ),
     (
         "etcd_server_proposals_applied_total",
-        "The applied index",
+        "Index of the last Raft log entry applied by this member",
         Raft(|status| status.applied_index.0),
     ),
     (
         "etcd_debugging_auth_revision",
-        "The revision of users and roles",
+        "Current revision of the authentication store (users and roles)",
         Member(|node| int64(node.shared().auth_status().revision.0)),
     ),
 ];
@@ -172,43 +182,44 @@ const MEMBER: &[Row] = &[
 const STORE: &[Row] = &[
     (
         "etcd_mvcc_db_total_size_in_bytes",
-        "Bytes of the keyspace and its history",
+        "Uncompressed size of all keys, values and revision history, in bytes",
         Keyspace(|stats| stats.total_bytes),
     ),
     // Older dashboards use the name of etcd 3.4, so the gauge is registered under both names.
     (
         "etcd_debugging_mvcc_db_total_size_in_bytes",
-        "Bytes of the keyspace and its history",
+        "Uncompressed size of all keys, values and revision history, in bytes",
         Keyspace(|stats| stats.total_bytes),
     ),
     (
         "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "The same: nothing is ever fragmented",
+        "Always equal to etcd_mvcc_db_total_size_in_bytes, because the store has no fragmentation",
         Keyspace(|stats| stats.total_bytes),
     ),
     (
         "quorate_keyspace_live_bytes",
-        "Bytes of what no compaction can free",
+        "Size of the current keys and values, excluding revision history, in bytes",
         Keyspace(|stats| stats.live_bytes),
     ),
     (
         "etcd_server_quota_backend_bytes",
-        "Bytes that the keyspace and its history may take",
+        "Maximum size of keys, values and revision history allowed by the quota, memory and disk space, in \
+         bytes",
         Member(|node| int64(node.quota_bytes())),
     ),
     (
         "etcd_debugging_mvcc_keys_total",
-        "Keys",
+        "Number of keys in the store",
         Keyspace(|stats| stats.keys),
     ),
     (
         "etcd_debugging_mvcc_current_revision",
-        "The revision",
+        "Current revision of the key-value store",
         Keyspace(|stats| stats.revision.0),
     ),
     (
         "etcd_debugging_mvcc_compact_revision",
-        "The last compacted revision",
+        "Revision of the most recent compaction",
         Keyspace(|stats| stats.compacted.0),
     ),
 ];
@@ -216,27 +227,28 @@ const STORE: &[Row] = &[
 const FILES: &[Row] = &[
     (
         "quorate_keyspace_index_bytes",
-        "Memory of the index of keys and of leases",
+        "Memory used by the key index and leases, in bytes",
         Keyspace(|stats| stats.index_bytes),
     ),
     (
         "quorate_segments_disk_bytes",
-        "Bytes of the files with values and history",
+        "Disk space used by the segment files that store values and revision history, in bytes",
         Keyspace(|stats| int64(stats.files.disk_bytes)),
     ),
     (
         "quorate_segments_dead_bytes",
-        "Bytes of compacted records that are still in files",
+        "Size of compacted records that have not yet been removed from segment files, in bytes",
         Keyspace(|stats| int64(stats.files.dead_bytes)),
     ),
     (
         "quorate_segments_damaged_records",
-        "Damaged records that wait for a repair",
+        "Number of corrupt records in segment files that have not yet been repaired",
         Keyspace(|stats| int64(stats.files.damaged_records)),
     ),
     (
         "quorate_segments_repaired_records",
-        "Records fetched from other members since the files were opened",
+        "Number of corrupt records repaired with copies from other members since the segment files were \
+         opened",
         Keyspace(|stats| int64(stats.files.repaired_records)),
     ),
 ];
@@ -244,22 +256,22 @@ const FILES: &[Row] = &[
 const WATCHES: &[Row] = &[
     (
         "etcd_debugging_mvcc_watcher_total",
-        "Watchers",
+        "Number of active watchers",
         Watches(|stats| stats.watchers),
     ),
     (
         "etcd_debugging_mvcc_watch_stream_total",
-        "Watch streams",
+        "Number of open watch streams",
         Watches(|stats| stats.streams),
     ),
     (
         "etcd_debugging_mvcc_slow_watcher_total",
-        "Watchers that catch up",
+        "Number of slow watchers that are catching up from the revision history",
         Watches(|stats| stats.slow_watchers),
     ),
     (
         "quorate_watch_pending_bytes",
-        "Bytes of events that wait for watch streams",
+        "Size of the events queued for delivery to watch streams, in bytes",
         Watches(|stats| stats.pending_bytes),
     ),
 ];

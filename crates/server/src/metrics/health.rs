@@ -38,24 +38,24 @@ impl HealthCounts {
             successes: add(
                 r,
                 "etcd_server_health_success",
-                "Answers of /health that all is well",
+                "Total number of successful /health checks",
                 BareCounter::default(),
             ),
             failures: add(
                 r,
                 "etcd_server_health_failures",
-                "Answers of /health that something is wrong",
+                "Total number of failed /health checks",
                 BareCounter::default(),
             ),
             last: family(
                 r,
                 "etcd_server_healthcheck",
-                "The last outcome of each check of /livez and /readyz: 1 is good",
+                "Most recent result of each /livez and /readyz check: 1 for success, 0 for failure",
             ),
             checks: family(
                 r,
                 "etcd_server_healthchecks",
-                "Checks of /livez and /readyz by outcome",
+                "Total number of /livez and /readyz checks, by result",
             ),
         }
     }
@@ -98,17 +98,18 @@ impl Collector for Shown {
             return Ok(());
         };
         let name = |id: Option<NodeId>| id.and_then(|id| names.get(&id)).map_or("", String::as_str);
-        let help = "The verdict of this member: 1 for its present state.";
+        let help = "Health status of this member: 1 for the current state, 0 for all other states.";
         let states = [State::Well, State::Unknown, State::Degraded, State::Failing];
         let states = states.map(|state| ([("state", state.name())], i64::from(state == verdict.state)));
         encode_gauges(&mut encoder, "quorate_health", help, states)?;
         if let Some(lag) = verdict.backup_lag {
-            let help = "The age of the oldest write that is not in the continuous backup.";
+            let help = "Age of the oldest write that is not yet in the continuous backup, in seconds.";
             let mut gauge =
                 encoder.encode_descriptor("quorate_backup_lag_seconds", help, None, MetricType::Gauge)?;
             gauge.encode_gauge(&lag.as_secs_f64())?;
         }
-        let help = "1 for each known trouble of any member; 0 for a member without one.";
+        let help =
+            "1 for each active health problem, by member and cause; 0 for a member that has no problems.";
         let findings = verdict.findings.iter();
         let known: BTreeSet<_> = findings
             .map(|finding| (name(finding.member), finding.cause.name()))
@@ -147,27 +148,28 @@ fn encode_gauges(
 const FIGURES: [(&str, &str, Figure); 5] = [
     (
         "quorate_health_disk_free_bytes",
-        "The free space on each member's disk.",
+        "Free space on each member's data disk, in bytes.",
         |member| Some(member.disk_space?.free_bytes as f64),
     ),
     (
         "quorate_health_disk_size_bytes",
-        "The size of each member's disk.",
+        "Total size of each member's data disk, in bytes.",
         |member| Some(member.disk_space?.total_bytes as f64),
     ),
     (
         "quorate_health_disk_wait_seconds",
-        "The age of each member's oldest unfinished disk operation.",
+        "Age of each member's oldest pending disk operation, in seconds.",
         |member| Some(member.disk_wait.as_secs_f64()),
     ),
     (
         "quorate_health_commit_wait_seconds",
-        "The age of each member's oldest uncommitted entry.",
+        "Age of each member's oldest uncommitted Raft log entry, in seconds.",
         |member| Some(member.commit_wait.as_secs_f64()),
     ),
     (
         "quorate_health_clock_offset_seconds",
-        "The time by which each member's clock is ahead of this one's.",
+        "Offset of each member's clock from the local clock, in seconds; positive if that member's clock \
+         is ahead.",
         |member| Some(member.clock_offset_millis? as f64 / 1000.0),
     ),
 ];

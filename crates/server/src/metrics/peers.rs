@@ -42,47 +42,51 @@ impl PeerCounts {
             sent: family(
                 r,
                 "etcd_network_peer_sent_bytes",
-                "Bytes of messages sent to a peer",
+                "Total size of the messages sent to each peer, in bytes",
             ),
             received: family(
                 r,
                 "etcd_network_peer_received_bytes",
-                "Bytes of messages received from a peer",
+                "Total size of the messages received from each peer, in bytes",
             ),
             not_sent: family(
                 r,
                 "etcd_network_peer_sent_failures",
-                "Messages and snapshots that could not be sent to a peer",
+                "Total number of messages and snapshots that could not be sent to each peer",
             ),
             not_received: family(
                 r,
                 "etcd_network_peer_received_failures",
-                "Messages and snapshots of a peer that could not be taken",
+                "Total number of dropped messages and failed snapshot transfers from each peer",
             ),
             round_trip: add(
                 r,
                 "etcd_network_peer_round_trip_time_seconds",
-                "How long the way to a peer and back takes",
+                "Round-trip time to each peer, in seconds",
                 Family::new_with_constructor(round_trip_histogram),
             ),
-            snapshots_sent: Transfers::new(r, "send", "sent to a peer"),
-            snapshots_received: Transfers::new(r, "receive", "received from a peer"),
+            snapshots_sent: Transfers::new(r, "send", "sent to each peer"),
+            snapshots_received: Transfers::new(r, "receive", "received from each peer"),
             connected: Mutex::default(),
-            known: family(r, "etcd_network_known_peers", "The other members"),
+            known: family(
+                r,
+                "etcd_network_known_peers",
+                "1 for each peer in the cluster membership",
+            ),
             active: family(
                 r,
                 "etcd_network_active_peers",
-                "Whether this member is connected to another",
+                "1 if this member is connected to the peer, 0 otherwise",
             ),
             disconnected: family(
                 r,
                 "etcd_network_disconnected_peers",
-                "Connections to a peer that have ended",
+                "Total number of disconnections from each peer",
             ),
             turned_away: counter(
                 r,
                 "quorate_peer_connections_refused",
-                "Connections to the peer port that were closed because there were too many",
+                "Total number of connections to the peer port rejected by connection limits",
             ),
         }
     }
@@ -136,18 +140,22 @@ impl Transfers {
             inflight: family(
                 r,
                 &name("inflights_total"),
-                &format!("Snapshots that are being {what}"),
+                &format!("Number of snapshots currently being {what}"),
             ),
-            success: family(r, &name("success"), &format!("Snapshots {what}")),
+            success: family(
+                r,
+                &name("success"),
+                &format!("Total number of snapshots successfully {what}"),
+            ),
             failures: family(
                 r,
                 &name("failures"),
-                &format!("Snapshots that could not be {what}"),
+                &format!("Total number of snapshots that could not be {what}"),
             ),
             duration: add(
                 r,
                 &name("total_duration_seconds"),
-                &format!("How long snapshots took that were {what}"),
+                &format!("Transfer time of snapshots successfully {what}, in seconds"),
                 Family::new_with_constructor(transfer_histogram),
             ),
         }

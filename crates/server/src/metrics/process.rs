@@ -21,45 +21,48 @@ impl Collector for Process {
         let cpu = stat.as_ref().and_then(Stat::cpu_seconds);
         // The encoder appends `_total`.
         if let Some(seconds) = cpu {
-            let (name, help) = ("process_cpu_seconds", "CPU time, user and system, in seconds.");
+            let (name, help) = (
+                "process_cpu_seconds",
+                "Total user and system CPU time used by the process, in seconds.",
+            );
             put(&mut encoder, name, help, &ConstCounter::new(seconds))?;
         }
         let figures = [
             (
                 "process_start_time_seconds",
-                "When the process started, in Unix time.",
+                "Unix time at which the process started, in seconds.",
                 stat.as_ref().and_then(Stat::started),
             ),
             (
                 "process_resident_memory_bytes",
-                "Resident memory.",
+                "Resident memory of the process, in bytes.",
                 status_bytes("VmRSS:"),
             ),
             (
                 "process_virtual_memory_bytes",
-                "Virtual memory.",
+                "Virtual memory of the process, in bytes.",
                 status_bytes("VmSize:"),
             ),
             (
                 "process_virtual_memory_max_bytes",
-                "The most virtual memory that there may be.",
+                "Virtual memory limit of the process, in bytes.",
                 limit("Max address space"),
             ),
-            ("process_open_fds", "Open file descriptors.", open_fds()),
+            ("process_open_fds", "Number of open file descriptors.", open_fds()),
             (
                 "process_max_fds",
-                "The most file descriptors that may be open.",
+                "Maximum number of open file descriptors.",
                 limit("Max open files"),
             ),
-            ("os_fd_used", "Open file descriptors.", open_fds()),
+            ("os_fd_used", "Number of open file descriptors.", open_fds()),
             (
                 "os_fd_limit",
-                "The most file descriptors that may be open.",
+                "Maximum number of open file descriptors.",
                 limit("Max open files"),
             ),
             (
                 "quorate_memory_limit_bytes",
-                "The memory that there is: that of the machine, or what the process is limited to.",
+                "Memory available to the process (machine memory or cgroup limit), in bytes.",
                 memory_limit().map(|bytes| bytes as f64),
             ),
         ];

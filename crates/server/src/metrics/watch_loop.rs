@@ -26,19 +26,19 @@ impl WatchLoop {
         WatchLoop {
             events: histogram(
                 "watch_stream_duration",
-                "How long sending a response with events takes",
+                "Latency of sending a watch response that contains events, in seconds",
             ),
             per_event: histogram(
                 "watch_stream_duration_per_event",
-                "The same, divided by its events",
+                "Latency of sending a watch response divided by its number of events, in seconds",
             ),
             control: histogram(
                 "control_stream_duration",
-                "How long sending a response that creates or cancels a watcher takes",
+                "Latency of sending a watch creation or cancellation response, in seconds",
             ),
             progress: histogram(
                 "progress_duration",
-                "How long sending a notification of progress takes",
+                "Latency of sending a watch progress notification, in seconds",
             ),
         }
     }

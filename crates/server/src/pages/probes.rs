@@ -162,7 +162,7 @@ async fn confirm_current(node: &Node) -> Result<(), Status> {
 async fn check_progress(node: &Node) -> Result<(), Status> {
     let checked = unless_failing(node, confirm_current(node)).await;
     checked.unwrap_or_else(|_troubles| match node.has_leader() {
-        true => Err(Status::unavailable("quorate: writes fail")),
+        true => Err(Status::unavailable("quorate: this member cannot process writes")),
         false => Err(EtcdError::NoLeader.into()),
     })
 }

@@ -100,7 +100,9 @@ pub(crate) fn is_health_read(request: &RangeRequest) -> bool {
 /// Refuses that read while writes fail. A read needs no disk, so it would succeed.
 pub(crate) async fn admit_health_read(node: &Node) -> Result<(), Status> {
     // Clients repeat a call that is UNAVAILABLE until their deadline, and then show only that.
-    let refusal = |troubles| Status::failed_precondition(format!("quorate: writes fail: {troubles}"));
+    let refusal = |troubles| {
+        Status::failed_precondition(format!("quorate: this member cannot process writes: {troubles}"))
+    };
     unless_failing(node, async {}).await.map_err(refusal)
 }
 
@@ -116,7 +118,7 @@ pub(crate) fn with_troubles<T>(node: &Node, mut response: Response<T>) -> Respon
     let unknown = members.filter(|(id, member)| has_started && !member.has_report && !is_named(**id));
     let unknown = unknown.map(|(id, _)| {
         format!(
-            "the health of {} is unknown: it sends no reports",
+            "the health of member \"{}\" is unknown because it is not sending health reports",
             node.name_of(*id)
         )
     });

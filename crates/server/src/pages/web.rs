@@ -45,7 +45,8 @@ impl Web {
     pub(crate) fn turn_away<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         if request.extensions().get::<ByTls>().is_none() && !self.knows(host(request)) {
             let text = format!(
-                "quorate: this member does not accept the host name {:?}: use another one, or add it to --host-whitelist\n",
+                "quorate: host name {:?} is not allowed; connect using an allowed host name, or add this \
+                 name to --host-whitelist\n",
                 host(request).unwrap_or_default()
             );
             return Some(with_status(StatusCode::MISDIRECTED_REQUEST, text));
@@ -54,7 +55,8 @@ impl Web {
             && request.extensions().get::<ByTls>().is_none()
             && !self.may_post(request.headers())
         {
-            let text = "quorate: this member takes no request from a page of this origin: add it to --cors\n";
+            let text =
+                "quorate: cross-origin requests from this origin are not allowed; add the origin to --cors\n";
             return Some(with_status(StatusCode::FORBIDDEN, text));
         }
         // Browsers read the answer to a preflight request from the CORS headers, or from their absence.

@@ -307,8 +307,10 @@ impl HttpBody for Charged {
 /// The bytes before a message of this length.
 pub(crate) fn prefix(encoding: Encoding, length: usize) -> Result<[u8; PREFIX], Status> {
     let Ok(announced) = u32::try_from(length) else {
-        let problem =
-            format!("quorate: the response has {length} bytes, and gRPC allows 4 GiB; ask for fewer keys");
+        let problem = format!(
+            "quorate: response size of {length} bytes exceeds the gRPC limit of 4 GiB; request \
+                 fewer keys"
+        );
         return Err(Status::resource_exhausted(problem));
     };
     let [a, b, c, d] = announced.to_be_bytes();

@@ -105,7 +105,7 @@ impl LongMessage {
             // In the middle of a message, clients report only that it broke off.
             if self.account.budget().may_log("broken response") {
                 let (client, error) = (self.account.address(), status.message());
-                tracing::warn!(%client, error, "a long response broke off");
+                tracing::warn!(%client, error, "aborted a large response after sending part of it");
             }
         })?;
         Ok(sent(piece, charge))

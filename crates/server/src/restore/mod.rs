@@ -71,7 +71,8 @@ pub enum RestoreError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The data directory holds a data store already.
-    #[error("{} is not empty: it holds the data of a member or of another data store; move that away, or name another directory with --data-dir", .0.display())]
+    #[error("data directory {} is not empty: it contains data from a member or another data store; move \
+         the existing data away, or choose another directory with --data-dir", .0.display())]
     NotEmpty(PathBuf),
     /// The data directory cannot be created.
     #[error("{}: {source}", path.display())]

@@ -151,7 +151,7 @@ impl State {
         let has_failed = code != Code::Ok && !(code == Code::Cancelled && may_cancel());
         let error = || match headers.and_then(Status::from_header_map) {
             Some(status) => status.message().to_owned(),
-            None => "the client gave up".to_owned(),
+            None => "request canceled by the client".to_owned(),
         };
         Ending {
             operation,

@@ -206,7 +206,8 @@ impl RequestRouter {
     fn serve(self: &Arc<Self>, method: &Method, request: Request<Body>) -> ResponseFuture {
         if needs_data(method.service) && self.node.is_witness() {
             refusal(Status::failed_precondition(
-                "quorate: this member is a witness: it votes and keeps no data; ask another member",
+                "quorate: this member is a witness, which votes but stores no keys; send the request to \
+                 another member",
             ))
         } else if self
             .node
@@ -369,8 +370,8 @@ fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer of Go's gRPC servers to a request that is not gRPC.
 fn wrong_content_type() -> ResponseFuture {
-    let problem =
-        "quorate: this path is gRPC's: send the content type application/grpc, or use JSON under /v3/";
+    let problem = "quorate: this gRPC endpoint requires Content-Type: application/grpc; for JSON requests, use the \
+         endpoints under /v3/";
     let mut response = Status::invalid_argument(problem).into_http();
     *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     Box::pin(std::future::ready(Ok(response)))

@@ -41,9 +41,9 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
         // Clients may trust another authority than the one that this member knows.
         let authority = validity
             .authority
-            .and_then(|dates| check("certificate authority for clients", dates, Effect::Warning));
+            .and_then(|dates| check("CA certificate for client connections", dates, Effect::Warning));
         let shown = check(
-            "certificate for clients",
+            "server certificate for client connections",
             validity.certificate,
             Effect::NotServing,
         );
@@ -76,7 +76,7 @@ pub(super) async fn follow_alarms(node: Arc<Node>) {
 fn of_alarm(alarm: &Alarm) -> Finding {
     // As in etcd, 0 stands for all members.
     let member = (alarm.member != MemberId(0)).then_some(NodeId(alarm.member.0));
-    let detail = format!("has the alarm {}", alarm_name(alarm.kind));
+    let detail = format!("has an active {} alarm", alarm_name(alarm.kind));
     Finding::new(member, Cause::Alarm, Effect::WritesStop, detail)
 }
 
@@ -98,7 +98,7 @@ fn low_space(node: &Node) -> Option<Finding> {
     };
     let percent = (u128::from(node.shared().bytes()) * 100).checked_div(limit.into())?;
     (percent >= ALMOST_FULL_PERCENT).then(|| {
-        let detail = format!("has keys and history that take {percent} % of its storage limit");
+        let detail = format!("is using {percent}% of its storage limit for keys and revision history");
         Finding::new(node.replica().node(), Cause::SpaceLow, Effect::Warning, detail)
     })
 }

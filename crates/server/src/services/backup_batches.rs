@@ -59,7 +59,8 @@ impl Batches {
             // etcdctl repeats a backup for ever if the code is Unavailable.
             let batch =
                 batch.map_err(|error| Status::data_loss(crate::translate::refused(error).message()))?;
-            let replaced = "quorate: this member was brought up to date meanwhile; take the backup again";
+            let replaced = "quorate: the backup was aborted because this member installed a snapshot from \
+                 another member; retry the backup";
             Ok((part, batch.ok_or_else(|| Status::aborted(replaced))?))
         })
     }

@@ -450,8 +450,9 @@ fn check_addresses(target: &Target, addresses: &[String], own: Option<NodeId>) -
 
 /// A random id for a new member. Ids of removed members must not be used again.
 fn new_id() -> Result<u64, Status> {
-    let drawn =
-        getrandom::u64().map_err(|error| Status::internal(format!("quorate: no randomness: {error}")))?;
+    let drawn = getrandom::u64().map_err(|error| {
+        Status::internal(format!("quorate: failed to generate a random member ID: {error}"))
+    })?;
     // 0 means "none" in messages.
     Ok(drawn.max(1))
 }

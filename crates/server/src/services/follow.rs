@@ -37,13 +37,16 @@ impl Follow {
         let (node, session, bytes) = (&self.node, session(&request), request.into_inner());
         // An entry that cannot be decoded would stop every member.
         let Ok(Some(entry)) = FollowEntry::decode(&bytes) else {
-            let problem = "quorate: the request is malformed: use the `quorate` of this member's release";
+            let problem = "quorate: malformed replication request; run `quorate ctl follow` from the same \
+                 Quorate release as this member";
             return Err(Status::invalid_argument(problem));
         };
         // Once there is a pairing, a member that was just added must not hold the follower up.
         let lacking = node.members_without(Feature::Following).join(", ");
         if !lacking.is_empty() && entry.epoch == 0 {
-            let problem = format!("quorate: start or upgrade these members first: {lacking}");
+            let problem = format!(
+                "quorate: live migration cannot begin until these members are started or upgraded: {lacking}"
+            );
             return Err(Status::failed_precondition(problem));
         }
         if entry.commands.iter().any(Command::may_grow) && !node.space.admits(bytes.len(), node.shared()) {

@@ -42,7 +42,8 @@ impl Lease {
         match self.node.shared().leases.lock().count() < most {
             true => Ok(()),
             false => Err(Status::resource_exhausted(format!(
-                "quorate: the limit of {most} leases is reached (--max-leases)"
+                "quorate: cannot grant a lease because the limit of {most} leases has been reached \
+                 (--max-leases)"
             ))),
         }
     }

@@ -57,7 +57,9 @@ impl Maintenance {
     async fn change_no_alarm(&self, caller: &Caller, action: AlarmAction) -> Result<AlarmResponse, Status> {
         self.node.check_root(caller).await?;
         match action {
-            AlarmAction::Activate => Err(Status::invalid_argument("quorate: name the alarm to raise")),
+            AlarmAction::Activate => Err(Status::invalid_argument(
+                "quorate: an alarm type is required to activate an alarm",
+            )),
             AlarmAction::Deactivate => {
                 self.node.confirm_current().await?;
                 Ok(AlarmResponse {
@@ -108,7 +110,10 @@ impl Maintenance {
     async fn catch_up(&self) {
         if self.node.has_leader() {
             let current = tokio::time::timeout(CATCH_UP, self.node.confirm_current()).await;
-            tracing::debug!(is_current = matches!(current, Ok(Ok(()))), "a hash is asked for");
+            tracing::debug!(
+                is_current = matches!(current, Ok(Ok(()))),
+                "finished waiting for committed entries to be applied before hashing"
+            );
         }
     }
 }

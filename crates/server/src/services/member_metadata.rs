@@ -20,11 +20,15 @@ impl NewMemberMetadata {
     pub(super) fn of(metadata: &MetadataMap) -> Result<NewMemberMetadata, Status> {
         let text = |key: &'static str| {
             let value = metadata.get(key).map(|value| value.to_str()).transpose();
-            value.map_err(|_| Status::invalid_argument(format!("quorate: {key} is not text")))
+            value.map_err(|_| {
+                Status::invalid_argument(format!("quorate: request metadata {key} must be ASCII text"))
+            })
         };
         let replaces = text("quorate-replaces")?.map(|id| u64::from_str_radix(id, 16));
         let replaces = replaces.transpose().map_err(|_| {
-            Status::invalid_argument("quorate: quorate-replaces is a member's id in hexadecimal digits")
+            Status::invalid_argument(
+                "quorate: request metadata quorate-replaces must be a hexadecimal member ID",
+            )
         })?;
         Ok(NewMemberMetadata {
             name: text("quorate-name")?.unwrap_or_default().to_owned(),
@@ -32,7 +36,7 @@ impl NewMemberMetadata {
                 None | Some("full") => MemberKind::Full,
                 Some("witness") => MemberKind::Witness,
                 Some(_) => {
-                    let problem = "quorate: quorate-kind is full or witness";
+                    let problem = "quorate: request metadata quorate-kind must be \"full\" or \"witness\"";
                     return Err(Status::invalid_argument(problem));
                 }
             },

@@ -49,7 +49,7 @@ type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 /// The error for a command that returned the answer of another command, which would be a bug.
 pub(crate) fn unexpected() -> Status {
-    Status::internal("quorate: the answer belongs to another command")
+    Status::internal("quorate: internal error: response type does not match the request")
 }
 
 /// The reason for which the server ends a stream: it stops, its full disk has left it behind, or there has been no

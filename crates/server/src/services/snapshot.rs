@@ -33,7 +33,8 @@ pub(super) async fn begin(
     node: &Arc<Node>,
 ) -> Result<ReceiverStream<Result<SnapshotResponse, Status>>, Status> {
     if node.is_witness() {
-        let problem = "quorate: this member is a witness and keeps no data; ask another member";
+        let problem = "quorate: this member is a witness and has no keys to back up; request the snapshot \
+             from another member";
         return Err(Status::failed_precondition(problem));
     }
     let view = answer!(node.read_local(Query::BeginBackup).await?, Backup);
@@ -64,13 +65,15 @@ impl BackupStream {
         let failure = match self.send() {
             Ok(()) => None,
             Err(ExportError::Source(status)) => Some(status),
-            Err(ExportError::Write(error)) => Some(Status::internal(format!("quorate: the backup: {error}"))),
+            Err(ExportError::Write(error)) => Some(Status::internal(format!(
+                "quorate: failed to send snapshot: {error}"
+            ))),
         };
         // Not waited for, because a client that accepts no data may be the reason.
         if let Some(status) = failure
             && self.outlet.try_send(Err(status.clone())).is_err()
         {
-            tracing::info!(%status, "a backup ended before it was complete: its client has gone or is stuck");
+            tracing::info!(%status, "aborted snapshot download because the client disconnected or stopped reading");
         }
     }
 
@@ -111,7 +114,7 @@ impl BackupStream {
         move || loop {
             // While the size is computed nothing is sent, so only this reveals that the client has gone.
             if self.outlet.is_closed() {
-                return Err(Status::cancelled("quorate: the client has gone"));
+                return Err(Status::cancelled("quorate: client disconnected"));
             }
             match self.runtime.block_on(batches.next())? {
                 // An empty batch would end the file.
@@ -148,10 +151,10 @@ impl Pieces<'_> {
         let sending = tokio::time::timeout(TIMEOUT, self.making.outlet.send(Ok(response)));
         match self.making.runtime.block_on(sending) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_gone)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client has gone")),
+            Ok(Err(_gone)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "client disconnected")),
             Err(_elapsed) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the client accepts no data",
+                "timed out waiting for the client to read data",
             )),
         }
     }

@@ -8,7 +8,7 @@ use tonic::Status;
 /// Parses a permission.
 pub(crate) fn permission(permission: authpb::Permission) -> Result<Permission, Status> {
     let access = Access::from_wire(permission.perm_type)
-        .ok_or_else(|| Status::invalid_argument("quorate: unknown type of a permission"))?;
+        .ok_or_else(|| Status::invalid_argument("quorate: unknown permission type"))?;
     let keys = KeyRange::parse(permission.key, permission.range_end);
     let keys = keys.map_err(|_| EtcdError::InvalidAuthMgmt)?;
     Ok(Permission { access, keys })

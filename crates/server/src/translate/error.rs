@@ -43,7 +43,8 @@ pub(crate) fn refused(error: Error) -> Status {
         Error::AuthOldRevision => EtcdError::AuthOldRevision.into(),
         // Clients repeat a read with this code, and at another member if they know one.
         Error::Unreadable(_) => Status::unavailable(format!(
-            "quorate: {error}; ask another member, or see this member's log for the key and the remedy"
+            "quorate: {error}; retry on another member, or check this member's log for the affected key \
+             and repair instructions"
         )),
         Error::Closed | Error::StaleFollower => Status::failed_precondition(format!("quorate: {error}")),
         // Not a code on which clients repeat a write.

@@ -133,7 +133,11 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
         Ok(CompareResult::Greater) => Relation::Greater,
         Ok(CompareResult::Less) => Relation::Less,
         Ok(CompareResult::NotEqual) => Relation::NotEqual,
-        Err(_) => return Err(Status::invalid_argument("quorate: unknown result of a compare")),
+        Err(_) => {
+            return Err(Status::invalid_argument(
+                "quorate: unknown comparison operator (Compare.result) in transaction",
+            ));
+        }
     };
     let operand = operand(request.target, request.target_union)?;
     let keys = KeyRange::parse(request.key, request.range_end);
@@ -147,8 +151,9 @@ fn compare(request: pb::Compare) -> Result<Compare, Status> {
 /// Parses the operand of a compare. As in etcd, an unset union, or one that belongs to another target, counts
 /// as 0 or empty.
 fn operand(target: i32, union: Option<TargetUnion>) -> Result<Operand, Status> {
-    let target = CompareTarget::try_from(target)
-        .map_err(|_| Status::invalid_argument("quorate: unknown target of a compare"))?;
+    let target = CompareTarget::try_from(target).map_err(|_| {
+        Status::invalid_argument("quorate: unknown comparison target (Compare.target) in transaction")
+    })?;
     Ok(match (target, union) {
         (CompareTarget::Version, Some(TargetUnion::Version(version))) => Operand::Version(version),
         (CompareTarget::Version, _) => Operand::Version(0),

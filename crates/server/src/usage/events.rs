@@ -76,7 +76,7 @@ impl Observer {
         if let Some(id) = raft.leader
             && self.leader.replace((id, term)) != Some((id, term))
         {
-            let text = format!("{} leads in term {term}", node.name_of(id));
+            let text = format!("{} became leader at term {term}", node.name_of(id));
             events.push(Event::new("leader", id, &term.to_string(), &text));
         }
     }
@@ -94,15 +94,15 @@ impl Observer {
         };
         for (id, (name, votes)) in &members {
             match (before.get(id).map(|(_, voted)| *voted), votes) {
-                (None, true) => note(id, name, detail::ADDED, "was added"),
+                (None, true) => note(id, name, detail::ADDED, "was added to the cluster"),
                 (None, false) => note(id, name, detail::ADDED_AS_LEARNER, "was added as a learner"),
-                (Some(false), true) => note(id, name, detail::PROMOTED, "became a voter"),
-                (Some(true), false) => note(id, name, detail::DEMOTED, "became a learner"),
+                (Some(false), true) => note(id, name, detail::PROMOTED, "was promoted to voting member"),
+                (Some(true), false) => note(id, name, detail::DEMOTED, "was demoted to learner"),
                 (Some(_), _) => {}
             }
         }
         let removed = before.iter().filter(|(id, _)| !members.contains_key(id));
-        removed.for_each(|(id, (name, _))| note(id, name, detail::REMOVED, "was removed"));
+        removed.for_each(|(id, (name, _))| note(id, name, detail::REMOVED, "was removed from the cluster"));
         self.members = Some(members);
     }
 

@@ -136,7 +136,7 @@ impl Worker {
             None => {
                 self.may_write = false;
                 history.not_saved = Some(format!(
-                    "a later release wrote the file {FILE}; remove it, and restart"
+                    "{FILE} was written by a newer Quorate release; delete the file and restart the member"
                 ));
             }
         }
@@ -184,7 +184,11 @@ impl Worker {
             }
         };
         if let (Err(error), None) = (&written, self.failed) {
-            tracing::info!(%error, "{} cannot be written, so events are kept in memory only", directory.root().join(path).display());
+            tracing::info!(
+                %error,
+                "failed to write {}; keeping the event history in memory only",
+                directory.root().join(path).display()
+            );
         }
         self.failed = written.is_err().then(Instant::now);
         let mut history = self.history.lock();

@@ -216,7 +216,9 @@ impl History {
         Some(Event {
             time: last_signs.max(self.minutes.back().map(|sample| sample.time))?,
             kind: "crash".to_owned(),
-            text: format!("{name} ended without a clean stop, at about this time or up to a minute later"),
+            text: format!(
+                "{name} exited without a clean shutdown, at about this time or up to a minute later"
+            ),
             ..start.clone()
         })
     }
@@ -324,7 +326,7 @@ mod tests {
         history.prepend(History::parse(GOLDEN.as_bytes(), THEN).unwrap());
         let crash = history.events.back().unwrap();
         assert!(
-            crash.text.starts_with("n1 ended") && crash.time == 1_800_000_060,
+            crash.text.starts_with("n1 exited") && crash.time == 1_800_000_060,
             "{crash:?}"
         );
         let mut stopped = History::parse(GOLDEN.as_bytes(), THEN).unwrap();

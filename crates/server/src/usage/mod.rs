@@ -85,7 +85,7 @@ impl Usage {
 pub(crate) fn note_backup(node: &Node, revision: i64, bytes: u64) {
     let (id, size) = (node.replica().node(), text::size(bytes));
     let text = format!(
-        "{} sent a backup of {size}, at revision {revision}",
+        "{} sent a snapshot backup to a client ({size}, revision {revision})",
         node.name_of(id)
     );
     node.usage.note(Event::new("backup", id, "", &text));
@@ -118,7 +118,7 @@ pub(crate) async fn report(
             usage.files.until_loaded().await;
             json!({"samples": usage.history.lock().samples(step, since)})
         }
-        _ => return Err(Status::not_found(format!("quorate: there is no report {name}"))),
+        _ => return Err(Status::not_found(format!("quorate: unknown report type {name}"))),
     };
     report["id"] = format!("{:x}", id.0).into();
     report["name"] = text::shown(node.name_of(id).as_bytes()).into();
@@ -161,15 +161,18 @@ async fn top(node: &Arc<Node>, span: Duration) -> Value {
 /// A whole number in a request.
 pub(crate) fn number(request: &Value, name: &str, default: u64) -> Result<u64, Status> {
     let number = request.get(name).map_or(Some(default), Value::as_u64);
-    number
-        .ok_or_else(|| Status::invalid_argument(format!("quorate: {name} must be a whole number, 0 or more")))
+    number.ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "quorate: field \"{name}\" must be a non-negative integer"
+        ))
+    })
 }
 
 /// Bytes in a request, which has them in base64. A missing field is empty.
 pub(crate) fn bytes(request: &Value, name: &str) -> Result<Vec<u8>, Status> {
     let text = request.get(name).map_or(Some(""), Value::as_str);
     let bytes = text.and_then(|text| BASE64_STANDARD.decode(text).ok());
-    bytes.ok_or_else(|| Status::invalid_argument(format!("quorate: {name} must be in base64")))
+    bytes.ok_or_else(|| Status::invalid_argument(format!("quorate: field \"{name}\" must be base64-encoded")))
 }
 
 /// The seconds since 1970 on this member's clock.

@@ -45,22 +45,23 @@ pub(super) fn flood(member: &str, busiest: &Busiest, usual: (u64, u64)) -> Optio
     let what = match counts.calls() / 10 * 9 {
         most if counts.writes >= most.max(counts.reads) => "writes",
         most if counts.reads >= most => "reads",
-        _ => "calls",
+        _ => "requests",
     };
     let under = top
         .prefix
         .as_ref()
-        .map(|prefix| format!(", mostly under {prefix}"));
+        .map(|prefix| format!(", mostly under the prefix {prefix}"));
     Some(Notice {
         kind: "flood",
         text: format!(
-            "One client causes {} % of the load on {member}: {} makes {calls} {what} a second ({} a second){}",
+            "One client accounts for {}% of the load on member \"{member}\": {} is sending {calls} {what} \
+             per second ({}/s){}",
             counts.weight() * 100 / total.weight(),
             top.caller.describe(),
             size(bytes),
             under.unwrap_or_default()
         ),
-        advice: "If that is not intended, stop the client or slow it down.".to_owned(),
+        advice: "If this load is unexpected, stop the client or reduce its request rate.".to_owned(),
         prefix_base64: None,
         subject: top.caller.address.to_string(),
     })
@@ -72,25 +73,28 @@ pub(super) fn watcher(member: &str, watchers: &WatchersReport) -> Option<Notice>
     let (verb, how) = match lag.stalled_seconds >= LAG_SECS {
         true => (
             "has stalled",
-            format!("has taken no event for {} s", lag.stalled_seconds),
+            format!("has not read any events for {} s", lag.stalled_seconds),
         ),
-        false => ("lags", format!("has not kept up for {} s", lag.seconds)),
+        false => (
+            "is lagging",
+            format!("has been reading events too slowly for {} s", lag.seconds),
+        ),
     };
-    let keys = lag.keys.as_ref().map(|keys| format!(" of {keys}"));
+    let keys = lag.keys.as_ref().map(|keys| format!(" for {keys}"));
     let more = match watchers.lagging_streams {
         0 | 1 => String::new(),
-        all => format!("; {all} streams lag in all"),
+        all => format!("; {all} watch streams are lagging in total"),
     };
     Some(Notice {
         kind: "watcher",
         text: format!(
-            "A watcher{} on {member} {verb}: {} {how}, and is {} revisions behind{more}",
+            "A watcher{} on member \"{member}\" {verb}: client {} {how} and is {} revisions behind{more}",
             keys.unwrap_or_default(),
             lag.caller.describe(),
             lag.revisions_behind
         ),
-        advice: "Check that client and its network: it acts on old data. It loses no event unless the history that it \
-                 needs is compacted."
+        advice: "Check the client and its network connection, because the client is working with stale \
+             data. No events are lost unless the revisions that the watcher still needs are compacted."
             .to_owned(),
         prefix_base64: None,
         subject: lag.caller.describe(),
@@ -124,8 +128,8 @@ mod tests {
     fn a_flood_is_much_and_most_and_unusual() {
         assert_eq!(
             notice(&[100, 900], 10).unwrap(),
-            "One client causes 90 % of the load on n1: 10.0.0.2:7 makes 450 writes a second (45.0 kB a second), \
-             mostly under jobs/"
+            "One client accounts for 90% of the load on member \"n1\": 10.0.0.2:7 is sending 450 writes per \
+             second (45.0 kB/s), mostly under the prefix jobs/"
         );
         assert_eq!(notice(&[20], 0), None);
         assert_eq!(notice(&[300, 300, 300], 0), None);

@@ -25,16 +25,16 @@ pub(super) async fn report(node: &Node) -> (Value, Value) {
     let (shared, resident) = (node.shared(), resident_bytes());
     let [connections, calls, events] = shared.budget.uses();
     let mut memory = vec![
-        ("index", "index of keys, and leases", shared.index_bytes()),
-        ("recent", "newest values", files.tail_bytes as u64),
-        ("cache", "cache of values", cache as u64),
+        ("index", "key index and leases", shared.index_bytes()),
+        ("recent", "recently written values", files.tail_bytes as u64),
+        ("cache", "value cache", cache as u64),
         ("connections", "connections", connections as u64),
         ("calls", "requests, responses and watchers", calls as u64),
-        ("events", "events that wait for watchers", events as u64),
+        ("events", "queued watch events", events as u64),
     ];
     let known: u64 = memory.iter().map(|(_, _, bytes)| bytes).sum();
     let rest = resident.unwrap_or(0).saturating_sub(known);
-    memory.push(("other", "program, recent log and allocator", rest));
+    memory.push(("other", "binary, Raft log cache and allocator", rest));
     let limit = Some(shared.memory.bytes()).filter(|bytes| *bytes < u64::MAX);
     let memory = json!({"usedBytes": known + rest, "limitBytes": limit, "uses": uses(&memory)});
     let disk = folders.map(|folders| {
@@ -42,13 +42,13 @@ pub(super) async fn report(node: &Node) -> (Value, Value) {
         let disk = [
             (
                 "values",
-                "values and history, compressed",
+                "values and history (compressed)",
                 folders.segments - dead,
             ),
-            ("dead", "compacted, not yet freed", dead),
-            ("log", "log, with its spare space", folders.log),
+            ("dead", "compacted data not yet reclaimed", dead),
+            ("log", "WAL, including preallocated space", folders.log),
             ("snapshots", "snapshots", folders.snapshots),
-            ("other", "reserve and other files", folders.other),
+            ("other", "reserved space and other files", folders.other),
         ];
         let used: u64 = disk.iter().map(|(_, _, bytes)| bytes).sum();
         let space = node.replica().space_gauge().and_then(|gauge| gauge.space());

@@ -20,7 +20,7 @@ use crate::server::health::is_space_alarm;
 pub(crate) async fn run(node: Arc<Node>) {
     let (usage, id, mut stop) = (&node.usage, node.replica().node(), node.stop());
     let text = format!(
-        "{}{STARTED}, with version {}",
+        "{}{STARTED} (version {})",
         node.config().name,
         env!("CARGO_PKG_VERSION")
     );
@@ -91,7 +91,8 @@ impl<'a> Sampler<'a> {
         if gap >= LONGEST_GAP {
             let gap = span(gap.as_secs());
             let text = format!(
-                "{name} did not run for about {gap}: its process or its machine was frozen or starved"
+                "{name} was paused for about {gap}: the process or its machine was suspended or starved of \
+                 resources"
             );
             usage.note(Event::new("pause", id, "", &text));
         }

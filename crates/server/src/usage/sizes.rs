@@ -59,7 +59,7 @@ pub(super) async fn notice(node: &Node) -> Option<Notice> {
     let (all, name, sizes) = walk(node, largest).await.ok()??;
     let percent = |part: usize, whole: usize| (part * 200 / whole.max(1)).div_ceil(2);
     let text = format!(
-        "{} takes {} % of all keys and history: {} live in {} {}, and {} of history",
+        "{} accounts for {}% of the stored data: {} of current data in {} {}, and {} of revision history",
         shown(&name),
         percent(sizes.bytes(), all.bytes()),
         size(sizes.live_bytes as u64),
@@ -67,7 +67,8 @@ pub(super) async fn notice(node: &Node) -> Option<Notice> {
         if sizes.keys == 1 { "key" } else { "keys" },
         size(sizes.history_bytes as u64)
     );
-    let advice = "Find out who writes there, and delete what is not needed.".to_owned();
+    let advice = "Identify the client that writes these keys, and delete any keys that are no longer needed."
+        .to_owned();
     Some(Notice {
         kind: "space",
         text,

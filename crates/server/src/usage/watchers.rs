@@ -157,7 +157,7 @@ fn describe(keys: &KeyRange) -> String {
     match keys {
         _ if *keys == KeyRange::all() => "*".to_owned(),
         KeyRange::Single(key) => shown(key),
-        KeyRange::From(key) => format!("{} to the end", shown(key)),
+        KeyRange::From(key) => format!("{} to the end of the keyspace", shown(key)),
         KeyRange::Span { start, .. } if *keys == KeyRange::prefix(start.clone()) => {
             format!("{}*", shown(start))
         }

@@ -29,22 +29,34 @@ impl Families {
     pub(super) fn new(r: &mut Registry) -> Families {
         let handling = || Histogram::new(HANDLING_SECONDS);
         Families {
-            started: family(r, "grpc_server_started", "Calls begun"),
-            handled: family(r, "grpc_server_handled", "Calls ended"),
+            started: family(r, "grpc_server_started", "Total number of RPCs started"),
+            handled: family(
+                r,
+                "grpc_server_handled",
+                "Total number of RPCs completed, by status code",
+            ),
             duration: add(
                 r,
                 "grpc_server_handling_seconds",
-                "How long calls took until they ended",
+                "Duration of completed RPCs, in seconds",
                 Family::new_with_constructor(handling as fn() -> Histogram),
             ),
             request_duration: add(
                 r,
                 "etcd_server_request_duration_seconds",
-                "How long requests for keys, leases and users took",
+                "Latency of key-value, lease and authentication requests, in seconds",
                 Family::new_with_constructor(disk_histogram as fn() -> Histogram),
             ),
-            messages_received: family(r, "grpc_server_msg_received", "Messages received"),
-            messages_sent: family(r, "grpc_server_msg_sent", "Messages sent"),
+            messages_received: family(
+                r,
+                "grpc_server_msg_received",
+                "Total number of gRPC messages received from clients",
+            ),
+            messages_sent: family(
+                r,
+                "grpc_server_msg_sent",
+                "Total number of gRPC messages sent to clients",
+            ),
         }
     }
 
@@ -73,17 +85,17 @@ impl Common {
             received: counter(
                 r,
                 "etcd_network_client_grpc_received_bytes",
-                "Bytes of messages received from clients",
+                "Total size of the gRPC messages received from clients, in bytes",
             ),
             sent: counter(
                 r,
                 "etcd_network_client_grpc_sent_bytes",
-                "Bytes of messages sent to clients",
+                "Total size of the gRPC messages sent to clients, in bytes",
             ),
             clients: family(
                 r,
                 "etcd_server_client_requests",
-                "Calls by the version that their clients say they have",
+                "Total number of client requests, by the API version that the client reports",
             ),
             warn_after,
             warned: LogThrottle::once_a_second(),

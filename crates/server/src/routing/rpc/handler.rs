@@ -146,7 +146,7 @@ fn compression(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Statu
         Some(b"gzip") => Ok(Some(CompressionEncoding::Gzip)),
         Some(other) => {
             let problem = format!(
-                "quorate: the compression {} is not supported; use gzip",
+                "quorate: unsupported compression algorithm {}; use gzip",
                 other.escape_ascii()
             );
             let (mut status, accepted) = (

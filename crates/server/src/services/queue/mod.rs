@@ -378,7 +378,10 @@ async fn wait(
 
 async fn give_up(queues: &Queues, caller: &Caller, place: PlaceKey) {
     if let Err(status) = queues.leave(caller, place).await {
-        tracing::debug!(%status, "a place in a queue stays until its lease ends");
+        tracing::debug!(
+            %status,
+            "failed to delete an abandoned lock or election key; the key remains until its lease expires"
+        );
     }
 }
 
