@@ -13,6 +13,7 @@ mod dashboard;
 mod dev;
 mod docs;
 mod faults;
+mod first_start;
 mod guides;
 mod health;
 mod login;
