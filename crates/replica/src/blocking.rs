@@ -1,4 +1,4 @@
-//! The library in a program without tokio.
+//! A blocking API for applications that do not use Tokio.
 //!
 //! ```no_run
 //! # use quorate::{Config, StateMachine, blocking};
@@ -10,7 +10,7 @@
 //! # }
 //! ```
 //!
-//! The first call starts one thread for the timers and connections of all handles.
+//! The first blocking call starts a background thread that drives the timers and connections of all handles.
 
 use std::ops::Deref;
 use std::sync::LazyLock;
@@ -19,20 +19,22 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::{Machine, ProposeError, ReadError, Replica, Stopped};
 
-/// Waits for any `async` call of the library.
+/// Runs any of the library's futures to completion, blocking the current thread.
 ///
 /// # Panics
-/// In a task of tokio, where the call must be awaited instead.
+/// Panics if called from within a Tokio task. Use `.await` in asynchronous code instead.
 pub fn wait<T>(call: impl Future<Output = T>) -> T {
     RUNTIME.block_on(call)
 }
 
-/// A [`Replica`] whose frequent calls block, as with [`wait`]. It has all other methods of a replica too.
+/// A [`Replica`] wrapper with blocking versions of the most common methods.
+///
+/// All other `Replica` methods are available through `Deref`. Use [`wait`] to block on the asynchronous ones.
 #[derive(Debug)]
 pub struct Blocking<M: Machine>(Replica<M>);
 
 impl<M: Machine> Replica<M> {
-    /// Makes the calls of this handle block.
+    /// Converts this handle into a [`Blocking`] handle for use in synchronous code.
     #[must_use]
     pub fn blocking(self) -> Blocking<M> {
         Blocking(self)
@@ -40,17 +42,17 @@ impl<M: Machine> Replica<M> {
 }
 
 impl<M: Machine> Blocking<M> {
-    /// See [`Replica::propose`].
+    /// Blocking version of [`Replica::propose`].
     pub fn propose(&self, command: M::Command) -> Result<M::Response, ProposeError> {
         wait(self.0.propose(command))
     }
 
-    /// See [`Replica::read`].
+    /// Blocking version of [`Replica::read`].
     pub fn read(&self, query: M::Query) -> Result<M::Answer, ReadError> {
         wait(self.0.read(query))
     }
 
-    /// See [`Replica::shutdown`].
+    /// Blocking version of [`Replica::shutdown`].
     pub fn shutdown(&self) -> Stopped {
         wait(self.0.shutdown())
     }

@@ -10,8 +10,10 @@ use crate::error::Stopped;
 use crate::machine::{Machine, Publishes};
 use crate::replica::Replica;
 
-/// A subscription to the changes that a machine [publishes](crate::Context::publish). Like every handle, it keeps its
-/// node running.
+/// A subscription to the change events that a state machine [publishes](crate::Context::publish).
+///
+/// A subscription holds a handle to its node, so the node keeps running even if all other handles are
+/// dropped.
 #[derive(derive_more::Debug)]
 #[debug("Changes {{ position: {position:?}, .. }}")]
 pub struct Changes<M: Machine> {
@@ -19,31 +21,36 @@ pub struct Changes<M: Machine> {
     position: u64,
 }
 
-/// The reason why a subscription has no next change.
+/// An error returned by [`Changes::next`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangesError {
-    /// The subscriber is too far behind, or has seen changes that a restore from a backup has undone.
+    /// The requested changes are not available. Either the subscriber fell behind the retained history, or
+    /// the cluster was restored from a backup that predates the subscriber's position.
     #[error(
-        "the changes after this position are not kept: note `last_change`, read the state, and subscribe from there"
+        "the requested changes are no longer available; call `last_change`, read the current state, then \
+         subscribe again from the returned position"
     )]
     Forgotten,
-    /// Another version of the program has published a change that this one cannot read. The next call goes on after it.
-    #[error("change {number} cannot be read: {problem}")]
+    /// The change was published by another version of the application and cannot be decoded. The next call
+    /// skips this change.
+    #[error("failed to decode change {number}: {problem}")]
     Unreadable {
-        /// The number of the change.
+        /// The sequence number of the change.
         number: u64,
-        /// The cause.
+        /// The decoding error.
         problem: String,
     },
-    /// The node stopped. Subscribe on another one, after [`Changes::position`].
+    /// The node has stopped. To resume, subscribe on another node and pass [`Changes::position`] as the
+    /// starting point.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
 impl<M: Machine + Publishes> Replica<M> {
-    /// Subscribes to the changes after the one numbered `after`. Zero means all since the first, and [`Self::last_change`] only
-    /// new ones.
+    /// Subscribes to changes with a sequence number greater than `after`.
+    ///
+    /// Pass 0 to start from the first change, or [`Self::last_change`] to receive only new changes.
     #[must_use]
     pub fn changes(&self, after: u64) -> Changes<M> {
         Changes {
@@ -52,7 +59,8 @@ impl<M: Machine + Publishes> Replica<M> {
         }
     }
 
-    /// The number of the last change that this node has applied. Zero if there was none.
+    /// Returns the sequence number of the last change applied on this node, or 0 if no change has been
+    /// published.
     #[must_use]
     pub fn last_change(&self) -> u64 {
         let supervision = self.shared.supervision.as_ref();
@@ -61,7 +69,9 @@ impl<M: Machine + Publishes> Replica<M> {
 }
 
 impl<M: Machine + Publishes> Changes<M> {
-    /// Waits for the next change, and returns it with its number. Dropping the future loses none.
+    /// Waits for the next change and returns its sequence number and value.
+    ///
+    /// This method is cancel safe: dropping the future does not lose a change.
     ///
     /// # Errors
     /// See [`ChangesError`].
@@ -84,7 +94,7 @@ impl<M: Machine + Publishes> Changes<M> {
         Ok((number, change))
     }
 
-    /// The number of the last change that was returned.
+    /// Returns the sequence number of the last change that this subscription delivered.
     #[must_use]
     pub fn position(&self) -> u64 {
         self.position

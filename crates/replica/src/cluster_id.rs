@@ -40,9 +40,10 @@ pub(crate) fn at_start(config: &Config) -> ClusterId {
         Ok(Some(owner)) => Some(owner.cluster),
         Ok(None) if config.start == Start::Join => inquiry::cluster_of_peers(config),
         Ok(None) if config.cluster == DEFAULT && config.peers.len() > 1 => {
-            tracing::warn!(
-                "this new cluster has the id 1, like every cluster without a name: set `Config::cluster_name`, so that a \
-                 wrong address cannot lead a member into another cluster"
+            tracing::info!(
+                "bootstrapping with the default cluster ID 1; set a unique `Config::cluster_name` on new \
+                 clusters so that a misconfigured peer address cannot connect members of different \
+                 clusters"
             );
             None
         }

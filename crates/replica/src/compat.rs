@@ -16,15 +16,18 @@ use crate::{
     ReplicaWithSessions, SessionLimits, Start, StartError, StateMachine, Values,
 };
 
-/// Prepares the directory of a stopped node for a release without segments: its snapshot is replaced by the
-/// [`export`](crate::Machine::export). Returns false if there was nothing to do. After a crash it can be called again.
+/// Prepares a stopped node's data directory for a downgrade to a release that does not support segment files.
+///
+/// The snapshot is replaced with the output of [`export`](crate::Machine::export). Returns `false` if no
+/// conversion was needed. It is safe to call this function again after a crash.
 ///
 /// # Errors
-/// If it is not a data directory, is in use or damaged, or has no room for the whole state.
+/// Returns an error if the path is not a data directory, the directory is in use or corrupt, or the disk does
+/// not have enough free space for a full copy of the state.
 pub fn make_self_contained<M: Machine>(data_dir: &Path) -> Result<bool, StorageError> {
     let directory = data_dir.display().to_string();
     if owner(data_dir)?.is_none() {
-        let problem = "no node has used this directory; give the data directory of a member";
+        let problem = "not an initialized data directory; specify the data directory of an existing member";
         return Err(failed(
             &directory,
             io::Error::new(io::ErrorKind::NotFound, problem),
@@ -40,7 +43,7 @@ pub fn make_self_contained<M: Machine>(data_dir: &Path) -> Result<bool, StorageE
 }
 
 impl<M: Machine> Replica<M> {
-    /// The old name of [`Self::step_down`].
+    /// Deprecated alias for [`Self::step_down`].
     #[deprecated(since = "0.2.0", note = "renamed to `step_down`")]
     pub async fn hand_over(&self) {
         self.step_down().await;
@@ -48,16 +51,16 @@ impl<M: Machine> Replica<M> {
 }
 
 impl Start {
-    /// The old name of [`Self::Bootstrap`].
+    /// Deprecated alias for [`Self::Bootstrap`].
     #[deprecated(since = "0.2.0", note = "renamed to `Bootstrap`")]
     #[allow(non_upper_case_globals)]
     pub const Found: Self = Self::Bootstrap;
 }
 
-/// The old name of [`crate::bootstrap`].
+/// Deprecated alias for [`crate::bootstrap`].
 ///
 /// # Errors
-/// As of [`crate::bootstrap`].
+/// Returns the same errors as [`crate::bootstrap`].
 #[deprecated(since = "0.2.0", note = "renamed to `bootstrap`")]
 pub fn found(
     config: &Config,
@@ -67,11 +70,11 @@ pub fn found(
     crate::bootstrap(config, files, state)
 }
 
-/// The old name of [`crate::SnapshotDirection`].
+/// Deprecated alias for [`crate::SnapshotDirection`].
 #[deprecated(since = "0.2.0", note = "renamed to `SnapshotDirection`")]
 pub type SnapshotWay = crate::SnapshotDirection;
 
-/// The old name of [`crate::TlsPolicy`].
+/// Deprecated alias for [`crate::TlsPolicy`].
 #[cfg(feature = "tls")]
 #[deprecated(since = "0.2.0", note = "renamed to `TlsPolicy`")]
 pub type TlsTerms = crate::TlsPolicy;
@@ -163,7 +166,7 @@ impl ClientConfig {
     }
 }
 
-/// The old form of [`crate::Setup::backup_with`].
+/// Deprecated equivalent of [`crate::Setup::backup_with`].
 #[deprecated(since = "0.2.1", note = "use `Setup::backup_with`")]
 pub fn save_directory<M: Machine>(
     data_dir: impl AsRef<Path>,

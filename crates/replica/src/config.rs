@@ -1,4 +1,4 @@
-//! The settings of a node, and the types of its rarer settings.
+//! Node configuration, including the types used by advanced settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -24,10 +24,10 @@ use crate::replica::Replica;
 pub use crate::tls::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
 use crate::tls::{KeyPairFiles, PeerTls};
 
-/// The settings of a node.
+/// The configuration of a node.
 ///
-/// Only three have no usable default: the node's id ([`Config::new`]), the members ([`Config::peers`]) and the
-/// data directory ([`Config::data_dir`]).
+/// Three settings are required: the node ID ([`Config::new`]), the cluster members ([`Config::peers`]) and
+/// the data directory ([`Config::data_dir`]). All other settings have defaults.
 ///
 /// ```no_run
 /// # use quorate::{Config, StateMachine};
@@ -44,87 +44,106 @@ use crate::tls::{KeyPairFiles, PeerTls};
 #[non_exhaustive]
 #[debug("Config {{ node: {node:?}, cluster: {cluster:?}, peers: {peers:?}, data_dir: {data_dir:?}, .. }}")]
 pub struct Config {
-    /// The id of this node. It must never be given to another node of the cluster, even after this one is gone.
+    /// The ID of this node. Never reuse a node ID within a cluster, even after the node has been removed.
     pub node: NodeId,
-    /// The id of the cluster; 1 by default. Nodes of different clusters refuse each other, so give each new cluster
-    /// its own, for example with [`Config::cluster_name`]. A cluster that was [restored](Config::restore) keeps this
-    /// setting, and runs under an id that is derived from it.
+    /// The cluster ID. Defaults to 1.
+    ///
+    /// Nodes reject connections from peers with a different cluster ID, so give each new cluster a unique ID,
+    /// for example with [`Config::cluster_name`]. Leave this setting unchanged after a
+    /// [restore](Config::restore): the restored cluster derives its new ID from the configured value.
     pub cluster: ClusterId,
-    /// The peer address of every member, this node included, as `host:port`. A new group begins with these
-    /// members; a node that joins a group connects to them first. After that the log says who the members are and
-    /// where they are reached, and these addresses count only for members that have none there, and as a second try
-    /// while there is no leader.
+    /// The peer address (`host:port`) of every member, including this node.
+    ///
+    /// A new cluster uses this map as its initial membership, and a joining node uses it to contact the
+    /// existing cluster. After that, the membership and addresses stored in the Raft log take precedence. The
+    /// configured addresses are then used only for members that have no address in the Raft log, and as a
+    /// fallback while there is no leader.
     pub peers: BTreeMap<NodeId, String>,
-    /// Names of members for log lines. A member without a name appears with its id alone.
+    /// Member names for use in log messages. A member without a name is identified by its ID.
     pub names: BTreeMap<NodeId, String>,
-    /// The members that are witnesses: they vote, but keep neither commands nor state. All members of a new group
-    /// must have the same set.
+    /// The IDs of the witness members. A witness votes but stores neither commands nor application state. All
+    /// initial members of a cluster must be configured with the same set.
     pub witnesses: BTreeSet<NodeId>,
-    /// The role of a node whose data directory is empty. Ignored if the directory is in use already.
+    /// Whether the node bootstraps a new cluster or joins an existing one. Ignored if the data directory is
+    /// already initialized.
     pub start: Start,
-    /// The address on which to listen for peers, as `host:port`. Unless set, this node's address in `peers`.
+    /// The address (`host:port`) to listen on for peer connections. Defaults to this node's address in
+    /// `peers`.
     pub listen: Option<String>,
-    /// A socket that is listening already, used instead of `listen`.
+    /// An existing listening socket to use for peer connections instead of binding `listen`.
     pub listener: Option<Arc<TcpListener>>,
-    /// Further sockets that are listening already. Peers may connect to any of them.
+    /// Additional listening sockets on which to accept peer connections.
     pub listeners: Vec<Arc<TcpListener>>,
-    /// TLS between peers. Unless set, connections are plain TCP. Nodes of a `LocalNetwork` ignore it. Without the
-    /// feature `tls` there is nothing to set.
+    /// The peer TLS configuration. If `None`, peers communicate over plain TCP. Requires the `tls` feature.
+    /// Nodes on a `LocalNetwork` ignore this setting.
     pub tls: Option<PeerTls>,
-    /// The certificate that this node shows when it connects to a peer. Unless set, it is the one in `tls`.
+    /// The client certificate and key for outgoing peer connections. Defaults to the key pair in `tls`.
     pub tls_client_pair: Option<KeyPairFiles>,
-    /// The continuous backup, if there is one. Without the feature `archive` there is nothing to set.
+    /// The continuous backup configuration, or `None` to disable continuous backup. Requires the `archive`
+    /// feature.
     pub archive: Option<ArchiveConfig>,
-    /// The directory for the node's data. It is created if it does not exist. One process at a time can use it.
+    /// The path to the data directory, which is created if it does not exist. Only one process can use a data
+    /// directory at a time.
     pub data_dir: PathBuf,
-    /// The unit of time for `election_ticks` and `heartbeat_ticks`; 50 ms by default.
+    /// The duration of one tick, which is the unit of `election_ticks` and `heartbeat_ticks`. Defaults to 50
+    /// ms.
     pub tick: Duration,
-    /// The election timeout in ticks; 10 by default. A follower campaigns when it has not heard from a leader for
-    /// a random time between this and 1.5 times this.
+    /// The election timeout in ticks. Defaults to 10.
+    ///
+    /// A follower starts an election if it receives no message from a leader for a random period between 1
+    /// and 1.5 election timeouts.
     pub election_ticks: u32,
-    /// The interval between a leader's heartbeats in ticks; 2 by default.
+    /// The leader's heartbeat interval in ticks. Defaults to 2.
     pub heartbeat_ticks: u32,
-    /// Whether the node learns how long its leader may be silent. Where heartbeats have been on time, it then looks
-    /// for another leader as soon as one is four ticks late. Elsewhere it waits for the election timeout.
+    /// Whether to use an adaptive timeout to detect leader failure.
     ///
-    /// Unless this is set, the node learns if `tick`, `election_ticks` and `heartbeat_ticks` have their defaults.
-    /// With `leases` it never does. Members need not agree on it.
+    /// When this is enabled and heartbeats have been arriving on time, a follower starts failover as soon as
+    /// a heartbeat is four ticks late. If heartbeats have been irregular, the follower waits for the full
+    /// election timeout.
+    ///
+    /// If `None`, the adaptive timeout is enabled when `tick`, `election_ticks` and `heartbeat_ticks` all
+    /// have their default values. It is always disabled when `leases` is set. This setting may differ between
+    /// members.
     pub learn_patience: Option<bool>,
-    /// Lets leaders hold leases, so that they answer [`Consistency::Lease`](crate::Consistency::Lease) reads
-    /// without asking anybody. The value bounds how much faster one node's clock may run than another's. Off by
-    /// default.
+    /// Enables leader leases, which let the leader serve [`Consistency::Lease`](crate::Consistency::Lease)
+    /// reads without contacting a quorum. The value is the maximum clock drift rate between any two nodes.
+    /// Disabled by default.
     ///
-    /// All members must have the same value and the same election timeout, because a leader relies on the promises
-    /// of the others. There is a price: a restarted node cannot vote for one election timeout, and a dead leader
-    /// is replaced only after one.
+    /// All members must use the same drift bound and election timeout, because the leader relies on followers
+    /// not voting for another candidate while its lease is valid. Leases slow down failover: a restarted node
+    /// cannot vote for one election timeout, and a failed leader is replaced only after a full election
+    /// timeout.
     pub leases: Option<DriftBound>,
-    /// Bounds on the memory of the consensus core. A command must fit into a file of the log (`segment_bytes`),
-    /// and a message into a frame between peers; [`Config::start`] refuses larger limits.
+    /// Memory limits for the Raft core.
+    ///
+    /// A command must fit in one write-ahead log (WAL) file (`segment_bytes`), and a message must fit in one
+    /// peer protocol frame. [`Config::start`] returns an error if the limits exceed these sizes.
     pub limits: Limits,
-    /// The amount of log after which the state is written to a snapshot, so that the log before it can be deleted.
+    /// How much the Raft log may grow before the node takes a snapshot, which allows the log to be compacted.
     pub snapshots: SnapshotPolicy,
-    /// The time after which a proposal or a read fails; 5 s by default.
+    /// The timeout for proposals and reads. Defaults to 5 s.
     pub request_timeout: Duration,
-    /// The number of requests that may wait for the node's loop, and the number of messages from peers. Further
-    /// requests are refused as overload, further messages are dropped.
+    /// The maximum number of queued requests and, separately, of queued incoming peer messages. Excess
+    /// requests are rejected with an overload error, and excess messages are dropped.
     pub max_waiting: usize,
-    /// The same bounds in bytes.
+    /// The maximum total size in bytes of queued requests and, separately, of queued incoming peer messages.
     pub max_waiting_bytes: u64,
-    /// The bytes that may wait to be sent to one peer. Further messages are dropped, and the protocol repeats
-    /// them.
+    /// The maximum size in bytes of the send queue for each peer. Excess messages are dropped, and Raft
+    /// retransmits them.
     pub max_unsent_bytes: u64,
-    /// The number of peer connections from one IP address, or from one IPv6 network of 64 bits. Further
-    /// connections are closed. Each peer needs two, and one for each snapshot that it sends.
+    /// The maximum number of peer connections from one IPv4 address or IPv6 /64 network. Excess connections
+    /// are closed. Each peer needs two connections, plus one for each snapshot that it is sending.
     pub max_peer_connections_per_address: usize,
-    /// The number of connections that have not identified themselves yet. A quarter of them may come from one
-    /// address. Further connections are closed.
+    /// The maximum number of incoming peer connections that have not completed the handshake. A single
+    /// address may use at most a quarter of this limit. Excess connections are closed.
     pub max_pending_peer_connections: usize,
-    /// The size of one file of the log in bytes: a multiple of 512 between 8 KiB and 1 GiB. It limits the size of
-    /// a command.
+    /// The size in bytes of each write-ahead log (WAL) file. Must be a multiple of 512 between 8 KiB and 1
+    /// GiB. A command must fit in one WAL file.
     pub segment_bytes: u64,
-    /// Receives what happens in the node. The log and the metrics for the crate `metrics` need no observer.
+    /// Optional callbacks for node events. Logging and the built-in metrics work without an observer.
     pub observer: Option<Arc<dyn Observer>>,
-    /// True if the node gets past differences between the members' states. See [`Config::reconcile`].
+    /// Whether the node recovers from state divergence between members instead of stopping. See
+    /// [`Config::reconcile`].
     pub reconciles: bool,
     /// The program that runs the node. Only Quorate's server sets it.
     #[doc(hidden)]
@@ -140,68 +159,74 @@ pub struct Config {
     pub(crate) cluster_alias: Option<ClusterId>,
 }
 
-/// The role of a node whose data directory is empty. A node that has data goes on from there.
+/// How a node with an empty data directory starts. A node with existing data always resumes from that data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Start {
-    /// A first member of a new group. [`Config::peers`] names all of its members.
+    /// Bootstrap a new cluster whose initial members are listed in [`Config::peers`].
     #[default]
     Bootstrap,
-    /// A member that is being added to an existing group. It waits until a leader contacts it.
+    /// Join an existing cluster as a new member. The node waits until the leader contacts it.
     Join,
 }
 
-/// Receives what happens in a node. The methods are called on the threads that do the work, so they must not
-/// block.
+/// Callbacks for Raft, storage and network events in a node.
+///
+/// The callbacks run on the node's internal threads and must not block.
 pub trait Observer: Send + Sync + 'static {
-    /// Something happened in the consensus core.
+    /// Called for each event that the Raft core emits.
     fn event(&self, _event: &Event) {}
-    /// True if [`Self::event`] logs the events. The node then logs them only at the debug level.
+    /// Returns `true` if your implementation of [`Self::event`] logs Raft events. To avoid duplicates, the
+    /// node then logs these events only at the debug level.
     fn logs_events(&self) -> bool {
         false
     }
-    /// The present name of a node, for log lines. Without one, [`Config::names`] and the log of the members count.
+    /// Returns the current name of a node for use in log messages. If this returns `None`, the name is taken
+    /// from [`Config::names`] or from the membership stored in the Raft log.
     fn name_of(&self, _node: NodeId) -> Option<String> {
         None
     }
-    /// The log was made durable; the argument is the time that the sync took.
+    /// Called after the write-ahead log is synced to disk, with the duration of the sync.
     fn synced(&self, _duration: Duration) {}
-    /// A snapshot was made durable. The argument is the time since it was begun.
+    /// Called after a snapshot is durably saved, with the total time taken to create the snapshot.
     fn snapshot_saved(&self, _duration: Duration) {}
-    /// Bytes were sent to a peer.
+    /// Called when data is sent to a peer, with the number of bytes.
     fn sent(&self, _to: NodeId, _bytes: usize) {}
-    /// Bytes were received from a peer.
+    /// Called when data is received from a peer, with the number of bytes.
     fn received(&self, _from: NodeId, _bytes: usize) {}
-    /// The stream of messages to a peer was established.
+    /// Called when the outgoing message stream to a peer is established.
     fn connected(&self, _to: NodeId) {}
-    /// The established stream of messages to a peer has ended.
+    /// Called when an established outgoing message stream to a peer is closed.
     fn disconnected(&self, _to: NodeId) {}
-    /// A peer answered a ping on the stream of messages. The argument is the round-trip time. Like a heartbeat,
-    /// the ping waits behind the messages that were sent before it.
+    /// Called when a peer responds to a ping, with the round-trip time. The time includes any delay caused by
+    /// messages queued ahead of the ping on the message stream.
     fn round_trip(&self, _to: NodeId, _duration: Duration) {}
-    /// This many messages to a peer were not sent: there was no connection, its queue was full, or the connection
-    /// broke before they were written.
+    /// Called with the number of outgoing messages that were dropped because the peer was not connected, the
+    /// send queue was full, or the connection failed before the messages were written.
     fn not_sent(&self, _to: NodeId, _messages: usize) {}
-    /// This many messages from a peer were dropped: they could not be read, or too many were waiting.
+    /// Called with the number of incoming messages that were dropped because they could not be decoded or the
+    /// receive queue was full.
     fn not_received(&self, _from: NodeId, _messages: usize) {}
-    /// A connection was closed immediately because there were too many.
+    /// Called when an incoming peer connection is rejected because a connection limit was reached.
     fn turned_away(&self) {}
-    /// The transfer of a snapshot has begun. [`Self::snapshot_ended`] reports its end.
+    /// Called when a snapshot transfer starts. [`Self::snapshot_ended`] is called when the transfer finishes.
     fn snapshot_began(&self, _way: SnapshotDirection) {}
-    /// The transfer of a snapshot has ended. The duration counts from its beginning.
+    /// Called when a snapshot transfer succeeds or fails, with its outcome and total duration.
     fn snapshot_ended(&self, _way: SnapshotDirection, _outcome: Delivery, _duration: Duration) {}
 }
 
-/// The direction in which a snapshot travels.
+/// The direction of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotDirection {
-    /// From this node to a peer. A transfer that resumes after a broken connection counts as the same one.
+    /// This node is sending a snapshot to the given peer. A transfer that resumes after a connection failure
+    /// is reported as a single transfer.
     To(NodeId),
-    /// From a peer to this node. A transfer that resumes after a broken connection counts as a new one.
+    /// This node is receiving a snapshot from the given peer. A transfer that resumes after a connection
+    /// failure is reported as a new transfer.
     From(NodeId),
 }
 
 impl Config {
-    /// The default settings for the node with this id.
+    /// Creates a configuration with the given node ID and default settings.
     #[must_use]
     pub fn new(node: u64) -> Self {
         Self {
@@ -241,7 +266,7 @@ impl Config {
         }
     }
 
-    /// Sets the members: the id and address (`host:port`) of each, this node included.
+    /// Sets the ID and peer address (`host:port`) of every member, including this node.
     #[must_use]
     pub fn peers<A: Into<String>>(mut self, peers: impl IntoIterator<Item = (u64, A)>) -> Self {
         let peers = peers
@@ -258,49 +283,55 @@ impl Config {
         self
     }
 
-    /// Sets the cluster's id.
+    /// Sets the cluster ID.
     #[must_use]
     pub fn cluster(mut self, cluster: u64) -> Self {
         self.cluster = ClusterId(cluster);
         self
     }
 
-    /// Sets the cluster's id to one that is derived from a name, such as "seats-production". All members need the
-    /// same name, from the cluster's first start on.
+    /// Derives the cluster ID from a name, such as "seats-production". All members must use the same name,
+    /// and the name cannot change after the cluster is bootstrapped.
     #[must_use]
     pub fn cluster_name(mut self, name: &str) -> Self {
         self.cluster = cluster_id::of_name(name);
         self
     }
 
-    /// Lets leaders hold leases, with `drift` as the bound on the difference between clocks. See
-    /// [`Config::leases`].
+    /// Enables leader leases, with `drift` as the maximum clock drift rate between nodes. See
+    /// [`Config::leases`](field@Config::leases).
     #[must_use]
     pub fn leases(mut self, drift: DriftBound) -> Self {
         self.leases = Some(drift);
         self
     }
 
-    /// Starts a node whose state is `S`: short for [`machine(S::default())`](Self::machine)`.start()`.
+    /// Starts a node that replicates the state machine `S`. This is shorthand for
+    /// [`machine(S::default())`](Self::machine)`.start()`.
     ///
     /// # Errors
-    /// If a setting is wrong, the directory cannot be used, or the address is taken.
+    /// Returns an error if the configuration is invalid, the data directory cannot be used, or the peer
+    /// address is already in use.
     pub fn start<S: StateMachine>(self) -> Result<Replica<Typed<S>>, StartError> {
         Replica::start(self, Typed::default())
     }
 
-    /// Sets that this node joins an existing group. See [`Start::Join`].
+    /// Configures the node to join an existing cluster. See [`Start::Join`].
     #[must_use]
     pub fn join(mut self) -> Self {
         self.start = Start::Join;
         self
     }
 
-    /// Gets a cluster back whose members have stopped because their states differ. Correct the cause, and start each
-    /// member with this setting. A member that still differs then takes the state of the majority, or that of one
-    /// member if all differ, and loses its own. Once it is found equal, a new difference stops it as usual.
+    /// Enables recovery of a cluster whose members stopped because their states diverged.
     ///
-    /// A backup or restore with this setting replays the log without comparing.
+    /// Fix the cause of the divergence, then start every member with this setting. A member whose state still
+    /// differs discards that state and copies the state of the majority. If all members differ, they adopt
+    /// the state of one member. After a member passes a consistency check, any new divergence stops the
+    /// member as usual.
+    ///
+    /// With this setting, backup and restore operations skip consistency checks while they replay the Raft
+    /// log.
     #[must_use]
     pub fn reconcile(mut self) -> Self {
         self.reconciles = true;
@@ -333,7 +364,10 @@ impl Config {
             return Ok(Configuration::unknown());
         }
         if !self.peers.contains_key(&self.node) {
-            let problem = format!("this node, {}, is not among them; add its own address", self.node);
+            let problem = format!(
+                "the local node {} is missing; add its ID and peer address",
+                self.node
+            );
             return Err(StartError::config("peers", problem));
         }
         let info = self.peers.iter().map(|(node, address)| {
@@ -351,7 +385,7 @@ impl Config {
 
     pub(crate) fn check(&self) -> Result<(), StartError> {
         if self.data_dir.as_os_str().is_empty() {
-            let problem = "it is not set; name a directory of this node's own";
+            let problem = "not set; specify a dedicated data directory for this node";
             return Err(StartError::config("data_dir", problem));
         }
         self.check_limits()
@@ -360,7 +394,7 @@ impl Config {
     pub(crate) fn check_local(&self) -> Result<(), StartError> {
         match self.archive {
             Some(_) => Err(StartError::of_archive(
-                "a node of a `LocalNetwork` has no files to copy",
+                "not supported for in-memory nodes on a `LocalNetwork`",
             )),
             None => self.check_limits(),
         }
@@ -376,21 +410,25 @@ impl Config {
             ("max_pending_peer_connections", self.max_pending_peer_connections),
         ] {
             if number == 0 {
-                return Err(StartError::config(setting, "it is 0: no peer could connect"));
+                return Err(StartError::config(setting, "must be greater than 0"));
             }
         }
         if self.tick < MIN_TICK {
-            let problem = format!("{:?} is shorter than {MIN_TICK:?}", self.tick);
+            let problem = format!("{:?} is below the minimum of {MIN_TICK:?}", self.tick);
             return Err(StartError::config("tick", problem));
         }
         let election_timeout = self.tick.checked_mul(self.election_ticks.max(1));
         if election_timeout.is_none_or(|timeout| timeout > LONGEST_TIMEOUT) {
             let (ticks, tick) = (self.election_ticks, self.tick);
-            let problem = format!("{ticks} times a tick of {tick:?} is longer than {LONGEST_TIMEOUT:?}");
+            let problem =
+                format!("{ticks} ticks of {tick:?} exceed the maximum timeout of {LONGEST_TIMEOUT:?}");
             return Err(StartError::config("election_ticks", problem));
         }
         if self.request_timeout > LONGEST_TIMEOUT {
-            let problem = format!("{:?} is longer than {LONGEST_TIMEOUT:?}", self.request_timeout);
+            let problem = format!(
+                "{:?} exceeds the maximum of {LONGEST_TIMEOUT:?}",
+                self.request_timeout
+            );
             return Err(StartError::config("request_timeout", problem));
         }
         self.check_sizes()
@@ -414,14 +452,14 @@ impl Config {
         let frame = frame::MAX_BODY_BYTES as u64;
         let file = self.segment_bytes.saturating_sub(SEGMENT_OVERHEAD_BYTES);
         for ((setting, bytes), holder, room) in [
-            (command, "a frame", frame - FRAME_OVERHEAD_BYTES),
-            (message, "a frame", frame / FRAME_EXPANSION),
-            (command, "a file of segment_bytes", file),
+            (command, "a peer protocol frame", frame - FRAME_OVERHEAD_BYTES),
+            (message, "a peer protocol frame", frame / FRAME_EXPANSION),
+            (command, "a WAL file (segment_bytes)", file),
             // A leader takes a command forwarded by a peer with other limits up to this size.
-            (message, "a file of segment_bytes", file),
+            (message, "a WAL file (segment_bytes)", file),
         ] {
             if bytes > room {
-                let problem = format!("{bytes} is more than the {room} bytes that {holder} has room for");
+                let problem = format!("{bytes} exceeds the {room} bytes that fit in {holder}");
                 return Err(StartError::config(setting, problem));
             }
         }

@@ -1,4 +1,4 @@
-//! The errors that callers of a replica get.
+//! Error types for starting and using a node.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,212 +11,233 @@ use crate::sessions::Refusal;
 use crate::storage::{Damage, StorageError};
 use crate::tls::TlsError;
 
-/// The reason why a node stopped.
+/// The reason a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Stopped {
-    /// It was shut down.
+    /// The application shut down the node.
     #[error("the node was shut down")]
     Shutdown,
-    /// It could not go on without risking acknowledged commands. Contains the cause.
+    /// The node stopped after a fatal error, because continuing could have lost acknowledged commands.
+    /// Contains the error message.
     #[error("the node stopped: {0}")]
     Failed(Arc<str>),
-    /// It was removed from the cluster for good. Starting it again is of no use.
+    /// The node was permanently removed from the cluster and cannot rejoin with the same node ID.
     #[error("the node stopped: {0}")]
     Removed(Arc<str>),
-    /// The path of its data directory points to different data than at startup, as after a late mount. Start it again.
+    /// The data directory path now refers to a different directory than at startup, for example because a
+    /// volume was mounted after the node started. Restart the node.
     #[error("the node stopped: {0}")]
     DirectoryReplaced(Arc<str>),
-    /// The member at this address was named as the survivor of the node's cluster, and has begun a new one.
+    /// Another member was designated as the survivor in a quorum loss recovery and bootstrapped a new cluster
+    /// from its own data. Contains that member's address.
     #[error(
-        "the node stopped: the member at {0} was named as the survivor of its cluster, and has begun a new one. Each cluster may have acknowledged writes that the other lacks: choose one, and move the directories of the other away"
+        "the node stopped: the member at {0} bootstrapped a new cluster during quorum loss recovery. The \
+         old and new clusters may each contain acknowledged writes that the other is missing; choose \
+         which cluster to keep and move the other cluster's data directories aside"
     )]
     Recovered(Arc<str>),
-    /// It has not stopped: the query of a [`Replica::read_local`](crate::Replica::read_local) has panicked.
-    #[error("`query` panicked; the node goes on")]
+    /// The state machine's `query` method panicked during
+    /// [`Replica::read_local`](crate::Replica::read_local). Unlike with the other variants, the node is still
+    /// running.
+    #[error("the state machine panicked in `query`; the node is still running")]
     QueryPanicked,
 }
 
 impl Stopped {
-    /// True if the node was removed from the cluster.
+    /// Returns `true` if the node was removed from the cluster.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         matches!(self, Self::Removed(_))
     }
 
-    /// True if the path of the data directory points to different data than at startup.
+    /// Returns `true` if the node stopped because its data directory path refers to a different directory
+    /// than at startup.
     #[must_use]
     pub fn is_directory_replaced(&self) -> bool {
         matches!(self, Self::DirectoryReplaced(_))
     }
 }
 
-/// The reason why a proposal has no response.
+/// An error returned when proposing a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// The command could not be encoded, and was not proposed.
+    /// The command was not proposed because it could not be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    /// The command was not applied, because not all members know it yet.
+    /// The command was not applied because some members do not support it yet.
     #[error(transparent)]
     TooNew(#[from] TooNew),
-    /// The command was not applied and never will be: the deadline passed, or repeating it is of no use.
+    /// The command was rejected and will never be applied. Either the rejection is not retryable, or every
+    /// attempt before the deadline was rejected.
     #[error("the command was not applied: {0}")]
     Rejected(Rejection),
-    /// The command may or may not be applied, now or later. Use a [session](crate::sessions) to repeat it safely.
-    #[error("it is unknown whether the command is applied")]
+    /// The outcome is unknown: the command may have been applied, or may still be applied later. Use a
+    /// [session](crate::sessions) to retry commands safely.
+    #[error("request outcome is unknown: the command may or may not be applied")]
     Unknown,
-    /// The node stopped; the command may or may not be applied.
+    /// The node stopped. The cluster may have applied the command, or may still apply it.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// The reason why a session was not opened. If it was opened after all, it expires by itself.
+/// An error returned when opening a session. If the cluster created the session despite the error, the unused
+/// session expires automatically.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The session was refused, as a rule because there are too many.
-    #[error("the session was not opened: {0}")]
+    /// The cluster refused to open the session, usually because the session limit was reached.
+    #[error("failed to open session: {0}")]
     Refused(Refusal),
-    /// The deadline passed. Contains the last rejection.
-    #[error("the session was not opened: {0}")]
+    /// The request was rejected and did not succeed before the deadline. Contains the most recent rejection.
+    #[error("failed to open session: {0}")]
     Rejected(Rejection),
-    /// The deadline passed.
-    #[error("the session was not opened in time")]
+    /// The request to open the session timed out.
+    #[error("timed out opening a session")]
     TimedOut,
     /// The node stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// The reason why a request of a session has no response. The command is never applied twice, whatever the error.
+/// An error returned when proposing a command in a session. Regardless of the error, the command is applied
+/// at most once.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
-    /// The command could not be encoded, and was not proposed.
+    /// The command was not proposed because it could not be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    /// The command was not applied, because not all members know it yet.
+    /// The command was not applied because some members do not support it yet.
     #[error(transparent)]
     TooNew(#[from] TooNew),
-    /// The command was not applied and never will be: the deadline passed, or repeating it is of no use.
+    /// The command was rejected and will never be applied. Either the rejection is not retryable, or every
+    /// attempt before the deadline was rejected.
     #[error("the command was not applied: {0}")]
     Rejected(Rejection),
-    /// The command was not applied and never will be. Contains the session's reason.
+    /// The session layer refused the command, which will never be applied. Contains the reason.
     #[error("the command was not applied: {0}")]
     Refused(Refusal),
-    /// The command was applied, but its response was not kept, because there was no room for it.
-    #[error("the command was applied, but its response is lost")]
+    /// The command was applied, but its response is unavailable because the session's response cache had no
+    /// space for it.
+    #[error("the command was applied, but its response is not available")]
     ResponseLost,
-    /// The session ended while the outcome of an attempt was unknown. The command was applied before the session
-    /// ended, or never will be.
-    #[error("the session ended, and it is unknown whether the command was applied before")]
+    /// The session expired or was closed while the outcome of the command was unknown. The command may
+    /// already have been applied, but it cannot be applied in the future.
+    #[error("the session expired or was closed; the command may or may not have been applied")]
     Ended,
-    /// The deadline passed. The command may be applied, until a later command of the session is.
-    #[error("it is unknown whether the command is applied")]
+    /// The request timed out with an unknown outcome. The command may have been applied, and can still be
+    /// applied until a later command from the same session is applied.
+    #[error("request outcome is unknown: the command may or may not be applied")]
     Unknown,
-    /// The node stopped; the command may or may not be applied.
+    /// The node stopped. The cluster may have applied the command, or may still apply it.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// The reason why a query has no answer. It is always safe to repeat the query, here or on another node.
+/// An error returned by a read. It is always safe to retry a read, on the same node or on another node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// This node can answer no query, or the deadline passed. Contains the last rejection.
-    #[error("the query was not answered: {0}")]
+    /// The read was rejected. Either this node cannot serve reads, or the retries did not succeed before the
+    /// deadline. Contains the most recent rejection.
+    #[error("the read was rejected: {0}")]
     Rejected(Rejection),
-    /// The deadline passed.
-    #[error("the query was not answered in time")]
+    /// The read timed out.
+    #[error("the read timed out")]
     TimedOut,
-    /// The machine's `query` has panicked. The node goes on, and another one would panic too.
-    #[error("`query` panicked")]
+    /// The state machine's `query` method panicked. The node keeps running. The same query would also panic
+    /// on other nodes.
+    #[error("the state machine panicked in `query`")]
     Panicked,
     /// The node stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// The reason why leadership was not transferred.
+/// An error returned by a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// Leadership was not transferred, and will not be.
-    #[error("leadership was not handed over: {0}")]
+    /// The leadership transfer was rejected and will not take place.
+    #[error("leadership transfer failed: {0}")]
     Rejected(Rejection),
-    /// Leadership may still be transferred.
-    #[error("it is unknown whether leadership was handed over")]
+    /// The outcome is unknown: the leadership transfer may still complete.
+    #[error("leadership transfer outcome is unknown; check which member is the leader")]
     Unknown,
     /// The node stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// The reason why a change of members was not completed.
+/// An error returned by a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReconfigureError {
-    /// No valid configuration has these members.
+    /// The requested membership is not a valid cluster configuration.
     #[error(transparent)]
     Impossible(#[from] ConfigurationError),
-    /// The change names a node that is not a member.
-    #[error("{0} is not a member")]
+    /// The membership change refers to a node that is not a cluster member.
+    #[error("node {0} is not a member of the cluster")]
     NotAMember(NodeId),
-    /// The cluster is [managed](crate::managed), and would undo the change. Change its list of members instead.
+    /// The change conflicts with the member list of a [managed](crate::managed) cluster, which would
+    /// automatically revert it. Update the member list instead.
     #[error(transparent)]
     Managed(crate::managed::ListConflict),
-    /// The change was not begun, or another change replaced it.
-    #[error("the members were not changed: {0}")]
+    /// The membership change was rejected, or was superseded by another change.
+    #[error("membership change failed: {0}")]
     Rejected(Rejection),
-    /// The change may have begun, or may still begin.
-    #[error("it is unknown whether the members are being changed")]
+    /// The outcome is unknown: the membership change may have started, or may still start.
+    #[error("membership change outcome is unknown; check the member list before retrying")]
     Unknown,
-    /// The node stopped. A change that has begun continues without it.
+    /// The node stopped. If the membership change had already started, the remaining members continue it.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// The reason why a node did not start.
+/// An error returned when starting a node.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A setting is wrong.
+    /// A configuration setting is invalid.
     #[error("{setting}: {problem}")]
     Config {
-        /// The name of the setting.
+        /// The name of the invalid setting.
         setting: &'static str,
-        /// The problem, and a valid value where there is one.
+        /// A description of the problem, including a valid value where applicable.
         problem: String,
     },
-    /// The consensus core refuses its settings, or the data on disk.
+    /// The Raft core rejected its configuration or the state stored on disk.
     #[error(transparent)]
     Core(#[from] ConfigError),
     /// The data directory cannot be opened, is locked, or belongs to another node.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The state cannot be restored from the newest snapshot.
+    /// The state machine could not be restored from the latest snapshot.
     #[error("{directory}: {source}", directory = directory.display())]
     State {
-        /// The data directory.
+        /// The path to the data directory.
         directory: PathBuf,
-        /// The cause.
+        /// The underlying error.
         source: ApplyFailure,
     },
-    /// The node cannot listen for peers.
-    #[error("cannot listen for peers on {address}: {source}; stop what uses it or choose another address")]
+    /// The node failed to listen for peer connections.
+    #[error(
+        "cannot listen for peers on {address}: {source}; stop the process that is using the address or \
+         choose another address"
+    )]
     Listen {
-        /// The address.
+        /// The peer listen address.
         address: String,
-        /// The cause.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The certificates for peers cannot be used.
-    #[error("TLS between peers: {0}")]
+    /// The peer TLS certificates could not be loaded or are invalid.
+    #[error("invalid peer TLS configuration: {0}")]
     Tls(#[from] TlsError),
-    /// The operating system refused a thread, random bytes or an event queue.
-    #[error("cannot start the node's threads: {0}")]
+    /// The operating system failed to provide a thread, random bytes or an event queue.
+    #[error("failed to allocate system resources for the node: {0}")]
     System(std::io::Error),
 }
 
@@ -228,7 +249,7 @@ impl StartError {
 
     /// The error for settings of the continuous backup that cannot be used.
     pub(crate) fn of_archive(problem: impl ToString) -> Self {
-        Self::config("the backup", problem)
+        Self::config("continuous backup", problem)
     }
 
     /// True for the errors whose message starts with the path of the data directory.
@@ -244,7 +265,8 @@ impl StartError {
         }
     }
 
-    /// The damage that keeps the node from starting, if that is the reason.
+    /// Returns details of the data corruption that prevented startup, or `None` if the error has another
+    /// cause.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         match self {

@@ -36,12 +36,13 @@ impl Host {
     pub(crate) fn restore_from(self, directory: &str) -> String {
         match self {
             Self::Library => format!(
-                "stop all members, save the state in {directory} (`Setup::backup`), and restore every member from that \
-                 file (`Config::restore`)"
+                "stop all members, create a backup from {directory} with `Setup::backup`, then restore \
+                 every member from that backup with `Config::restore`"
             ),
             Self::Server => format!(
-                "stop all members, save its state (`quorate snapshot save backup.db --data-dir {directory}`), and restore \
-                 every member from that file (`quorate snapshot restore --bump-revision 1000000000 --mark-compacted`)"
+                "stop all members, run `quorate snapshot save backup.db --data-dir {directory}`, then \
+                 restore every member from that file with \
+                 `quorate snapshot restore --bump-revision 1000000000 --mark-compacted`"
             ),
         }
     }
@@ -50,7 +51,7 @@ impl Host {
     pub(crate) fn reword(self, error: StorageError) -> StorageError {
         match (self, error) {
             (Self::Library, StorageError::EtcdData { directory }) => {
-                let found = "etcd's data".to_owned();
+                let found = "etcd data".to_owned();
                 StorageError::NotEmpty { directory, found }
             }
             (_, error) => error,
@@ -68,16 +69,16 @@ impl Host {
     /// The place at which clients are served, for the log.
     pub(crate) fn client_port(self) -> &'static str {
         match self {
-            Self::Library => "another port (`Replica::serve_clients`)",
-            Self::Server => "other URLs (--listen-client-urls)",
+            Self::Library => "the client port (`Replica::serve_clients`)",
+            Self::Server => "a client URL (--listen-client-urls)",
         }
     }
 
     /// The same, for a client that has come to the port for members.
     pub(crate) fn client_port_for_strangers(self) -> &'static str {
         match self {
-            Self::Library => "another port",
-            Self::Server => "the URLs of --listen-client-urls",
+            Self::Library => "the client port",
+            Self::Server => "a client URL (--listen-client-urls)",
         }
     }
 
@@ -85,8 +86,8 @@ impl Host {
     pub(crate) fn other_cluster(self) -> &'static str {
         match self {
             Self::Library => {
-                ". Or it is a member of another cluster with the same id: check `Config::peers`, and give each cluster \
-                 its own `Config::cluster_name`"
+                ". The node may instead belong to another cluster with the same cluster ID; check \
+                 `Config::peers` and give each cluster a unique `Config::cluster_name`"
             }
             Self::Server => "",
         }

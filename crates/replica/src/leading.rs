@@ -15,10 +15,12 @@ use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::threads::StopSignal;
 
-/// The term in which a node leads. It is higher for each later leader, even across a restore from a backup.
+/// A fencing token that contains the leader's Raft term. Each new leader has a higher token, even after the
+/// cluster is restored from a backup.
 ///
-/// A leader that was paused or cut off may act after its successor has begun. Send the token with each request to
-/// another system, and let that system refuse tokens below the highest that it has seen.
+/// A paused or partitioned leader can keep running after a new leader has been elected. To protect an
+/// external system from such a stale leader, include the token in every request, and have that system reject
+/// tokens lower than the highest token it has received.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
 )]
@@ -26,11 +28,11 @@ use crate::threads::StopSignal;
 pub struct FencingToken(pub u64);
 
 impl<M: Machine> Replica<M> {
-    /// Runs a task whenever this node leads, and drops it when the node no longer does.
+    /// Runs a task while this node is the leader and cancels the task when the node loses leadership.
     ///
-    /// `task` is called once in each term in which the node leads, after the node has applied all commands of earlier
-    /// leaders. If the task panics, it is begun again after a second. All this ends when the node stops, or when the
-    /// returned handle is aborted. Dropping the handle changes nothing.
+    /// `task` is called once for each term in which this node is the leader, after the node has applied all
+    /// commands from earlier terms. If the task panics, it is restarted after one second. Stopping the node
+    /// or aborting the returned handle cancels the task permanently. Dropping the handle has no effect.
     ///
     /// ```no_run
     /// # async fn send_report(_token: u64) {}
@@ -45,7 +47,7 @@ impl<M: Machine> Replica<M> {
     /// ```
     ///
     /// # Panics
-    /// If it is called outside of a tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn spawn_while_leading<F>(
         &self,
         mut task: impl FnMut(FencingToken) -> F + Send + 'static,
@@ -68,7 +70,7 @@ impl<M: Machine> Replica<M> {
                         let Some(Err(error)) = running.join_next().await else {
                             return std::future::pending().await;
                         };
-                        tracing::error!(%error, "the task of `spawn_while_leading` failed, and is begun again");
+                        tracing::error!(%error, "`spawn_while_leading` task failed; restarting the task");
                         tokio::time::sleep(RESTART_AFTER).await;
                     }
                 };

@@ -1,7 +1,7 @@
-//! Replicate your own state machine with Raft: durable, linearizable, embeddable.
+//! An embeddable Raft library for building durable, linearizable replicated state machines.
 //!
-//! Implement [`StateMachine`] for your type, describe the cluster with a [`Config`], and start a [`Replica`] on
-//! each machine.
+//! Implement [`StateMachine`] for your type, describe the cluster with a [`Config`], and start a [`Replica`]
+//! on each host.
 //!
 //! ```no_run
 //! use quorate::{Config, StateMachine};
@@ -39,30 +39,38 @@
 //!
 //! # Guarantees
 //!
-//! - A command that was acknowledged is on the disks of a majority and survives the loss of a minority.
-//! - A read sees every command that was acknowledged before the read began.
-//! - Every node takes proposals and reads: followers pass them on to the leader.
-//! - A proposal may end with an unknown outcome, for example when the leader is lost ([`ProposeError::Unknown`]).
-//!   Proposing it again could apply it twice. In a [session](sessions) it is repeated safely and applied once.
+//! - An acknowledged command is stored on disk by a quorum (a majority of the voting members), so it survives
+//!   the loss of any minority of the members.
+//! - Reads are linearizable: a read reflects every command that was acknowledged before the read started.
+//! - You can submit proposals and reads to any node. Followers forward them to the leader.
+//! - A proposal can fail with an unknown outcome ([`ProposeError::Unknown`]), for example during a leader
+//!   failover. Retrying such a proposal could apply the command twice. A [session](sessions) deduplicates
+//!   retries, so that each command is applied at most once.
 //!
-//! # Where to look
+//! # API overview
 //!
-//! - [`Replica`]: proposals, reads, changes of members, a task for the leader, shutdown.
-//! - [`Config`]: members, data directory, timeouts, limits, TLS between peers.
-//! - [`Setup`]: starting, bootstrapping and backing up a machine of any kind, with or without sessions.
-//! - [`blocking`]: the same calls in a program without tokio.
-//! - [`Context`]: the time, timers and published [`Changes`] in `apply`.
-//! - [`sessions`] and [`client`]: commands that are applied once, from a member or from another program.
-//! - [`backup`]: saving the state to a file, and making a new cluster of it.
-//! - `archive`, with the feature of that name: a continuous backup to a folder or a bucket.
-//! - [`health`]: whether writes go on, and which member has which trouble.
-//! - [`LocalNetwork`]: a cluster in one process without sockets or files, for tests.
-//! - [`store`]: a state in SQLite, redb or another embedded store.
-//! - [`LargeStateMachine`]: a state whose values stay on disk.
-//! - [`machine`]: the raw trait, for states that are too large to be encoded at once.
+//! - [`Replica`]: propose commands, run queries, change the membership, run leader-only tasks and shut down a
+//!   node.
+//! - [`Config`]: configure the members, data directory, timeouts, limits and peer TLS.
+//! - [`Setup`]: start, bootstrap or back up any kind of state machine, with or without sessions.
+//! - [`blocking`]: use the library from synchronous code, without a Tokio runtime.
+//! - [`Context`]: read the replicated time, set timers and publish [`Changes`] while applying a command.
+//! - [`sessions`] and [`client`]: retry commands safely, from a cluster member or from a remote client.
+//! - [`backup`]: save the state to a file and restore a new cluster from that file.
+//! - `archive` (requires the `archive` feature): back up continuously to a directory or to object storage.
+//! - [`health`]: check whether the cluster accepts writes and diagnose unhealthy members.
+//! - [`LocalNetwork`]: run a test cluster in a single process, without sockets or files.
+//! - [`store`]: keep the state in SQLite, redb or another embedded database.
+//! - [`LargeStateMachine`]: keep values on disk instead of in memory.
+//! - [`machine`]: implement the low-level trait, for state that is too large to serialize in one piece.
 //!
-//! A node logs through the crate `tracing`, and reports to the recorder of the crate `metrics`. Install both before you
-//! start it.
+//! The [library guide](https://github.com/quorate/quorate/blob/main/docs/4-library/README.md) explains how to
+//! build, operate and upgrade a replicated service.
+//!
+//! # Logging and metrics
+//!
+//! Nodes emit logs through the `tracing` crate and metrics through the `metrics` crate. Install a `tracing`
+//! subscriber and a `metrics` recorder before you start a node.
 
 //   propose, read        transport
 //         \                 /  \  peers
@@ -118,6 +126,7 @@ mod metrics;
 mod overview;
 mod queue;
 mod setup;
+mod startup;
 mod supervision;
 mod threads;
 #[cfg_attr(not(feature = "tls"), path = "no_tls.rs")]

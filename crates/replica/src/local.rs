@@ -33,12 +33,16 @@ use crate::storage::Snapshots;
 use crate::threads::Fetcher;
 use crate::transport::Deliver;
 
-/// A network that connects the replicas of one process, and keeps their data in memory. Clones are the same network.
+/// An in-memory network and storage backend for running a test cluster in a single process. Clones refer to
+/// the same network.
 ///
-/// [`cut`](Self::cut) and [`isolate`](Self::isolate) break links until [`heal`](Self::heal) is called. To restart a
-/// node, end it and call [`Replica::start_local`](crate::Replica::start_local) with its id again: it finds its log and
-/// its snapshots. [`Replica::shutdown`](crate::Replica::shutdown) ends a node in good order. Dropping its last handle
-/// ends it without handing over the leadership.
+/// [`cut`](Self::cut) and [`isolate`](Self::isolate) create network partitions that last until you call
+/// [`heal`](Self::heal).
+///
+/// To restart a node, stop it and call [`Replica::start_local`](crate::Replica::start_local) with the same
+/// node ID. The node recovers its Raft log and snapshots from memory.
+/// [`Replica::shutdown`](crate::Replica::shutdown) stops a node gracefully, while dropping the last handle
+/// stops the node without a leadership transfer.
 #[derive(Clone, Default)]
 pub struct LocalNetwork {
     links: Arc<RwLock<Links>>,
@@ -108,18 +112,18 @@ enum Errand {
 }
 
 impl LocalNetwork {
-    /// A network without replicas.
+    /// Creates an empty network.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Cuts the link between two nodes, in both directions.
+    /// Blocks traffic between two nodes in both directions.
     pub fn cut(&self, one: u64, other: u64) {
         self.links.write().cut(NodeId(one), NodeId(other));
     }
 
-    /// Cuts a node off from all others.
+    /// Partitions a node from all other nodes.
     pub fn isolate(&self, node: u64) {
         let (node, mut links) = (NodeId(node), self.links.write());
         for other in Vec::from_iter(links.stations.keys().copied()) {
@@ -128,7 +132,7 @@ impl LocalNetwork {
         links.isolated.push(node);
     }
 
-    /// Mends all links.
+    /// Removes all network partitions.
     pub fn heal(&self) {
         let mut links = self.links.write();
         links.cuts.clear();
@@ -142,8 +146,10 @@ impl LocalNetwork {
         self.ended.wait_while_for(&mut all, is_in_use, LONGEST_END);
         let data = all.entry(node).or_default();
         if data.is_in_use {
-            let problem =
-                format!("{node} still runs on this network: call its `shutdown`, or drop all its handles");
+            let problem = format!(
+                "node {node} is already running on this network; call `shutdown` or drop all of its \
+                 handles first"
+            );
             return Err(StartError::config("node", problem));
         }
         // A copy, because threads of the earlier replica may still be writing a snapshot.
@@ -292,7 +298,7 @@ impl LocalCourier {
         while let Ok(Errand::Bring(request)) = self.errands.recv() {
             let outcome = self.bring(&request).unwrap_or_else(|error| {
                 let (to, id) = (request.announcement.to, request.meta.id);
-                tracing::warn!(from = %self.node, %to, %id, %error, "a snapshot was not delivered");
+                tracing::warn!(from = %self.node, %to, %id, %error, "failed to send snapshot");
                 Delivery::Failed
             });
             self.own.deliver.snapshot_sent(request.ended(outcome));

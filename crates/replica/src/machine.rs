@@ -1,8 +1,11 @@
-//! The replicated state machine: a small trait for most users, and the raw trait below it.
+//! High-level and low-level traits for replicated state machines.
 //!
-//! - [`StateMachine`]: commands, queries and the state itself are serde types. Two methods.
-//! - [`Machine`]: commands are bytes, and the machine makes its own snapshots in chunks, for state of any size.
-//! - [`Typed`] turns a [`StateMachine`] into a [`Machine`], and [`ReplicaOf`] names a replica of one.
+//! - [`StateMachine`] suits most applications. Commands, queries and the state are Serde types, and you
+//!   implement two methods.
+//! - [`Machine`] is the low-level trait. Commands are byte strings, and the implementation produces snapshots
+//!   in chunks, which supports state of any size.
+//! - [`Typed`] adapts a [`StateMachine`] to the [`Machine`] trait. [`ReplicaOf`] is the corresponding node
+//!   handle type.
 
 pub use quorate_node::large::Large;
 pub use quorate_node::machine::*;
@@ -12,8 +15,9 @@ pub use quorate_segments as segments;
 pub use crate::replica::{bootstrap, bootstrap_with_segments};
 pub use crate::setup::IntoMachine;
 
-/// A running node that replicates the state machine `S`: the type to write in your own structs and functions.
+/// A handle to a node that replicates the state machine `S`. Use this alias in struct fields and function
+/// signatures.
 pub type ReplicaOf<S> = crate::Replica<Typed<S>>;
 
-/// As [`ReplicaOf`], for a node that was started with sessions.
+/// The equivalent of [`ReplicaOf`] for a node with sessions enabled.
 pub type ReplicaWithSessions<S> = crate::Replica<crate::Sessions<Typed<S>>>;

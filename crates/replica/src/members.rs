@@ -1,13 +1,16 @@
-//! Changes of the members of a running group.
+//! Membership changes in a running cluster.
 //!
-//! - They can be requested on any node: the core passes them on to the leader.
-//! - A change has begun once its target is committed. From then on it continues by itself, whoever leads:
-//!   newcomers learn first, then the old and the new voters decide together, then the new voters alone (thesis
-//!   §4.3).
-//! - While newcomers learn, another change may replace this one, for example to give a newcomer up.
-//! - A [managed](crate::managed) node refuses a change that contradicts its list of members.
+//! - You can request a membership change on any node. Followers forward the request to the leader.
+//! - A change starts when its target membership is committed. It then proceeds automatically, even across
+//!   leader failovers. New members first catch up as learners, and the cluster then switches to the new
+//!   voting members through joint consensus (Raft thesis §4.3).
+//! - While new members are catching up, a later change can supersede the pending change, for example to
+//!   cancel the addition of a member.
+//! - A node in a [managed](crate::managed) cluster rejects changes that conflict with its declared member
+//!   list.
 //!
-//! [`Status::reconfiguration`] shows the progress of a change: see [`Replica::watch_status`].
+//! To monitor the progress of a change, call [`Status::reconfiguration`] on the status from
+//! [`Replica::watch_status`].
 
 use std::sync::Arc;
 
@@ -29,7 +32,7 @@ use crate::threads::Operator;
 
 type Ended = oneshot::Receiver<Result<(), Failure>>;
 
-/// A change of members that has begun. It continues even if this value is dropped.
+/// A handle to a membership change that has started. Dropping the handle does not cancel the change.
 #[derive(Debug)]
 pub struct Reconfiguring<M: Machine> {
     replica: Replica<M>,
@@ -47,10 +50,10 @@ enum State {
 }
 
 impl<M: Machine> Reconfiguring<M> {
-    /// Waits until the change is complete.
+    /// Waits for the membership change to complete.
     ///
     /// # Errors
-    /// If another change replaced this one, or the node stopped.
+    /// Returns an error if another membership change supersedes this change, or if the node stops.
     pub async fn done(self) -> Result<(), ReconfigureError> {
         let (target, ended) = match self.state {
             State::Done => return Ok(()),
@@ -66,8 +69,8 @@ impl<M: Machine> Reconfiguring<M> {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Changes the members to `target`, and waits until that is complete, however long the newcomers take to catch
-    /// up.
+    /// Changes the membership to `target` and waits for the change to complete. There is no timeout for new
+    /// members to catch up.
     ///
     /// # Errors
     /// See [`ReconfigureError`].
@@ -80,7 +83,8 @@ impl<M: Machine> Replica<M> {
         begun.done().await
     }
 
-    /// Begins to change the members to `target`. Once this returns, newcomers may be started.
+    /// Starts changing the membership to `target`, without waiting for the change to complete. You can start
+    /// the new members after this method returns.
     ///
     /// # Errors
     /// See [`ReconfigureError`].
@@ -99,11 +103,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Begins a change that `change` computes from the present members. If they change before the request is
-    /// decided, `change` is called again.
+    /// Starts a membership change, calling `change` to compute the target from the current membership. If the
+    /// membership changes concurrently, `change` is called again with the updated membership.
     ///
     /// # Errors
-    /// See [`ReconfigureError`], and the errors of `change`.
+    /// Returns a [`ReconfigureError`], or any error that `change` returns.
     pub async fn change_members<E: From<ReconfigureError>>(
         &self,
         change: impl Fn(&Configuration) -> Result<Target, E>,
@@ -122,8 +126,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Makes `node` a voter once it has caught up, whether or not it was a member. Waits until then: forever if
-    /// the node is never started, unless [`Self::remove`] gives it up.
+    /// Adds `node` to the cluster if necessary and makes it a voting member after it has caught up with the
+    /// leader.
+    ///
+    /// This method waits for the promotion without a timeout. If the new node is never started, call
+    /// [`Self::remove`] to cancel the change.
     ///
     /// # Errors
     /// See [`ReconfigureError`].
@@ -134,7 +141,7 @@ impl<M: Machine> Replica<M> {
         self.change_members(add).await?.done().await
     }
 
-    /// Adds `node` as a learner, which is not promoted by itself.
+    /// Adds `node` as a learner (a non-voting member). The learner is not promoted automatically.
     ///
     /// # Errors
     /// See [`ReconfigureError`].
@@ -145,7 +152,7 @@ impl<M: Machine> Replica<M> {
         self.change_members(add).await?.done().await
     }
 
-    /// Makes a learner a voter, once it has caught up.
+    /// Promotes a learner to a voting member after it has caught up with the leader.
     ///
     /// # Errors
     /// See [`ReconfigureError`].
@@ -157,9 +164,10 @@ impl<M: Machine> Replica<M> {
         self.change_members(promote).await?.done().await
     }
 
-    /// Removes a member for good: its id must not be used again.
+    /// Permanently removes a member. The removed member's ID must not be reused.
     ///
-    /// If the member is a newcomer that has not caught up yet, the members that it was to replace stay.
+    /// Removing a replacement member that is still catching up cancels the replacement, so the members that
+    /// it would have replaced remain in the cluster.
     ///
     /// # Errors
     /// See [`ReconfigureError`].
@@ -175,8 +183,8 @@ impl<M: Machine> Replica<M> {
         self.change_members(remove).await?.done().await
     }
 
-    /// Replaces the member `dead` by the new node `new`, in one step once that has caught up. Waits as
-    /// [`Self::add_voter`] does.
+    /// Atomically replaces the member `dead` with the node `new` after the new node has caught up with the
+    /// leader. Like [`Self::add_voter`], this method waits without a timeout.
     ///
     /// # Errors
     /// See [`ReconfigureError`].

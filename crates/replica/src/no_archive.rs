@@ -16,7 +16,8 @@ use crate::error::StartError;
 use crate::queue::Queue;
 use crate::storage::{Identity, LogHold, Storage};
 
-/// Stands for the settings of a continuous backup in a build without the feature `archive`. It has no values.
+/// A placeholder for the continuous backup configuration when the `archive` feature is disabled. This type
+/// cannot be constructed.
 #[derive(Clone, Debug)]
 pub enum ArchiveConfig {}
 

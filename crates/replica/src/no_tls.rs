@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use crate::codec::Refusal;
 use crate::transport::roster::Roster;
 
-/// Stands for everything about TLS in a build without the feature `tls`. It has no values.
+/// A placeholder for the TLS types when the `tls` feature is disabled. This type cannot be constructed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NoTls {}
 

@@ -8,46 +8,49 @@ use serde::{Deserialize, Serialize};
 use crate::health::State;
 use crate::{Machine, MemberContext, Replica};
 
-/// A cluster as one of its members sees it. It prints as a few lines of text.
+/// A summary of cluster status, membership and health, as reported by one member. The `Display`
+/// implementation prints a short multi-line report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Overview {
-    /// The id of the cluster. For a managed one, that of its settings.
+    /// The cluster ID. For a managed cluster, this is the configured ID rather than the random ID generated
+    /// at bootstrap.
     pub cluster: u64,
-    /// The id of the member that has answered.
+    /// The ID of the reporting member.
     pub node: u64,
-    /// The id of the leader, if one is known.
+    /// The ID of the current leader, if known.
     pub leader: Option<u64>,
-    /// The version of the state machine that is in effect.
+    /// The state machine version that is active in the cluster.
     pub version: Option<u32>,
-    /// False while writes through this member fail.
+    /// Whether the reporting member can serve writes.
     pub serves: bool,
-    /// The members, in the order of their ids.
+    /// The cluster members, sorted by ID.
     pub members: Vec<MemberOverview>,
-    /// A sentence for each trouble.
+    /// A human-readable description of each detected health problem.
     pub findings: Vec<String>,
 }
 
-/// One member in an [`Overview`].
+/// The status of one member in an [`Overview`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberOverview {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name, which may be empty.
+    /// The member name, which may be empty.
     pub name: String,
-    /// The addresses at which its peers reach it.
+    /// The member's peer addresses.
     pub addresses: Vec<String>,
-    /// "leader", "follower", "witness" or "learner".
+    /// The member's role: `"leader"`, `"follower"`, `"witness"` or `"learner"`.
     pub role: String,
-    /// The [name](State::name) of its health.
+    /// The [name](State::name) of the member's health status.
     pub health: String,
-    /// The last entry that it has applied, if it has reported that lately.
+    /// The member's applied index, or `None` if the member has not sent a recent health report.
     pub applied: Option<u64>,
 }
 
 impl<M: Machine> Replica<M> {
-    /// The status, members and health of the cluster. The call waits for nothing, and needs no leader.
+    /// Returns a summary of cluster status, membership and health. This method does not block and works
+    /// without a leader.
     #[must_use]
     pub fn overview(&self) -> Overview {
         let (status, verdict) = (self.shared.status.borrow().clone(), self.health());
@@ -83,11 +86,15 @@ impl<M: Machine> Replica<M> {
 
 impl fmt::Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let serves = if self.serves { "serves" } else { "does not serve" };
+        let serves = if self.serves {
+            "can serve writes"
+        } else {
+            "cannot serve writes"
+        };
         write!(f, "{} {serves}", NodeId(self.node))?;
         self.version
             .iter()
-            .try_for_each(|version| write!(f, "; version {version} is in effect"))?;
+            .try_for_each(|version| write!(f, "; state machine version {version} is active"))?;
         for member in &self.members {
             let (id, addresses) = (NodeId(member.id), member.addresses.join(","));
             let (role, health, name) = (&member.role, &member.health, &member.name);

@@ -1,5 +1,5 @@
-//! The state and the events of the consensus core, as [`Replica::status`](crate::Replica::status) and an
-//! [`Observer`](crate::config::Observer) show them.
+//! Raft status and event types, as returned by [`Replica::status`](crate::Replica::status) and passed to an
+//! [`Observer`](crate::config::Observer).
 
 pub use quorate_raft::{
     Delivery, EntryId, Event, IncompleteLeader, Index, PeerMode, PeerStatus, Rejection, RoleKind, Status,

@@ -32,18 +32,19 @@ use crate::segments;
 use crate::storage::{Beginning, DiskRoom, StateChunks, StorageError};
 use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Running};
 
-/// Prepares the data directory of a node whose cluster begins with a given state. All
-/// first members must be prepared with the same state and the same peers, and are then started as usual.
+/// Initializes a node's data directory for a new cluster with a given initial state.
 ///
-/// [`Setup::bootstrap`](crate::Setup::bootstrap) and [`Config::restore`] do this for a state in memory and for a backup.
+/// Call this function for every initial member with the same state and peers, then start the nodes as usual.
+/// To bootstrap from an in-memory state, use [`Setup::bootstrap`](crate::Setup::bootstrap). To bootstrap from
+/// a backup, use [`Config::restore`].
 ///
-/// `state` yields the chunks of a snapshot, as [`Machine::snapshot_chunk`] makes them, of up to 256 KiB each.
-/// `files` are written into the directory beside it, by name. If the preparation is cut short, no node starts in
-/// the directory.
+/// `state` yields snapshot chunks of up to 256 KiB each, in the format that [`Machine::snapshot_chunk`]
+/// produces. `files` lists the names and contents of additional files to create in the data directory. If
+/// initialization is interrupted, nodes refuse to start from the incomplete directory.
 ///
 /// # Errors
-/// If the settings contradict each other, the directory is not empty, the state cannot be read, or something
-/// cannot be written.
+/// Returns an error if the configuration is invalid, the data directory is not empty, `state` yields an
+/// error, or a write fails.
 pub fn bootstrap(
     config: &Config,
     files: &[(&str, &[u8])],
@@ -52,11 +53,13 @@ pub fn bootstrap(
     threads::bootstrap(config, files, Beginning::restored(None), |_| Ok(Box::new(state)))
 }
 
-/// As [`bootstrap`], for a machine with segments. `fill` appends all records, and returns the machine's chunks. The
-/// records are written as they come, so memory stays bounded. `fill` is not called for a witness.
+/// Like [`bootstrap`], but for a state machine that stores records in segment files.
+///
+/// `fill` must append all records and return the snapshot chunks. Records are streamed to disk, so memory
+/// usage is bounded. `fill` is not called on a witness.
 ///
 /// # Errors
-/// As [`bootstrap`].
+/// Returns the same errors as [`bootstrap`].
 pub fn bootstrap_with_segments<'a>(
     config: &Config,
     files: &[(&str, &[u8])],
@@ -66,7 +69,8 @@ pub fn bootstrap_with_segments<'a>(
     threads::bootstrap(config, files, Beginning::restored(Some(options)), fill)
 }
 
-/// Waits for SIGTERM or SIGINT. From this call on, these signals no longer end the process.
+/// Waits for SIGTERM or SIGINT. This function installs signal handlers, so these signals no longer terminate
+/// the process.
 pub async fn termination() {
     let received = async |kind| in_runtime(|| signal(kind)).ok()?.recv().await;
     tokio::select! {
@@ -77,29 +81,30 @@ pub async fn termination() {
     }
 }
 
-/// The freshness that a query asks for, from the most to the least expensive.
+/// The consistency level of a read. The variants are ordered from most to least expensive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// The answer reflects every command that was acknowledged before the query. The leader asks a majority
-    /// whether it still leads.
+    /// The result reflects every command that was acknowledged before the read started. The leader confirms
+    /// its leadership with a quorum before the read is served.
     #[default]
     Linearizable,
-    /// The same guarantee, as long as clocks keep within the bound of [`Config::leases`]. A leader that holds a
-    /// lease answers without asking anybody. Other nodes, and clusters without leases, treat it as
-    /// [`Self::Linearizable`].
+    /// The read is linearizable as long as clock drift stays within the bound set by [`Config::leases`]. A
+    /// leader with a valid lease serves the read without contacting a quorum. On other nodes, or if leases
+    /// are disabled, this level behaves like [`Self::Linearizable`].
     Lease,
-    /// The answer reflects this node's state, however old that is. Works without a leader.
+    /// The read is served from this node's local state, which may be arbitrarily stale. No leader is
+    /// required.
     Local,
 }
 
-/// A running node that replicates a machine.
+/// A handle to a running node that replicates a state machine.
 ///
-/// Handles are cheap to clone. The node ends when the last one is dropped; use [`Replica::shutdown`] to hand
-/// leadership over first and to wait for the end.
+/// Handles are cheap to clone. The node stops when the last handle is dropped. To stop gracefully, call
+/// [`Replica::shutdown`], which transfers leadership and waits for the node to stop.
 ///
-/// [`Replica::propose`] changes the state and [`Replica::read`] queries it. [`Replica::add_voter`],
-/// [`Replica::remove`] and [`Replica::replace`] change the members. All of these work on every member.
-/// [`Replica::watch_status`] shows who leads.
+/// Use [`Replica::propose`] to modify the state and [`Replica::read`] to query it. Use
+/// [`Replica::add_voter`], [`Replica::remove`] and [`Replica::replace`] to change the membership. You can
+/// call these methods on any member. [`Replica::watch_status`] reports the current leader.
 #[derive(derive_more::Debug)]
 #[debug("Replica {{ node: {:?}, .. }}", self.shared.node)]
 pub struct Replica<M: Machine> {
@@ -107,31 +112,36 @@ pub struct Replica<M: Machine> {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Starts a node, with `machine` in its initial state.
+    /// Starts a node. `machine` must be in its initial state.
     ///
-    /// Blocks while the data directory is read and the newest snapshot is restored.
+    /// This function blocks while it reads the data directory and restores the latest snapshot.
     ///
     /// # Errors
-    /// If a setting is wrong, the directory cannot be used, or the address is taken.
+    /// Returns an error if the configuration is invalid, the data directory cannot be used, or the peer
+    /// address is already in use.
     pub fn start(config: Config, machine: M) -> Result<Self, StartError> {
         config.check()?;
         Self::start_at(config, machine, Backend::Directory)
     }
 
-    /// Starts a node on a disk that the caller implements, for example one that fails on purpose.
+    /// Starts a node on a custom disk implementation, for example to inject I/O faults in tests.
     ///
     /// # Errors
-    /// As [`Self::start`], except that nothing checks whether another process uses the disk.
+    /// Returns the same errors as [`Self::start`], but does not detect whether another process is using the
+    /// disk.
     pub fn start_on_disk(config: Config, machine: M, disk: Arc<dyn Disk>) -> Result<Self, StartError> {
         config.check()?;
         Self::start_at(config, machine, Backend::Disk(disk))
     }
 
-    /// Starts a node that keeps everything in memory and reaches its peers through `network`. It needs neither a
-    /// directory nor addresses. The network keeps its data, so a later start with the same id is a restart.
+    /// Starts an in-memory node that communicates with its peers through `network`.
+    ///
+    /// No data directory or network addresses are needed. `network` retains the node's data, so starting the
+    /// same node ID again simulates a restart.
     ///
     /// # Errors
-    /// If a setting is wrong, or a node of this id still runs on the network.
+    /// Returns an error if the configuration is invalid, or if a node with the same ID is still running on
+    /// the network.
     pub fn start_local(config: Config, machine: M, network: &LocalNetwork) -> Result<Self, StartError> {
         config.check_local()?;
         Self::start_at(config, machine, Backend::Memory(network.clone()))
@@ -142,23 +152,24 @@ impl<M: Machine> Replica<M> {
         Ok(Self { shared })
     }
 
-    /// Proposes a command, waits until it is committed and applied on this node, and returns its response.
+    /// Proposes a command and returns the state machine's response after the command has been committed and
+    /// applied on this node.
     ///
-    /// The call takes up to [`Config::request_timeout`]. An attempt that was rejected only for the
-    /// moment, such as without a leader, is repeated until then.
+    /// Temporary rejections, such as during a leader election, are retried until [`Config::request_timeout`]
+    /// expires.
     ///
     /// # Errors
-    /// See [`ProposeError`]. After [`ProposeError::Unknown`] and [`ProposeError::Stopped`] the command may or may
-    /// not be applied; after all others it never is.
+    /// See [`ProposeError`]. After [`ProposeError::Unknown`] or [`ProposeError::Stopped`], the command may or
+    /// may not be applied. Any other error guarantees that the command will never be applied.
     pub async fn propose(&self, command: M::Command) -> Result<M::Response, ProposeError> {
         let deadline = Instant::now() + self.shared.request_timeout;
         self.propose_until(command, deadline).await
     }
 
-    /// As [`Self::propose`], with the caller's own deadline.
+    /// Like [`Self::propose`], but with an explicit deadline.
     ///
     /// # Errors
-    /// As [`Self::propose`].
+    /// Returns the same errors as [`Self::propose`].
     pub async fn propose_until(
         &self,
         command: M::Command,
@@ -225,37 +236,40 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Answers a query from a state that has every command that was acknowledged before this call.
+    /// Performs a linearizable read. The result reflects every command that was acknowledged before this
+    /// call.
     ///
     /// # Errors
-    /// If no majority was reached in time, or the node stopped.
+    /// Returns an error if a quorum cannot be reached before the request times out, or if the node has
+    /// stopped. See [`ReadError`].
     pub async fn read(&self, query: M::Query) -> Result<M::Answer, ReadError> {
         let deadline = Instant::now() + self.shared.request_timeout;
         self.read_until(query, deadline).await
     }
 
-    /// As [`Self::read`], with the caller's own deadline.
+    /// Like [`Self::read`], but with an explicit deadline.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// Returns the same errors as [`Self::read`].
     pub async fn read_until(&self, query: M::Query, deadline: Instant) -> Result<M::Answer, ReadError> {
         self.ask(query, quorate_raft::Consistency::Linearizable, deadline)
             .await
     }
 
-    /// Answers a query from a state that is as fresh as `consistency` says.
+    /// Runs a query at the given consistency level.
     ///
     /// # Errors
-    /// As [`Self::read`]. A local query fails only if the node stopped, or the query panicked.
+    /// Returns the same errors as [`Self::read`]. A local read fails only if the node has stopped or the
+    /// query panics.
     pub async fn query(&self, query: M::Query, consistency: Consistency) -> Result<M::Answer, ReadError> {
         let deadline = Instant::now() + self.shared.request_timeout;
         self.query_until(query, consistency, deadline).await
     }
 
-    /// As [`Self::query`], with the caller's own deadline.
+    /// Like [`Self::query`], but with an explicit deadline.
     ///
     /// # Errors
-    /// As [`Self::query`].
+    /// Returns the same errors as [`Self::query`].
     pub async fn query_until(
         &self,
         query: M::Query,
@@ -323,11 +337,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Answers a query from this node's state, however old that is. After a start it waits until the node has applied
-    /// its log again.
+    /// Runs a query against this node's local state, which may be arbitrarily stale. After a restart, the
+    /// query waits until the node has replayed its Raft log.
     ///
     /// # Errors
-    /// If the node stopped, or the query panicked.
+    /// Returns an error if the node has stopped or the query panics.
     pub async fn read_local(&self, query: M::Query) -> Result<M::Answer, Stopped> {
         let (responder, receiver) = Asker::new();
         let reading = Reading { query, responder };
@@ -341,10 +355,10 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// The current state of the consensus core.
+    /// Returns the node's current Raft status.
     ///
     /// # Errors
-    /// If the node stopped.
+    /// Returns an error if the node has stopped.
     pub async fn status(&self) -> Result<Status, Stopped> {
         let (sender, receiver) = oneshot::channel();
         self.shared.inbox.ask_status(sender);
@@ -354,15 +368,16 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// The state of the consensus core as a watch channel. It is updated at once when the term, role, leader or
-    /// members change, and otherwise at each tick.
+    /// Returns a watch channel for the node's Raft status. Changes to the term, role, leader or membership
+    /// are published immediately. Other changes are published once per tick.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.shared.status.clone()
     }
 
-    /// The health of the cluster as this node sees it, at most a quarter of a second old. The call waits for nothing,
-    /// so it also answers while a disk or the state machine hangs.
+    /// Returns the cluster's health status as observed by this node. The status is refreshed every 250 ms.
+    ///
+    /// This method does not block, even if the disk or the state machine is unresponsive.
     #[must_use]
     pub fn health(&self) -> Arc<Verdict> {
         let Some(reason) = self.failure() else {
@@ -375,18 +390,22 @@ impl<M: Machine> Replica<M> {
         ))
     }
 
-    /// Adds troubles that only the application knows to the verdict, in place of those that were last set for
-    /// `topic`. The other members are told of those whose member is this node, except for
-    /// [`Effect::WritesStop`], which each member must set itself.
+    /// Adds application-defined findings to the health status, replacing any findings previously set for
+    /// `topic`.
+    ///
+    /// Findings about this node are propagated to the other members. Findings with [`Effect::WritesStop`] are
+    /// not propagated, so the application must set them on every member.
     pub fn set_findings(&self, topic: &'static str, findings: Vec<Finding>) {
         self.shared.health.set(topic, findings);
     }
 
-    /// Makes another node the leader. Works on the leader only: others fail with [`Rejection::NotLeader`], which
-    /// names the leader if it is known.
+    /// Transfers leadership to the given node.
+    ///
+    /// Call this method on the leader. On any other node it fails with [`Rejection::NotLeader`], which
+    /// contains the leader's ID if known.
     ///
     /// # Errors
-    /// If leadership was not transferred, or the outcome is unknown.
+    /// Returns an error if the leadership transfer fails or its outcome is unknown.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
         let receiver = self.shared.inbox.transfer_leadership(Transferee::Node(to));
         let failure = match in_runtime(|| time::timeout(self.shared.request_timeout, receiver)).await {
@@ -402,14 +421,16 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Begins to write a snapshot in the background, and returns the last entry that it contains. A large state first
-    /// waits until no other member pauses.
+    /// Starts a snapshot in the background and returns the ID of the last log entry that the snapshot
+    /// includes. Snapshotting a large state briefly pauses the node, so in that case the node first waits
+    /// until no other member is paused.
     ///
-    /// Returns `None` if a snapshot is being written already, or nothing was applied since the last one. A machine
-    /// with segments gets a new snapshot even then, which frees the files that only the last one needs.
+    /// Returns `None` if a snapshot is already in progress, or if no entries have been applied since the last
+    /// snapshot. A state machine that uses segment files takes a snapshot even without new entries, to
+    /// release files that only the previous snapshot references.
     ///
     /// # Errors
-    /// If the node stopped.
+    /// Returns an error if the node has stopped.
     pub async fn trigger_snapshot(&self) -> Result<Option<EntryId>, Stopped> {
         let (sender, receiver) = oneshot::channel();
         if self.shared.apply.push(ApplyWork::BeginSnapshot(sender)).is_err() {
@@ -421,10 +442,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// If this node leads, transfers leadership to the most suitable other member. Waits no longer than an
-    /// election timeout, and before that up to three seconds for a continuous backup.
+    /// Transfers leadership to the most suitable member. Does nothing if this node is not the leader.
     ///
-    /// Requests wait meanwhile, here and on the other members, and are served by the new leader.
+    /// This method waits up to three seconds to flush the continuous backup, if one is configured, and then
+    /// up to one election timeout for the transfer. Requests that arrive at any member during the transfer
+    /// are delayed until the new leader can serve them.
     pub async fn step_down(&self) {
         let status = Arc::clone(&self.shared.status.borrow());
         let is_alone = status
@@ -442,17 +464,18 @@ impl<M: Machine> Replica<M> {
         let timeout = self.shared.election_timeout;
         match in_runtime(|| time::timeout(timeout, receiver)).await {
             Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(failure))) => tracing::info!(%failure, "leadership was not handed over"),
+            Ok(Ok(Err(failure))) => tracing::info!(%failure, "leadership transfer failed"),
             // The node has ended, so it leads no more.
             Ok(Err(_dropped)) => {}
-            Err(_elapsed) => tracing::info!("leadership was not handed over in time"),
+            Err(_elapsed) => tracing::info!("leadership transfer timed out"),
         }
     }
 
-    /// Stops the node and waits for its end: it transfers leadership if it leads, writes what was handed to the
-    /// log, ends its threads and unlocks the directory. Returns the reason for which the node stopped.
+    /// Shuts down the node gracefully and returns the reason it stopped.
     ///
-    /// A [`StateMachine`](crate::StateMachine) is saved in a snapshot, so that the next program replays no command.
+    /// The node transfers leadership if it is the leader, finishes pending log writes, stops its threads and
+    /// unlocks the data directory. A [`StateMachine`](crate::StateMachine) is also saved in a final snapshot,
+    /// so that no commands need to be replayed at the next startup.
     pub async fn shutdown(&self) -> Stopped {
         self.step_down().await;
         self.flush_archive().await;
@@ -460,11 +483,13 @@ impl<M: Machine> Replica<M> {
         self.closed().await
     }
 
-    /// Runs until the process gets SIGTERM or SIGINT, and then calls [`Self::shutdown`]. These signals no longer
-    /// end the process, so return from `main` afterwards.
+    /// Waits for SIGTERM or SIGINT, then calls [`Self::shutdown`].
+    ///
+    /// This method installs signal handlers, so these signals no longer terminate the process. Return from
+    /// `main` after the method completes.
     ///
     /// # Errors
-    /// If the node stops by itself.
+    /// Returns an error if the node stops for a reason other than a requested shutdown.
     pub async fn run_until_signal(&self) -> Result<(), Stopped> {
         let reason = tokio::select! {
             () = termination() => self.shutdown().await,
@@ -484,12 +509,12 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Waits until the node has stopped, its threads have ended and its directory is unlocked.
+    /// Waits until the node has stopped, its threads have exited and its data directory is unlocked.
     pub async fn closed(&self) -> Stopped {
         self.shared.closed().await
     }
 
-    /// The reason why the node has stopped, or `None` while it runs.
+    /// Returns the reason the node stopped, or `None` if the node is still running.
     #[must_use]
     pub fn failure(&self) -> Option<Stopped> {
         self.shared.stop_signal.reason()
@@ -502,22 +527,23 @@ impl<M: Machine> Replica<M> {
         self.shared.directory.clone()
     }
 
-    /// The id of this node.
+    /// Returns the ID of this node.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.shared.node
     }
 
-    /// The random id of this node's data directory. It reveals that a node has lost its directory and has a new one.
+    /// Returns the random ID assigned to this node's data directory when it was initialized. A changed ID
+    /// indicates that the node lost its data and started with a new directory.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.shared.incarnation
     }
 
-    /// The space that is left on the disk of the node, and the space that its snapshots take.
+    /// Returns the node's free disk space and the space used by its snapshots.
     ///
     /// # Errors
-    /// If the disk cannot be asked.
+    /// Returns an error if the disk usage cannot be determined.
     pub fn disk_room(&self) -> Result<DiskRoom, StorageError> {
         self.shared.disk_room()
     }
@@ -535,14 +561,16 @@ impl<M: Machine> Replica<M> {
         *self.shared.health.next_snapshot_bytes.lock() = Some(bytes);
     }
 
-    /// The load by which the background work of the segments is paced, for other work that should yield to the
-    /// callers too. `None` if the machine has no segments.
+    /// Returns the foreground load indicator that throttles background maintenance of segment files. Use it
+    /// to throttle your own background work while the node is busy with requests.
+    ///
+    /// Returns `None` if the state machine does not use segment files.
     #[must_use]
     pub fn load(&self) -> Option<crate::segments::Load> {
         self.shared.load()
     }
 
-    /// The address on which the node listens for peers, or `None` for a node of a [`LocalNetwork`].
+    /// Returns the node's peer listen address, or `None` for a node on a [`LocalNetwork`].
     #[must_use]
     pub fn peer_address(&self) -> Option<SocketAddr> {
         self.shared.peer_address

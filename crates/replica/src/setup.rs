@@ -5,7 +5,8 @@ use crate::{
     StartError, StateMachine, Typed,
 };
 
-/// A machine with the settings of its node, before it runs. [`Config::machine`] makes one.
+/// A builder that combines a state machine with a node configuration. Create it with [`Config::machine`],
+/// then start, bootstrap or back up the node.
 ///
 /// ```no_run
 /// # use quorate::{Config, SessionLimits, StateMachine};
@@ -18,15 +19,17 @@ use crate::{
 /// # }
 /// ```
 #[derive(Debug)]
-#[must_use = "it does nothing until `start`, `bootstrap` or `backup` is called"]
+#[must_use = "a `Setup` does nothing until `start`, `bootstrap` or `backup` is called"]
 pub struct Setup<M> {
     pub(crate) config: Config,
     pub(crate) machine: M,
 }
 
 impl Config {
-    /// Takes a [`StateMachine`], a [`LargeStateMachine`] or a raw [`Machine`] in its first state, which must be the same
-    /// on all members and at every start. Only [`Setup::bootstrap`] takes another state.
+    /// Creates a [`Setup`] for a [`StateMachine`], a [`LargeStateMachine`] or a low-level [`Machine`].
+    ///
+    /// `state` is the initial state, which must be identical on all members and across restarts. Pass a
+    /// different state only to seed a new cluster with [`Setup::bootstrap`].
     pub fn machine<const KIND: u8, S: IntoMachine<KIND>>(&self, state: S) -> Setup<S::Machine> {
         let (config, machine) = (self.clone(), state.into_machine());
         Setup { config, machine }
@@ -34,8 +37,8 @@ impl Config {
 }
 
 impl<M: Machine> Setup<M> {
-    /// Adds [sessions](crate::sessions), in which a repeated command is applied once. All members of a cluster must have
-    /// them from their first start on, or none.
+    /// Enables [sessions](crate::sessions), which deduplicate retried commands. Sessions must be enabled on
+    /// all members or on none, and the choice cannot change after the cluster is bootstrapped.
     pub fn with_sessions(self, limits: SessionLimits) -> Setup<Sessions<M>>
     where
         M: Repeatable,
@@ -44,29 +47,31 @@ impl<M: Machine> Setup<M> {
         Setup { config, machine }
     }
 
-    /// Starts the node. Blocks while the data directory is read.
+    /// Starts the node. This method blocks while it reads the data directory.
     ///
     /// # Errors
-    /// If a setting is wrong, the directory cannot be used, or the address is taken.
+    /// Returns an error if the configuration is invalid, the data directory cannot be used, or the peer
+    /// address is already in use.
     pub fn start(self) -> Result<Replica<M>, StartError> {
         Replica::start(self.config, self.machine)
     }
 
-    /// Starts the node in memory, for a test.
+    /// Starts the node on an in-memory network, for use in tests.
     ///
     /// # Errors
-    /// As [`Replica::start_local`].
+    /// Returns the same errors as [`Replica::start_local`].
     pub fn start_local(self, network: &LocalNetwork) -> Result<Replica<M>, StartError> {
         Replica::start_local(self.config, self.machine, network)
     }
 }
 
-/// The types that [`Config::machine`] takes. The compiler infers `KIND`, which only keeps the three cases apart.
+/// A conversion trait for the types that [`Config::machine`] accepts. The compiler infers `KIND`, which
+/// exists only to prevent the three blanket implementations from overlapping.
 pub trait IntoMachine<const KIND: u8> {
-    /// The machine that runs this type.
+    /// The low-level state machine type that the conversion produces.
     type Machine: Machine;
 
-    /// Makes that machine.
+    /// Converts this value into a low-level state machine.
     fn into_machine(self) -> Self::Machine;
 }
 

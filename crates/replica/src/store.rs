@@ -1,7 +1,9 @@
-//! A state in an embedded store of your own, such as SQLite or redb.
+//! Support for keeping the replicated state in an embedded database, such as SQLite or redb.
 //!
-//! Give your [`StateMachine`](crate::StateMachine) a field with `#[serde(skip)]` that implements [`Store`], and return
-//! it from `embedded_store`. The folder `examples/notes` has stores for SQLite and redb to copy.
+//! Add a field that implements [`Store`] to your [`StateMachine`](crate::StateMachine), mark the field with
+//! `#[serde(skip)]`, and return it from `embedded_store`. The crate's `examples/notes` directory contains
+//! SQLite and redb implementations that you can copy. See the
+//! [embedded store guide](https://github.com/quorate/quorate/blob/main/docs/4-library/stores.md) for details.
 
 use std::path::Path;
 use std::{fs, io};

@@ -67,8 +67,8 @@ impl Supervision {
             troubles.map(move |detail| Finding::new(node, Cause::StateMachine, Effect::Warning, detail));
         troubles.chain(self.time_behind_log().map(|time| {
             let detail = format!(
-                "has a time in its log that is {} ahead of the members' clocks: timers may have fired early. Once all \
-                 clocks are right, call `Replica::rewind_time` on one member",
+                "has a timestamp in its Raft log that is {} ahead of the members' clocks, so timers may \
+                 have fired early. Correct all clocks, then call `Replica::rewind_time` on one member",
                 Span(self.notices.log_time().saturating_sub(time))
             );
             Finding::new(None, Cause::ClockSkew, Effect::Warning, detail)
@@ -83,29 +83,34 @@ impl Supervision {
 }
 
 impl<M: Machine> Replica<M> {
-    /// The version of the state machine whose rules count, as far as this node has applied the log. It reaches the
-    /// machine's `VERSION` when all members run that. `None` in the first moments of a new cluster, and for a raw
-    /// [`Machine`].
+    /// Returns the active state machine version as of this node's applied index. The active version advances
+    /// to the state machine's `VERSION` after all members have been upgraded to that version.
+    ///
+    /// Returns `None` for a low-level [`Machine`], and for a short time after a cluster is bootstrapped.
     #[must_use]
     pub fn version(&self) -> Option<u32> {
         self.shared.supervision.as_ref()?.notices.version()
     }
 
-    /// Waits until `version` or a later one is in effect.
+    /// Waits until the active state machine version is at least `version`.
     ///
     /// # Errors
-    /// If the node stops first.
+    /// Returns an error if the node stops before that version becomes active.
     pub async fn wait_for_version(&self, version: u32) -> Result<(), Stopped> {
         self.wait_for_progress(|(now, _)| *now >= Some(version)).await
     }
 
-    /// Takes [`Context::now`](crate::Context::now) back to the clocks of a majority, if this node's health reports that
-    /// it is ahead of them. Returns false if not. Each timer keeps the time that it has left, and the times in your state
-    /// stay as they are. Call it only when all clocks are right, and no member is to go back to release 0.2.0.
+    /// Moves the replicated time ([`Context::now`](crate::Context::now)) back to match the system clocks of a
+    /// majority of the members. Use this method after correcting clocks that were set too far ahead.
+    ///
+    /// Returns `false` and does nothing unless this node's health status reports that the replicated time is
+    /// ahead. Pending timers keep their remaining durations, and timestamps stored in your state are not
+    /// modified. Call this method only if all clocks are correct and you do not plan to downgrade any member
+    /// to Quorate 0.2.0.
     ///
     /// # Errors
-    /// [`ProposeError::TooNew`] while a member is not heard or runs release 0.2.0, and [`ProposeError::Unknown`] after
-    /// the request timeout. It is safe to call it again.
+    /// Returns [`ProposeError::TooNew`] if a member is unreachable or runs Quorate 0.2.0, and
+    /// [`ProposeError::Unknown`] if the request times out. It is safe to retry.
     pub async fn rewind_time(&self) -> Result<bool, ProposeError> {
         let supervision = self.shared.supervision.as_ref();
         let Some(supervision) = supervision.filter(|it| it.time_behind_log().is_some()) else {

@@ -39,7 +39,7 @@ impl Archiving {
         let (url, origin) = (settings.url(), Instant::now());
         let keys = settings.keys_for_writing().map_err(StartError::of_archive)?;
         if let Some(fingerprint) = keys.fingerprint() {
-            tracing::info!(%url, %fingerprint, "the backup is encrypted");
+            tracing::info!(%url, %fingerprint, "continuous backup encryption is enabled");
         }
         let store = Arc::new(Store::open(settings.location.clone()).map_err(StartError::of_archive)?);
         let setup = Setup {
@@ -64,7 +64,11 @@ impl Archiving {
             let (status, before) = (Arc::clone(&status.borrow()), shipping.lineage());
             let pause = shipping.step(self, &status);
             if let Some(lineage) = shipping.lineage().filter(|_| before.is_none()) {
-                tracing::info!(url = %self.url, lineage, "this member writes the backup");
+                tracing::info!(
+                    url = %self.url,
+                    lineage,
+                    "started writing the continuous backup from this member"
+                );
             }
             pause
         });

@@ -1,7 +1,9 @@
-//! Continuous backup to a folder or a bucket, from which any kept moment can be restored. It needs the feature `archive`.
+//! Continuous backup to a directory or to object storage, with point-in-time recovery. Requires the `archive`
+//! feature.
 //!
-//! The leader copies snapshots and, every two seconds, the new entries of its log. A slow or dead bucket stops no
-//! command: [`Replica::health`](crate::Replica::health) reports it, and has the age of the oldest write that is not safe.
+//! The leader uploads snapshots as full backups and uploads new Raft log entries every two seconds. A slow or
+//! unavailable backup location does not block writes. [`Replica::health`](crate::Replica::health) reports
+//! backup failures and the backup lag, which is the age of the oldest write that has not been backed up.
 //!
 //! ```no_run
 //! # use quorate::{Config, StateMachine, Typed};
@@ -16,7 +18,8 @@
 //! # }
 //! ```
 //!
-//! `docs/3-run/backups.md` explains the credentials, the retention and the lineages.
+//! See the [backup guide](https://github.com/quorate/quorate/blob/main/docs/3-run/backups.md) for
+//! credentials, retention and backup lineages (timelines).
 
 mod archiving;
 mod restore;
@@ -44,7 +47,7 @@ pub use restore::{SKIPS_WRITES, Scratch};
 
 use crate::config::Config;
 
-/// The place and the settings of a continuous backup. All members need the same.
+/// The location and settings of a continuous backup. All members must use the same configuration.
 #[derive(Clone, Debug)]
 pub struct ArchiveConfig {
     location: Location,
@@ -54,11 +57,14 @@ pub struct ArchiveConfig {
 }
 
 impl ArchiveConfig {
-    /// The backup at the path of a folder, or at `s3://BUCKET/FOLDER`, `gs://BUCKET/FOLDER` or `az://CONTAINER/FOLDER`.
-    /// The folder or the bucket must exist. The credentials come from the environment, as for the clouds' own tools.
+    /// Creates a configuration for the given backup location: a directory path, `s3://BUCKET/PREFIX`,
+    /// `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+    ///
+    /// The directory or bucket must already exist. Credentials are read from the environment, following the
+    /// conventions of each cloud provider's tools.
     ///
     /// # Errors
-    /// If the text has none of these forms.
+    /// Returns an error if `url` is not in one of the supported formats.
     pub fn new(url: &str) -> Result<Self, ArchiveError> {
         Ok(Self {
             location: url
@@ -70,48 +76,56 @@ impl ArchiveConfig {
         })
     }
 
-    /// Encrypts the backup with the first key in this file. The keys in further lines only decrypt.
+    /// Encrypts the backup with the first key in the given file. Keys on subsequent lines are used only for
+    /// decryption.
     #[must_use]
     pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.key_file = Some(file.into());
         self
     }
 
-    /// Sets the time for which every moment can be restored: 7 days by default, and 2 seconds at least. The latest state
-    /// never expires, and nothing expires while the members' settings differ.
+    /// Sets the retention period for point-in-time recovery. The default is 7 days and the minimum is 2
+    /// seconds.
+    ///
+    /// The latest state is always retained. No backup data is deleted while members have different backup
+    /// settings.
     #[must_use]
     pub fn retention(mut self, retention: Duration) -> Self {
         self.retention = retention.max(Duration::from_secs(2));
         self
     }
 
-    /// Lets a [managed](crate::managed) cluster restore the latest state by itself when no member has any data.
+    /// Sets whether a [managed](crate::managed) cluster automatically restores the latest backup when no
+    /// member has any data.
     #[must_use]
     pub fn auto_restore(mut self, is_allowed: bool) -> Self {
         self.auto_restore = is_allowed;
         self
     }
 
-    /// The folder or the URL, for messages.
+    /// Returns the path or URL of the backup location, for display.
     #[must_use]
     pub fn url(&self) -> String {
         self.location.to_string()
     }
 
-    /// Opens the backup for listing and verifying. No request is made yet. Once the bucket has answered, a request that
-    /// fails is repeated for ten minutes.
+    /// Opens the backup for listing and verification, without contacting the backup location yet. After the
+    /// backup location has responded once, failed requests are retried for up to ten minutes.
     ///
     /// # Errors
-    /// If the key file or the settings in the environment cannot be used.
+    /// Returns an error if the key file cannot be loaded or the storage settings in the environment are
+    /// invalid.
     pub fn open(&self) -> Result<Archive, ArchiveError> {
         let store = Store::open(self.location.clone())?.repeating();
         Ok(Archive::new(Arc::new(store), self.keys(Keys::parse)?))
     }
 
-    /// Checks the settings as a member does when it starts. No request is made.
+    /// Runs the same configuration checks that a member runs at startup, without contacting the backup
+    /// location.
     ///
     /// # Errors
-    /// As [`Self::open`], and if the key file has nothing that is fit to encrypt.
+    /// Returns the same errors as [`Self::open`]. Also fails if the key file does not contain a key that is
+    /// suitable for encryption.
     pub fn check(&self) -> Result<(), ArchiveError> {
         self.keys_for_writing().and(self.open()).map(drop)
     }
@@ -136,7 +150,7 @@ impl ArchiveConfig {
 }
 
 impl Config {
-    /// Turns the continuous backup on.
+    /// Enables continuous backup.
     #[must_use]
     pub fn archive(mut self, archive: ArchiveConfig) -> Self {
         self.archive = Some(archive);
@@ -151,17 +165,19 @@ fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
     let read = File::open(file).and_then(|opened| opened.take(MOST_KEY_BYTES).read_to_end(&mut bytes));
     let keys = match read {
         Ok(length) if length as u64 == MOST_KEY_BYTES => {
-            Err("it is too long for a file with keys".to_owned())
+            Err("the file must be smaller than 64 KiB".to_owned())
         }
         Ok(_) => parse(&bytes).map_err(|error| error.to_string()),
-        Err(error) => Err(format!("{error}; give the path of a file with the key")),
+        Err(error) => Err(format!(
+            "{error}; specify the path to a file that contains the encryption key"
+        )),
     };
     // The error omits the file's name if that name may be the key itself.
     let name = match file.exists() || file.extension().is_some() {
         true => format!("the key file {}", file.display()),
         false => "the key file".to_owned(),
     };
-    keys.map_err(|problem| ArchiveError::Setting(format!("{name} cannot be used: {problem}")))
+    keys.map_err(|problem| ArchiveError::Setting(format!("failed to load {name}: {problem}")))
 }
 
 const MOST_KEY_BYTES: u64 = 64 << 10;

@@ -18,15 +18,18 @@ use crate::config::Config;
 use crate::machine::Machine;
 
 impl Config {
-    /// As [`Config::restore`], from a continuous backup. `machine` makes the machine in its initial state, such as
-    /// `Typed::<S>::default`. It applies the commands after the backup's last snapshot, so it must know their version.
+    /// Like [`Config::restore`], but restores from a continuous backup to the recovery target `goal`.
     ///
-    /// Call it for each member with the same goal, after the old cluster has stopped. The new cluster may write to the
-    /// same folder, and begins a new lineage (a history without a gap) there. The disk needs room for two copies of the
-    /// state.
+    /// `machine` must return the state machine in its initial state; for example, pass `Typed::<S>::default`.
+    /// The restore replays the commands that follow the last full backup, so the state machine must support
+    /// the version that wrote those commands. The disk needs enough free space for two copies of the state.
+    ///
+    /// Stop the old cluster, then call this method on every member with the same `goal`. The new cluster can
+    /// reuse the backup location, where it starts a new backup lineage (timeline).
     ///
     /// # Errors
-    /// If the directory is in use, the goal cannot be restored, a setting is wrong, or something cannot be written.
+    /// Returns an error if the data directory is in use, the recovery target cannot be restored, the
+    /// configuration is invalid, or a write fails.
     pub fn restore_archive<M: Machine>(
         &self,
         archive: &ArchiveConfig,
@@ -166,5 +169,5 @@ impl<M: Machine, F: Fn() -> M> Workspace<M> for InFolder<F> {
 }
 
 /// The warning for [`Replayed::skips_writes`].
-pub const SKIPS_WRITES: &str =
-    "the backup has later writes than the restored state, but they are in a lineage without a full copy";
+pub const SKIPS_WRITES: &str = "the backup contains writes newer than the restored state, but they cannot \
+    be restored because their backup lineage (timeline) has no full backup";

@@ -34,11 +34,14 @@ pub(super) enum Block {
 pub(super) enum ReadError {
     #[error(transparent)]
     Io(io::Error),
-    #[error("it is not a backup that `Replica::backup` or `Setup::backup` wrote")]
+    #[error("not a backup file created by `Replica::backup` or `Setup::backup`")]
     Foreign,
-    #[error("its format is {0}, this program's is {VERSION}; use the version of the program that wrote it")]
+    #[error(
+        "unsupported backup format version {0} (expected {VERSION}); use the application version that \
+         created the backup"
+    )]
     Newer(u32),
-    #[error("it is damaged at byte {offset}: {what}; use another copy")]
+    #[error("backup file is corrupt at byte {offset}: {what}; use another copy of the backup")]
     Damaged { offset: u64, what: &'static str },
 }
 
@@ -128,7 +131,7 @@ impl<R: Read> Reader<R> {
             (HEADER, body) => decode_header(body),
             _ => None,
         };
-        let header = header.ok_or_else(|| reader.damaged("its header cannot be read"))?;
+        let header = header.ok_or_else(|| reader.damaged("invalid header"))?;
         Ok((reader, header))
     }
 
@@ -137,7 +140,7 @@ impl<R: Read> Reader<R> {
         match self.block()? {
             (RECORD, mut body) if !self.has_chunks => match decode_position(&mut body) {
                 Some(position) => Ok(Some(Block::Record(position, body))),
-                None => Err(self.damaged("a record has no position")),
+                None => Err(self.damaged("record position is missing")),
             },
             (CHUNK, body) => {
                 self.has_chunks = true;
@@ -145,9 +148,9 @@ impl<R: Read> Reader<R> {
             }
             (END, _) => match self.up_to(1)?.is_empty() {
                 true => Ok(None),
-                false => Err(self.damaged("bytes follow its end")),
+                false => Err(self.damaged("unexpected data after the end marker")),
             },
-            _ => Err(self.damaged("a block is out of place")),
+            _ => Err(self.damaged("unexpected block type")),
         }
     }
 
@@ -163,7 +166,7 @@ impl<R: Read> Reader<R> {
         let body = self.exactly(length.into())?;
         let expected = self.checksum;
         if self.exactly(4)?.get_u32_le() != expected {
-            let what = "the checksum of a block does not match";
+            let what = "block checksum mismatch";
             return Err(ReadError::Damaged { offset, what });
         }
         self.checksum = expected;
@@ -174,7 +177,7 @@ impl<R: Read> Reader<R> {
         let bytes = self.up_to(length)?;
         match bytes.len() as u64 == length {
             true => Ok(bytes),
-            false => Err(self.damaged("it is cut short")),
+            false => Err(self.damaged("unexpected end of file")),
         }
     }
 

@@ -1,8 +1,8 @@
-//! Backups: the whole state in one file, from which a new cluster can begin.
+//! Single-file backups of the complete state, from which you can restore a new cluster.
 //!
-//! - [`Replica::backup`](crate::Replica::backup) saves the state of a running node.
-//! - [`Setup::backup`](crate::Setup::backup) saves that of a stopped node, from its data directory.
-//! - [`Config::restore`](crate::Config::restore) prepares the data directory of one member of a new cluster.
+//! - [`Replica::backup`](crate::Replica::backup) backs up a running node.
+//! - [`Setup::backup`](crate::Setup::backup) backs up a stopped node from its data directory.
+//! - [`Config::restore`](crate::Config::restore) initializes one member of a new cluster from a backup file.
 //!
 //! ```no_run
 //! # use quorate::{Config, ReplicaOf, StateMachine};
@@ -15,8 +15,8 @@
 //! # }
 //! ```
 //!
-//! A file has checksums and a version. It gets its name once it is complete and durable, and only its owner may read
-//! it.
+//! Backup files are checksummed, carry a format version and are readable only by their owner. A backup is
+//! written to a temporary file, which is renamed after it is complete and synced to disk.
 
 mod file;
 mod offline;
@@ -47,63 +47,67 @@ pub use {
 
 use crate::error::{ReadError, StartError};
 
-/// The description of a backup.
+/// Metadata about a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backup {
-    /// The id of the cluster whose state it holds.
+    /// The ID of the cluster that was backed up.
     pub cluster: u64,
-    /// The last entry of the log that is in the state.
+    /// The ID of the last Raft log entry included in the backup.
     pub last: EntryId,
-    /// The kind of machine, such as "a state machine with sessions". `None` for a raw [`Machine`](crate::Machine).
+    /// The kind of state machine, such as "a state machine with sessions", or `None` for a low-level
+    /// [`Machine`](crate::Machine).
     pub kind: Option<String>,
-    /// The size of the file. For a continuous backup, the bytes that were read from it.
+    /// The size of the backup file in bytes. For a restore from a continuous backup, this is the number of
+    /// bytes read.
     pub bytes: u64,
-    /// The number of entries that a stopped node's log has after `last`, and that the node did not know to be
-    /// committed. See [`Entries`]. It is 0 for all other calls.
+    /// The number of log entries after `last` that were excluded because they were not known to be committed.
+    /// This is nonzero only when backing up a stopped node. See [`Entries`].
     pub left_out: u64,
 }
 
-/// The reason why a backup was not saved, read or restored, or a stopped node's directory was not read.
+/// An error returned when saving, verifying or restoring a backup, or when reading a stopped node's data
+/// directory.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// The file of the backup cannot be written or read.
+    /// The backup file could not be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file.
+        /// The path to the backup file.
         path: PathBuf,
-        /// The cause.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file is not a backup, is damaged, or has a newer format.
+    /// The file is not a backup, is corrupt, or uses a newer format version.
     #[error("{}: {problem}", path.display())]
     Invalid {
-        /// The file.
+        /// The path to the backup file.
         path: PathBuf,
-        /// The problem and its remedy.
+        /// A description of the problem and how to fix it.
         problem: String,
     },
-    /// The data directory cannot be used for this call.
+    /// The data directory cannot be used for the requested operation.
     #[error("{}: {problem}", path.display())]
     Directory {
-        /// The directory.
+        /// The path to the data directory.
         path: PathBuf,
-        /// The problem and its remedy.
+        /// A description of the problem and how to fix it.
         problem: String,
     },
-    /// The running node cannot make sure that it has all acknowledged commands.
+    /// The node could not confirm that its state includes all acknowledged commands.
     #[error(
-        "the node cannot confirm that its state is current ({0}); ask another member, or stop this one and call `Setup::backup`"
+        "cannot confirm that the node's state is up to date ({0}); back up another member, or stop this \
+         node and call `Setup::backup`"
     )]
     NotCurrent(#[source] ReadError),
-    /// The running node cannot save or read a snapshot of its state. Contains the cause.
-    #[error("the node has no snapshot for the backup: {0}")]
+    /// The node failed to save or read the snapshot for the backup. Contains the error message.
+    #[error("failed to create a snapshot for the backup: {0}")]
     Snapshot(String),
-    /// The settings are wrong, or the new data directory cannot be written.
+    /// The configuration is invalid, or the new data directory could not be written.
     #[error(transparent)]
     Prepare(#[from] StartError),
-    /// The continuous backup cannot be read, or does not have what was asked for.
+    /// The continuous backup could not be read, or does not contain the requested recovery target.
     #[cfg(feature = "archive")]
     #[error(transparent)]
     Archive(#[from] crate::archive::ArchiveError),

@@ -16,34 +16,37 @@ use crate::sessions::Command;
 use crate::storage::{self, OfflineDirectory, OfflineError};
 use crate::{Setup, cluster_id, store};
 
-/// The entries of a stopped node's log that go into a backup.
+/// Selects which Raft log entries to include when backing up a stopped node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Entries {
-    /// Those that the node knew to be committed.
+    /// Include only entries up to the node's last recorded commit index.
     #[default]
     Committed,
-    /// All of them, for the last copy of a cluster's data. The later ones may have been acknowledged by another member,
-    /// or may have failed with an unknown outcome.
+    /// Include all entries. Use this option when the directory is the last surviving copy of the cluster's
+    /// data. Entries after the recorded commit index may be writes that another member acknowledged, or
+    /// writes that failed with an unknown outcome.
     All,
 }
 
 impl<M: Machine> Setup<M> {
-    /// Saves the state in the data directory to `file`, while the node is stopped. Blocks meanwhile.
+    /// Backs up a stopped node's state to `file`, blocking until the backup is complete.
     ///
-    /// The committed commands after the newest snapshot are applied to the machine, so use the version of your
-    /// program that ran last. The directory is not changed. [`Replica::backup`](crate::Replica::backup) saves the
-    /// state of a running node.
+    /// This method replays the committed commands that follow the latest snapshot, so use the application
+    /// version that last ran on the node. The data directory is not modified. To back up a running node, use
+    /// [`Replica::backup`](crate::Replica::backup).
     ///
     /// # Errors
-    /// If the directory is in use, damaged or of another kind of machine, or the file cannot be written.
+    /// Returns an error if the data directory is in use, is corrupt or was written by a different kind of
+    /// state machine, or if the backup file cannot be written.
     pub fn backup(self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         self.backup_with(Entries::Committed, file)
     }
 
-    /// As [`Self::backup`], with a choice of the entries.
+    /// Like [`Self::backup`], but lets you choose whether to include log entries that are not known to be
+    /// committed.
     ///
     /// # Errors
-    /// As [`Self::backup`].
+    /// Returns the same errors as [`Self::backup`].
     pub fn backup_with(self, entries: Entries, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let (path, mut machine) = (&self.config.data_dir, self.config.for_replay(self.machine));
         let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
@@ -51,7 +54,7 @@ impl<M: Machine> Setup<M> {
         let copy = store::open_copy(&mut machine, path, file.as_ref());
         let _copy = copy.map_err(|error| {
             failed(&format!(
-                "its store cannot be copied to the backup's folder: {error}"
+                "failed to copy the embedded store to the backup directory: {error}"
             ))
         })?;
         let (mut replay, header) = replay(path, &directory, machine, entries)?;
@@ -111,21 +114,23 @@ fn replay<M: Machine>(
     Ok((replay, header))
 }
 
-/// Returns the entry at `index` in the log of a stopped node as text, such as the one at which `apply` has panicked.
+/// Returns a human-readable description of the entry at `index` in a stopped node's Raft log. Use it, for
+/// example, to inspect a command that caused `apply` to panic.
 ///
-/// It needs none of your types. The directory is not changed.
+/// This function does not need your application's types and does not modify the data directory.
 ///
 /// # Errors
-/// If the directory is in use or cannot be read, or its log does not have this entry.
+/// Returns an error if the data directory is in use or cannot be read, or if the log does not contain the
+/// entry.
 pub fn describe_entry(data_dir: impl AsRef<Path>, index: u64) -> Result<String, BackupError> {
     let path = data_dir.as_ref();
     let directory = open(path)?;
     let (index, range) = (Index(index), directory.indexes());
     if !range.contains(&index) {
         let problem = match range.is_empty() {
-            true => format!("its log has no entry {index}: it is empty"),
+            true => format!("entry {index} not found: the Raft log is empty"),
             false => format!(
-                "its log has no entry {index}, only {} to {}",
+                "entry {index} not found: the Raft log contains entries {} to {}",
                 range.start(),
                 range.end()
             ),
@@ -138,9 +143,9 @@ pub fn describe_entry(data_dir: impl AsRef<Path>, index: u64) -> Result<String, 
         .swap_remove(0);
     let text = match entry.payload {
         Payload::Command(command) => describe_command(command),
-        Payload::Configuration(members) => format!("the members become {members}"),
-        Payload::Noop => "a new leader begins its term".to_owned(),
-        Payload::Stripped => "a command, of which a witness keeps nothing".to_owned(),
+        Payload::Configuration(members) => format!("membership change to {members}"),
+        Payload::Noop => "no-op appended by a new leader".to_owned(),
+        Payload::Stripped => "command (payload is not stored on a witness)".to_owned(),
     };
     Ok(format!("entry {}: {text}", entry.id))
 }
@@ -162,12 +167,14 @@ fn describe_command(command: bytes::Bytes) -> String {
 
 fn open(path: &Path) -> Result<OfflineDirectory, BackupError> {
     OfflineDirectory::open(path).map_err(|error| match error {
-        OfflineError::NoData(_) => {
-            BackupError::directory(path, "it has no data of a node; give the `data_dir` of a node's `Config`")
-        }
+        OfflineError::NoData(_) => BackupError::directory(
+            path,
+            "no node data found; specify the directory set in the node's `Config::data_dir`",
+        ),
         OfflineError::InUse(_) => BackupError::directory(
             path,
-            "it is in use by a running node; stop the node first, or get a backup from it with `Replica::backup`",
+            "the data directory is in use by a running node; stop the node first, or take an online \
+             backup with `Replica::backup`",
         ),
         OfflineError::Io { source, .. } => BackupError::directory(path, source),
         OfflineError::Storage(error) => BackupError::directory(path, error),

@@ -29,10 +29,10 @@ pub(crate) struct Succession {
     pub(crate) skipped: u64,
 }
 
-/// Reads a whole backup, checks its checksums, and describes it.
+/// Verifies all checksums in a backup file and returns the backup's metadata.
 ///
 /// # Errors
-/// If the file cannot be read, is not a backup, or is damaged.
+/// Returns an error if the file cannot be read, is not a backup, or is corrupt.
 pub fn verify(file: impl AsRef<Path>) -> Result<Backup, BackupError> {
     let path = file.as_ref();
     let file = File::open(path).map_err(|error| BackupError::file(path, error))?;
@@ -40,17 +40,21 @@ pub fn verify(file: impl AsRef<Path>) -> Result<Backup, BackupError> {
 }
 
 impl Config {
-    /// Prepares this node's data directory from a backup, as a member of a new cluster. Blocks meanwhile.
+    /// Restores a backup file into this node's data directory to form a new cluster, blocking until the
+    /// restore is complete.
     ///
-    /// Call it for each member in [`Config::peers`] with the same file, and then start the nodes as usual. The
-    /// directory must hold no other data store, and is not touched if the file is damaged.
+    /// Call this method with the same file for every member in [`Config::peers`], then start the nodes as
+    /// usual. The data directory must not contain an existing data store. If the backup file is corrupt, the
+    /// directory is left unchanged.
     ///
-    /// The new cluster gets an id of its own, so its members and those of the old cluster refuse each other even with
-    /// the same settings. Its indexes and terms begin far above those in the backup, so that no index, session or
-    /// [`FencingToken`](crate::FencingToken) that the old cluster gave out later is given again.
+    /// The restored cluster gets a new cluster ID, so members of the old and new clusters reject each other
+    /// even if their configurations are identical. Log indexes and terms start far above the values in the
+    /// backup. This prevents reuse of any index, session ID or [`FencingToken`](crate::FencingToken) that the
+    /// old cluster issued after the backup was taken.
     ///
     /// # Errors
-    /// If the file is damaged, the directory is in use, a setting is wrong, or something cannot be written.
+    /// Returns an error if the backup file is corrupt, the data directory is in use, the configuration is
+    /// invalid, or a write fails.
     pub fn restore(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let path = file.as_ref();
         // First, so that no node starts empty if this process is killed while it reads the file.
@@ -72,7 +76,8 @@ impl Config {
     }
 
     fn refuse_used(&self) -> Result<(), BackupError> {
-        let problem = "it holds the data of a node already; move it away, or restore into a new directory";
+        let problem =
+            "the directory already contains node data; move it aside or restore into a new directory";
         match storage::is_used(&self.data_dir) {
             true => Err(BackupError::directory(&self.data_dir, problem)),
             false => Ok(()),
@@ -133,7 +138,8 @@ impl Config {
         fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
     ) -> Result<(), StartError> {
         if self.start == Start::Join {
-            let problem = "a node that joins gets its state from the members; prepare only the first members";
+            let problem = "cannot bootstrap or restore a node configured with `Start::Join`; a joining node \
+                 receives its state from the existing members";
             return Err(StartError::config("start", problem));
         }
         let kind = kind.map(|kind| (kind::FILE, kind::format(&kind)));
@@ -148,21 +154,24 @@ impl Config {
 }
 
 impl<M: Machine> Setup<M> {
-    /// Prepares the data directory for a new cluster that begins with this machine's state.
+    /// Initializes the data directory for a new cluster, using this state machine's contents as the initial
+    /// state.
     ///
-    /// Call it for each member in [`Config::peers`] with the same state, and then start them as usual.
+    /// Call this method with the same state for every member in [`Config::peers`], then start the nodes as
+    /// usual.
     ///
     /// # Errors
-    /// If a setting is wrong, the directory is not empty, or the state cannot be encoded or written.
+    /// Returns an error if the configuration is invalid, the data directory is not empty, or the state cannot
+    /// be encoded or written.
     pub fn bootstrap(self) -> Result<(), StartError> {
         self.bootstrap_with(|_| Ok(()))
     }
 
-    /// As [`Self::bootstrap`]. `fill` can change the machine after it has got its segments, as
-    /// [`Large::begin_with`](crate::Large::begin_with) does.
+    /// Like [`Self::bootstrap`], but calls `fill` to populate the state machine after its segment storage has
+    /// been attached, for example with [`Large::begin_with`](crate::Large::begin_with).
     ///
     /// # Errors
-    /// As [`Self::bootstrap`], and the error of `fill`.
+    /// Returns the same errors as [`Self::bootstrap`]. Also fails if `fill` returns an error.
     pub fn bootstrap_with(self, fill: impl FnOnce(&mut M) -> io::Result<()>) -> Result<(), StartError> {
         let Self { config, mut machine } = self;
         let beginning = Beginning::restored(machine.segment_options());
@@ -218,7 +227,9 @@ fn fill(
     use_up(segments, last_position)?;
     Ok(Box::new(blocks.map(|block| match block? {
         Block::Chunk(chunk) => Ok(chunk),
-        Block::Record(..) => Err(io::Error::other("a record follows a chunk")),
+        Block::Record(..) => Err(io::Error::other(
+            "invalid backup file: record found after a snapshot chunk",
+        )),
     })))
 }
 
@@ -229,7 +240,7 @@ fn fill(
 pub fn copy_records(from: &Segments, to: &Segments, is_stopped: &dyn Fn() -> bool) -> io::Result<()> {
     for (position, record) in from.from(Position::START).map_err(io::Error::other)? {
         if is_stopped() {
-            return Err(io::Error::other("the restore was stopped"));
+            return Err(io::Error::other("the restore was canceled"));
         }
         to.append(position, record.map_err(io::Error::other)?)
             .map_err(io::Error::other)?;

@@ -22,14 +22,16 @@ use crate::storage::{Outgoing, StorageError};
 use crate::threads::Read;
 
 impl<M: Machine> Replica<M> {
-    /// Saves the state to `file`, with every command that was acknowledged before this call. Any member but a witness
-    /// can do that, and it goes on serving meanwhile.
+    /// Saves a backup to `file` that includes every command acknowledged before this call. You can back up
+    /// any member except a witness, and the member continues to serve requests during the backup.
     ///
-    /// The node saves a snapshot and copies it. An existing file is replaced once the new one is complete and durable.
-    /// [`Config::restore`](crate::Config::restore) makes a new cluster of the file.
+    /// The node takes a snapshot and copies it to the file. An existing file is replaced only after the new
+    /// backup is complete and synced to disk. Use [`Config::restore`](crate::Config::restore) to create a new
+    /// cluster from the backup.
     ///
     /// # Errors
-    /// If no majority was reached in time, or the snapshot or the file cannot be written.
+    /// Returns an error if a quorum cannot be reached before the request times out, or if the snapshot or
+    /// backup file cannot be written.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
         let path = file.as_ref().to_owned();
         let index = self.read_index().await.map_err(BackupError::NotCurrent)?;
@@ -90,7 +92,8 @@ impl<M: Machine> Replica<M> {
             }
             // A snapshot can begin only when the last one has ended.
             if begun > MAX_SNAPSHOTS {
-                let why = "it gave up each one that it began; its log and its health say why, for example a full disk";
+                let why = "all snapshot attempts were aborted; check the node's logs and health status for \
+                    the cause, such as a full disk";
                 return Err(BackupError::Snapshot(why.to_owned()));
             }
             if status.applied_index >= index {
@@ -148,7 +151,7 @@ impl Unfinished {
         // A rename would put the backup in the place of a device or a pipe.
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other(
-                "it is not a regular file; name the file to write",
+                "not a regular file; specify a file path for the backup",
             ));
         }
         let random = getrandom::u32().map_err(io::Error::other)?;

@@ -297,7 +297,7 @@ fn lock(directory: &Path) -> Result<File, BackupError> {
     let file = File::open(directory).map_err(at(directory))?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(at(directory)(io::Error::other(
-            "another process restores into it: wait for that one, or stop it",
+            "another process is restoring into this directory; wait for that process to finish or stop it",
         ))),
         // Some network file systems cannot lock a directory.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(file),
@@ -340,9 +340,9 @@ const LOCK: &str = "LOCK";
 const PRIVATE: u32 = 0o700;
 /// The entries that a restore creates beside the node's data.
 const AUXILIARY: [&str; 5] = [LOCK, SET_ASIDE, identity::GUARD, "member", "RESTORED"];
-const IN_THE_WAY: &str =
-    "a restore needs this name for its temporary directory, and it holds other files: move it away";
-const NAMELESS: &str = "it names no directory that can be made";
+const IN_THE_WAY: &str = "the restore needs this path for its temporary directory, but the path contains \
+    unrelated data; move the existing file or directory aside";
+const NAMELESS: &str = "cannot create a directory at this path; the path must end in a directory name";
 const MAX_LINKS: usize = 40;
 
 #[cfg(test)]

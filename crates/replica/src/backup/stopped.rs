@@ -30,7 +30,10 @@ pub type Rebuild<M> = fn(&mut M, &mut dyn Iterator<Item = io::Result<Bytes>>) ->
 #[derive(Debug, thiserror::Error)]
 pub enum Unreadable {
     /// The directory is a witness's.
-    #[error("it is the directory of a witness, which keeps no state; use that of another member")]
+    #[error(
+        "the data directory belongs to a witness, which stores no application data; use another member's \
+         data directory"
+    )]
     Witness,
     /// Some data is missing.
     #[error("{0}")]
@@ -48,7 +51,7 @@ impl<M: Machine> Stopped<'_, M> {
     pub fn replay(&mut self, machine: M, entries: Entries) -> Result<Replay<M>, Unreadable> {
         let (mut replay, committed) = (self.beginning(machine)?, self.directory.committed()?);
         if let Some(damage) = self.directory.damage() {
-            self.lose(format!("the log is damaged: {damage}"))?;
+            self.lose(format!("the write-ahead log is corrupt: {damage}"))?;
         }
         let end = match self.directory.last_after(replay.last()) {
             Ok(last) if entries == Entries::All => last.index,
@@ -59,7 +62,7 @@ impl<M: Machine> Stopped<'_, M> {
         // The directory knows that these entries were committed, so they were once in it.
         if replay.last().index < committed {
             self.lose(format!(
-                "entries {} to {committed} are missing",
+                "committed log entries {} to {committed} are missing",
                 replay.last().index.next()
             ))?;
         }
@@ -83,9 +86,7 @@ impl<M: Machine> Stopped<'_, M> {
             match self.load(id, &mut machine) {
                 Ok((meta, segments)) => return Ok(Replay::detached(machine, meta, segments)),
                 Err(Unreadable::Witness) => return Err(Unreadable::Witness),
-                Err(what) => self
-                    .notes
-                    .push(format!("the snapshot {id} is unusable and was skipped: {what}")),
+                Err(what) => self.notes.push(format!("skipped unusable snapshot {id}: {what}")),
             }
         }
         // A new group starts with an empty state, even if the file with its initial members is damaged.
@@ -119,7 +120,8 @@ impl<M: Machine> Stopped<'_, M> {
             let lost = salvage.and_then(|rebuild| rebuild(machine, &mut unchecked));
             let lost = lost.ok_or_else(|| Unreadable::Incomplete(error.to_string()))?;
             self.notes.push(format!(
-                "the index in the snapshot {id} is damaged, and was built anew from the records, of which {lost} are lost"
+                "rebuilt the corrupt index of snapshot {id} from the stored records (unrecoverable \
+                 records: {lost})"
             ));
         }
         Ok((meta, segments))
@@ -133,7 +135,11 @@ impl<M: Machine> Stopped<'_, M> {
             let entries = self.directory.entries(id.index, end).or_else(|error| {
                 skipped += 1;
                 if skipped <= MOST_NOTES {
-                    self.lose(format!("entry {} of the log is lost, and later writes may get other revisions than they had: {error}", id.index))?;
+                    self.lose(format!(
+                        "log entry {} is unrecoverable, so later writes may be restored with different \
+                         revision numbers: {error}",
+                        id.index
+                    ))?;
                 }
                 let payload = Payload::Noop;
                 Ok::<_, Unreadable>(vec![Entry { id, payload }])
@@ -148,7 +154,7 @@ impl<M: Machine> Stopped<'_, M> {
             }
         }
         if skipped > MOST_NOTES {
-            self.lose(format!("{skipped} entries of the log are lost in all"))?;
+            self.lose(format!("a total of {skipped} log entries are unrecoverable"))?;
         }
         Ok(())
     }

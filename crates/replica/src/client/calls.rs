@@ -32,7 +32,7 @@ where
     let deadline = Instant::now() + timeout.min(node.shared.request_timeout);
     match (request.call, node.pause()) {
         (Call::Overview, _) => encoded(&node.overview()),
-        (_, Some(pause)) => Answer::Later(format!("it {}", pause.describe())),
+        (_, Some(pause)) => Answer::Later(format!("the member {}", pause.describe())),
         (Call::Propose(command), None) => match typed::<M>(command) {
             Ok(command) => unless_paused(node, propose(node, command, deadline)).await,
             Err(why) => Answer::Never(why),
@@ -63,7 +63,7 @@ async fn unless_paused<M: Repeatable>(
 pub(super) fn too_large(is_query: bool, bytes: usize) -> Answer {
     match is_query {
         true => Answer::Never(format!(
-            "the answer has {bytes} bytes, more than `ClientPort::max_buffered_bytes`"
+            "response size of {bytes} bytes exceeds `ClientPort::max_buffered_bytes`"
         )),
         false => Answer::Reply(Reply::Refused(Refusal::ResponseNotKept)),
     }
@@ -94,16 +94,21 @@ fn typed<M: Repeatable<Command: Serialize + DeserializeOwned>>(
             command: decode("command", &command)?,
         },
         Command::Plain(_) | Command::Advance { .. } | Command::Configure(_) => {
-            return Err("a client may only open, use, renew and close sessions".to_owned());
+            return Err(
+                "operation not permitted: clients can only open, use, renew and close sessions".to_owned(),
+            );
         }
     })
 }
 
 fn decode<T: Serialize + DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
     let decoded = catch_unwind(|| encoding::decode_untrusted(bytes));
-    let decoded = decoded.unwrap_or_else(|_told| Err("its `Deserialize` panicked".to_owned()));
+    let decoded = decoded.unwrap_or_else(|_told| Err("the `Deserialize` implementation panicked".to_owned()));
     decoded.map_err(|why| {
-        format!("the member cannot read the {what}, so its types differ from the client's: {why}")
+        format!(
+            "the member failed to decode the {what} (check that the client and member use the same \
+             types): {why}"
+        )
     })
 }
 
@@ -152,7 +157,7 @@ async fn ask<M: Repeatable<Answer: Serialize>>(
 fn encoded(answer: &impl Serialize) -> Answer {
     match super::encode(answer) {
         Ok(answer) => Answer::Reply(Reply::Applied(answer)),
-        Err(error) => Answer::Never(format!("the answer cannot be encoded: {error}")),
+        Err(error) => Answer::Never(format!("failed to encode the response: {error}")),
     }
 }
 

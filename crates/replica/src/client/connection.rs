@@ -40,7 +40,7 @@ impl Connection {
             Answer::Welcome(welcome) => welcome,
             Answer::Later(why) | Answer::Never(why) => return Err(io::Error::other(why)),
             Answer::Reply(_) | Answer::Unknown => {
-                return Err(wire::invalid("it did not begin with a welcome"));
+                return Err(wire::invalid("unexpected handshake response from the member"));
             }
         };
         let (unsent, queued) = mpsc::channel(MAX_UNSENT);
@@ -70,7 +70,7 @@ impl Connection {
         }
         match self.unsent.send(frame).await {
             Ok(()) => receiver.await.unwrap_or(Answer::Unknown),
-            Err(_closed) => Answer::Later("it has closed the connection".to_owned()),
+            Err(_closed) => Answer::Later("connection closed by the member".to_owned()),
         }
     }
 
@@ -119,7 +119,10 @@ pub(super) async fn overview(address: &str, security: Option<&ClientSecurity>) -
     wire::write_all(&mut stream, [Frame { id: 1, message }.encode()].iter()).await?;
     match read_answer(&mut stream).await.map(|frame| frame.message) {
         Ok(Answer::Reply(Reply::Applied(body))) => rmp_serde::from_slice(&body).map_err(io::Error::other),
-        _ => Err(io::Error::other("it has stopped, or runs Quorate 0.2.0")),
+        _ => Err(io::Error::other(
+            "no cluster overview received; the member has stopped or runs Quorate 0.2.0, which does not \
+             support this request",
+        )),
     }
 }
 
@@ -144,7 +147,7 @@ async fn run(stream: Stream, mut queued: mpsc::Receiver<Bytes>, waiting: Arc<Wai
         ended = write_requests(BufWriter::new(output), &mut queued) => ended,
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "the connection to a member has ended");
+        tracing::debug!(%error, "connection to member closed");
     }
     // The queue is closed first, so that a caller that finds `waiting` to be `None` cannot queue its request.
     queued.close();
@@ -182,5 +185,5 @@ async fn write_requests(
 const MAX_UNSENT: usize = 128;
 /// The time for a handshake, and for writing one request.
 const STALL: Duration = HANDSHAKE.saturating_mul(2);
-const NOT_GREETED: &str = "it did not greet: check that this is the port of `Replica::serve_clients`, that both ends or \
-                           neither use TLS, and the member's log";
+const NOT_GREETED: &str = "handshake failed; check the member's logs, and verify that the address is the \
+    port opened by `Replica::serve_clients` and that TLS is enabled on both sides or on neither";

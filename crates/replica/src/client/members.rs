@@ -78,18 +78,23 @@ impl Members {
             .checked_sub(begun.elapsed())
             .filter(|left| *left >= timeout / 2)
         else {
-            return Err(unavailable("it was slow to connect"));
+            return Err(unavailable(
+                "connecting took too long to send the request before its deadline",
+            ));
         };
         let (bytes, most) = (size_of_call(&call), connection.welcome.max_request_bytes);
         if bytes > most {
-            let why = format!("it has {bytes} bytes, and `ClientPort::max_request_bytes` is {most}");
+            let why =
+                format!("request size of {bytes} bytes exceeds `ClientPort::max_request_bytes` ({most})");
             return Err(Miss::Never(ClientError::Refused(why)));
         }
         let miss = match tokio::time::timeout(timeout, connection.call(call, timeout)).await {
             Ok(Answer::Reply(reply)) => return Ok(reply),
             Ok(Answer::Never(why)) => return Err(Miss::Never(ClientError::Refused(why))),
             Ok(Answer::Later(why)) => unavailable(&why),
-            Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) if is_query => unavailable("it did not answer"),
+            Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) if is_query => {
+                unavailable("no response from the member")
+            }
             // A member gives up shortly before its client would, so this can be a timeout too.
             Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) => Miss::TimedOut,
         };
@@ -119,13 +124,13 @@ impl Members {
     async fn connect(&self, timeout: Duration) -> Result<Arc<Connection>, ClientError> {
         let deadline = Instant::now() + timeout;
         let connecting = timeout_at(deadline, self.connecting.lock()).await;
-        let _connecting =
-            connecting.map_err(|_elapsed| ClientError::Unavailable("no member has answered".to_owned()))?;
+        let _connecting = connecting
+            .map_err(|_elapsed| ClientError::Unavailable("timed out connecting to the cluster".to_owned()))?;
         if let Some(connection) = self.present() {
             return Ok(connection);
         }
         let addresses = self.addresses.lock().clone();
-        let mut failures = vec!["it did not answer".to_owned(); addresses.len()];
+        let mut failures = vec!["no response from the member".to_owned(); addresses.len()];
         let (mut untried, mut attempts) = (addresses.iter().cloned().enumerate(), JoinSet::new());
         while Instant::now() < deadline {
             if let Some((number, address)) = untried.next() {
@@ -142,7 +147,8 @@ impl Members {
                         return Ok(Arc::clone(self.present.lock().insert(Arc::new(connection))));
                     }
                     failures[number] = format!(
-                        "it is a member of cluster {found}, not {own}: give `ClientConfig` the cluster of its `Config`"
+                        "cluster ID mismatch: the member belongs to cluster {found}, expected {own}; set \
+                         the same cluster name or ID in `ClientConfig` and the member's `Config`"
                     );
                 }
                 Ok(Some(Err(_))) | Err(_) => {}

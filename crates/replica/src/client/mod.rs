@@ -1,8 +1,9 @@
-//! Clients that are no members: a program that uses a cluster over TCP, and keeps no data.
+//! Remote clients, which access a cluster over TCP without being members or storing data.
 //!
-//! A member that was started with sessions opens a port with [`Replica::serve_clients`](crate::Replica::serve_clients).
-//! A [`Client`] is given the addresses of these ports. It finds a member that serves, turns to another when that one
-//! fails, and repeats each command in a session, so that it is applied once.
+//! On each member, enable sessions and open a client port with
+//! [`Replica::serve_clients`](crate::Replica::serve_clients). Then create a [`Client`] with the addresses of
+//! those ports. The client connects to an available member and fails over to another member when necessary.
+//! It retries commands within a session, so each command is applied at most once.
 //!
 //! ```no_run
 //! # use quorate::{ClientConfig, ClientPort, Config, SessionLimits, StateMachine};
@@ -50,24 +51,27 @@ use crate::{Overview, cluster_id};
 use members::Members;
 use wire::Call;
 
-/// The settings of a [`Client`].
+/// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientConfig {
-    /// The addresses of the members' ports for clients, as `host:port`. Names are looked up at each connection.
+    /// The client addresses (`host:port`) of the members. Host names are resolved on every connection
+    /// attempt.
     pub members: Vec<String>,
-    /// The id of the cluster, as in the members' [`Config`](crate::Config). Members of other clusters are not used.
+    /// The cluster ID, which must match the members' [`Config`](crate::Config). The client skips members that
+    /// belong to a different cluster.
     pub cluster: ClusterId,
-    /// TLS for the connections. Unless set, they are plain TCP.
+    /// The TLS configuration. If `None`, the client connects over plain TCP.
     pub tls: Option<ClientTls>,
-    /// The time after which connecting, a proposal or a read fails; 10 s by default.
+    /// The timeout for connecting, proposals and reads. Defaults to 10 s.
     pub request_timeout: Duration,
-    /// The time after which the cluster forgets the session of a client that has gone; 30 s by default.
+    /// The session TTL. The session expires if the cluster has no contact with the client for this long.
+    /// Defaults to 30 s.
     pub session_ttl: Duration,
 }
 
 impl ClientConfig {
-    /// The default settings for a cluster whose members serve clients at these addresses.
+    /// Creates a configuration with the given member client addresses and default settings.
     #[must_use]
     pub fn new<A: Into<String>>(members: impl IntoIterator<Item = A>) -> Self {
         Self {
@@ -79,24 +83,27 @@ impl ClientConfig {
         }
     }
 
-    /// Sets the cluster's id, as [`Config::cluster`](crate::Config::cluster()) does.
+    /// Sets the cluster ID, which must match the value passed to
+    /// [`Config::cluster`](crate::Config::cluster()) on the members.
     #[must_use]
     pub fn cluster(mut self, cluster: u64) -> Self {
         self.cluster = ClusterId(cluster);
         self
     }
 
-    /// Sets the cluster's name, as [`Config::cluster_name`](crate::Config::cluster_name) does.
+    /// Sets the cluster name, which must match the value passed to
+    /// [`Config::cluster_name`](crate::Config::cluster_name) on the members.
     #[must_use]
     pub fn cluster_name(mut self, name: &str) -> Self {
         self.cluster = cluster_id::of_name(name);
         self
     }
 
-    /// Connects to a cluster whose state is `S`, and opens a session.
+    /// Connects to a cluster that replicates the state machine `S` and opens a session.
     ///
     /// # Errors
-    /// If a setting is wrong, no member serves in time, or there are too many sessions.
+    /// Returns an error if the configuration is invalid, no member is available before the timeout, or the
+    /// session limit has been reached.
     pub async fn connect<S>(self) -> Result<ClientOf<S>, ClientError>
     where
         S: StateMachine<Response: Serialize + DeserializeOwned>,
@@ -104,11 +111,11 @@ impl ClientConfig {
         Client::connect(self).await
     }
 
-    /// The status, members and health of the cluster, from the first member that answers. It needs neither a leader nor
-    /// your types.
+    /// Fetches a summary of cluster status, membership and health from the first member that responds. This
+    /// method works without a leader and does not need your application's types.
     ///
     /// # Errors
-    /// If a setting is wrong, or no member answers in time.
+    /// Returns an error if the configuration is invalid or no member responds before the timeout.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
         let (security, mut asking) = (self.security()?.map(Arc::new), JoinSet::new());
         for address in checked(self.members.clone())? {
@@ -122,7 +129,7 @@ impl ClientConfig {
         while let Some(Ok((address, answer))) = asking.join_next().await {
             failures.push(match answer {
                 Ok(it) if cluster_id::belongs_to(ClusterId(it.cluster), self.cluster) => return Ok(it),
-                Ok(_) => format!("{address}: it is a member of another cluster; check `cluster_name`"),
+                Ok(_) => format!("{address}: the member belongs to another cluster; check `cluster_name`"),
                 Err(error) => format!("{address}: {error}"),
             });
         }
@@ -138,42 +145,46 @@ impl ClientConfig {
     }
 }
 
-/// The reason why a [`Client`] has no response or answer. A command is never applied twice, whatever the error.
+/// An error returned by a [`Client`]. Regardless of the error, a command is applied at most once.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// A setting is wrong.
+    /// A configuration setting is invalid.
     #[error("{setting}: {problem}")]
     Config {
-        /// The name of the setting.
+        /// The name of the invalid setting.
         setting: &'static str,
-        /// The problem.
+        /// A description of the problem.
         problem: String,
     },
-    /// The command or query could not be encoded, and was not sent.
+    /// The command or query was not sent because it could not be encoded.
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    /// No member served the request in time. A command was not applied and never will be. Contains the last reasons.
-    #[error("no member served the request: {0}")]
+    /// No member could serve the request before the timeout. If the request was a command, it will never be
+    /// applied. Contains the most recent errors.
+    #[error("no member is available to serve the request: {0}")]
     Unavailable(String),
-    /// A member refused the request, and repeating it is of no use. A command was not applied. Contains the reason.
+    /// A member rejected the request with a non-retryable error. If the request was a command, it was not
+    /// applied. Contains the reason.
     #[error("the request was refused: {0}")]
     Refused(String),
-    /// The command was applied, but its response was not kept or is too large.
-    #[error("the command was applied, but its response is lost")]
+    /// The command was applied, but its response was not cached by the session or is too large to send.
+    #[error("the command was applied, but its response is not available")]
     ResponseLost,
-    /// The command was applied or the query answered, but the result does not fit the client's types.
-    #[error("the request was carried out, but the client cannot read the result: {0}")]
+    /// The command or query succeeded, but the result could not be decoded into the client's types.
+    #[error("the request succeeded, but the client failed to decode the response: {0}")]
     Unreadable(String),
-    /// The command may or may not be applied: the deadline passed, or its session expired meanwhile.
-    #[error("it is unknown whether the command is applied")]
+    /// The outcome of the command is unknown, because the request timed out or the session expired while the
+    /// request was in flight.
+    #[error("request outcome is unknown: the command may or may not be applied")]
     Unknown,
 }
 
-/// A connection to a cluster from a program that is no member.
+/// A remote client for accessing a cluster from an application that is not a member.
 ///
-/// It is cheap to clone, and all clones share one connection and one session. It goes on working when members fail, and
-/// after a pause that outlasts its session. See [the module](self) for an example.
+/// Clients are cheap to clone, and all clones share one connection and one session. The client fails over
+/// automatically when a member fails. If its session expires, for example while the process is suspended, the
+/// client opens a new session. See the [module documentation](self) for an example.
 #[derive(derive_more::Debug)]
 #[debug("Client {{ session: {:?}, member: {:?}, .. }}", session.id(), session.link.present_address())]
 pub struct Client<M> {
@@ -182,14 +193,16 @@ pub struct Client<M> {
     machine: PhantomData<fn() -> M>,
 }
 
-/// A client of a cluster that replicates the state machine `S`: the type to write in your own structs and functions.
+/// A client for a cluster that replicates the state machine `S`. Use this alias in struct fields and function
+/// signatures.
 pub type ClientOf<S> = Client<Typed<S>>;
 
 impl<M: Repeatable> Client<M> {
-    /// Connects to a cluster of `Sessions<M>`, and opens a session. [`ClientConfig::connect`] is the short form.
+    /// Connects to a cluster that replicates `Sessions<M>` and opens a session. For a [`StateMachine`], you
+    /// can use the shorthand [`ClientConfig::connect`].
     ///
     /// # Errors
-    /// As [`ClientConfig::connect`].
+    /// Returns the same errors as [`ClientConfig::connect`].
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
         let security = config.security()?;
         let members = Arc::new(Members::new(checked(config.members)?, config.cluster, security));
@@ -202,10 +215,12 @@ impl<M: Repeatable> Client<M> {
         })
     }
 
-    /// Proposes a command, and repeats it until its outcome is known. It is applied at most once.
+    /// Proposes a command, retrying until the outcome is known or the request times out. The command is
+    /// applied at most once.
     ///
     /// # Errors
-    /// See [`ClientError`]. Only after [`ClientError::Unknown`] is it open whether the command is applied.
+    /// See [`ClientError`]. [`ClientError::Unknown`] is the only error that leaves the outcome of the command
+    /// unknown.
     pub async fn propose(&self, command: M::Command) -> Result<M::Response, ClientError>
     where
         M::Command: Serialize + DeserializeOwned,
@@ -217,10 +232,11 @@ impl<M: Repeatable> Client<M> {
         M::decode_response(response).map_err(|error| ClientError::Unreadable(error.0))
     }
 
-    /// Answers a query from a state that has every command that was acknowledged before this call.
+    /// Performs a linearizable read. The result reflects every command that was acknowledged before this
+    /// call.
     ///
     /// # Errors
-    /// See [`ClientError`]. It is always safe to repeat a query.
+    /// See [`ClientError`]. It is always safe to retry a read.
     pub async fn read(&self, query: M::Query) -> Result<M::Answer, ClientError>
     where
         M: Repeatable<Query: Serialize, Answer: DeserializeOwned>,
@@ -228,10 +244,11 @@ impl<M: Repeatable> Client<M> {
         self.query(query, Consistency::Linearizable).await
     }
 
-    /// Answers a query from a state that is as fresh as `consistency` says. A local one is that of any member.
+    /// Runs a query at the given consistency level. A local read returns the possibly stale state of
+    /// whichever member the client is connected to.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// Returns the same errors as [`Self::read`].
     pub async fn query(&self, query: M::Query, consistency: Consistency) -> Result<M::Answer, ClientError>
     where
         M: Repeatable<Query: Serialize, Answer: DeserializeOwned>,
@@ -250,10 +267,11 @@ impl<M: Repeatable> Client<M> {
         }
     }
 
-    /// Replaces the addresses of the members, for example after a member was replaced by one on another machine.
+    /// Replaces the list of member addresses, for example after a member was replaced by a node on a
+    /// different host.
     ///
     /// # Errors
-    /// If there is none, or one has no port.
+    /// Returns an error if the list is empty or an address is not in `host:port` format.
     pub fn set_members<A: Into<String>>(
         &self,
         members: impl IntoIterator<Item = A>,
@@ -263,7 +281,8 @@ impl<M: Repeatable> Client<M> {
         Ok(())
     }
 
-    /// The address of the member to which the client is connected, if it is.
+    /// Returns the address of the member that the client is connected to, or `None` if the client is
+    /// disconnected.
     #[must_use]
     pub fn member(&self) -> Option<String> {
         self.session.link.present_address()
@@ -280,9 +299,9 @@ fn checked(addresses: Vec<String>) -> Result<Vec<String>, ClientError> {
         .iter()
         .find(|address| !has_port(address) || address.contains('/'))
     {
-        Some(address) => format!("{address:?} is not of the form host:port"),
+        Some(address) => format!("invalid address {address:?}: expected host:port"),
         None if addresses.is_empty() => {
-            "there is none; name the port for clients of at least one member".to_owned()
+            "the list is empty; specify the client address of at least one member".to_owned()
         }
         None => return Ok(addresses),
     };
@@ -300,9 +319,9 @@ impl From<GaveUp<ClientError>> for ClientError {
         match gave_up {
             GaveUp::Link(error) => error,
             GaveUp::Refused(refusal) => Self::Refused(refusal.to_string()),
-            GaveUp::Overloaded => {
-                Self::Unavailable("earlier commands of this client took all the time".to_owned())
-            }
+            GaveUp::Overloaded => Self::Unavailable(
+                "timed out waiting for this client's earlier commands to complete".to_owned(),
+            ),
             GaveUp::NotOpened => Self::Unavailable(NO_ANSWER.to_owned()),
             GaveUp::ResponseLost => Self::ResponseLost,
             GaveUp::Ended | GaveUp::Unknown => Self::Unknown,
@@ -319,4 +338,4 @@ impl<M> Clone for Client<M> {
     }
 }
 
-const NO_ANSWER: &str = "there was no answer in time; check that a majority of the members runs";
+const NO_ANSWER: &str = "request timed out; check that a quorum of members is running";

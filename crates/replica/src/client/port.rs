@@ -31,27 +31,28 @@ use crate::sessions::retrying::WINDOW;
 use crate::threads::Running;
 use crate::tls::{PortSecurity, PortTls, Stream};
 
-/// The settings of a member's port for clients. See [`Replica::serve_clients`].
+/// The configuration of a member's client port. See [`Replica::serve_clients`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientPort {
-    /// The address on which to listen, as `host:port`.
+    /// The address (`host:port`) to listen on for client connections.
     pub listen: String,
-    /// TLS for the port. Unless set, connections are plain TCP, and whoever reaches the port can read and write.
+    /// The TLS configuration. If `None`, connections use plain TCP, and anyone who can reach the port can
+    /// read and modify the state.
     pub tls: Option<PortTls>,
-    /// The number of connections; 512 by default. Further ones are closed.
+    /// The maximum number of client connections. Excess connections are closed. Defaults to 512.
     pub max_connections: usize,
-    /// The number of connections from one IP address, or from one IPv6 network of 64 bits; 128 by default.
+    /// The maximum number of client connections from one IPv4 address or IPv6 /64 network. Defaults to 128.
     pub max_connections_per_address: usize,
-    /// The size of one encoded command or query; 2 MiB by default.
+    /// The maximum size in bytes of an encoded command or query. Defaults to 2 MiB.
     pub max_request_bytes: u32,
-    /// The memory for the requests and answers of all connections; 64 MiB by default. Those of up to 1 KiB do not count.
-    /// It is also the size of the largest answer.
+    /// The memory budget in bytes for buffered requests and responses across all connections, which is also
+    /// the maximum response size. Messages of up to 1 KiB do not count toward the budget. Defaults to 64 MiB.
     pub max_buffered_bytes: u32,
 }
 
 impl ClientPort {
-    /// The default settings for a port at this address.
+    /// Creates a configuration with the given listen address and default settings.
     #[must_use]
     pub fn new(listen: impl Into<String>) -> Self {
         Self {
@@ -66,13 +67,13 @@ impl ClientPort {
 
     fn check(&self) -> Result<(), StartError> {
         let (setting, problem) = if self.max_connections == 0 {
-            ("max_connections", "it is 0: no client could connect")
+            ("max_connections", "must be greater than 0")
         } else if self.max_connections_per_address == 0 {
-            ("max_connections_per_address", "it is 0: no client could connect")
+            ("max_connections_per_address", "must be greater than 0")
         } else if self.max_request_bytes < SMALL_BYTES {
-            ("max_request_bytes", "it is less than 1 KiB")
+            ("max_request_bytes", "must be at least 1 KiB")
         } else if self.max_buffered_bytes / 2 < self.max_request_bytes {
-            ("max_buffered_bytes", "it is less than twice max_request_bytes")
+            ("max_buffered_bytes", "must be at least twice max_request_bytes")
         } else {
             return Ok(());
         };
@@ -88,14 +89,15 @@ where
             Answer: Serialize,
         >,
 {
-    /// Opens a port for [`Client`](crate::Client)s, and returns its address. The port is served by tasks of the
-    /// present runtime until the node stops.
+    /// Starts listening for [`Client`](crate::Client) connections and returns the bound address. Connections
+    /// are served on the current Tokio runtime until the node stops.
     ///
-    /// A client can propose any command and ask any query. What the member cannot read whole is refused, and never
-    /// reaches the log.
+    /// A connected client can propose any command and run any query. Requests that the member cannot fully
+    /// decode are rejected before they reach the Raft log.
     ///
     /// # Errors
-    /// If a setting is wrong, the certificates cannot be used, or the address is taken.
+    /// Returns an error if the configuration is invalid, the TLS certificates cannot be loaded, or the listen
+    /// address is already in use.
     pub async fn serve_clients(&self, settings: ClientPort) -> Result<SocketAddr, StartError> {
         settings.check()?;
         let security = settings.tls.as_ref().map(PortSecurity::of_port).transpose();
@@ -184,7 +186,7 @@ where
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // For example too many open files.
-                    self.complain(None, format!("cannot accept a connection of a client: {error}"));
+                    self.complain(None, format!("failed to accept client connection: {error}"));
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -203,7 +205,7 @@ where
             };
             metrics::counter!("quorate_client_refused_connections_total", "node" => self.label.clone())
                 .increment(1);
-            let why = format!("a client's connection was closed at once, because of `ClientPort::{setting}`");
+            let why = format!("rejected client connection: `ClientPort::{setting}` limit reached");
             self.complain(Some(address), why);
         }
     }
@@ -219,10 +221,7 @@ where
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         match self.converse(socket, &permit).await {
             Err(error) if ![UnexpectedEof, ConnectionReset, BrokenPipe].contains(&error.kind()) => {
-                self.complain(
-                    Some(address),
-                    format!("a client's connection was closed: {error}"),
-                );
+                self.complain(Some(address), format!("closed client connection: {error}"));
             }
             Ok(()) | Err(_) => {}
         }
@@ -241,7 +240,7 @@ where
             wire::read_greeting(&mut stream).await?;
             Ok((stream, certificate))
         };
-        let (stream, certificate) = within(STALL, "it sent no greeting", greeted).await?;
+        let (stream, certificate) = within(STALL, "handshake timed out", greeted).await?;
         let (input, output) = tokio::io::split(stream);
         let mut output = BufWriter::new(output);
         let message = self.welcome();
@@ -272,13 +271,13 @@ where
             .upgrade()
             .filter(|node| node.stop_signal.reason().is_none())
         else {
-            return Answer::Later("it has stopped".to_owned());
+            return Answer::Later("the member has stopped".to_owned());
         };
         if let Some(pause) = node.supervision.as_ref().and_then(|own| own.notices.pause()) {
-            return Answer::Later(format!("it {}", pause.describe()));
+            return Answer::Later(format!("the member {}", pause.describe()));
         }
         if node.status.borrow().leader.is_none() {
-            return Answer::Later("it knows no leader".to_owned());
+            return Answer::Later("the member has no leader".to_owned());
         }
         Answer::Welcome(Welcome {
             cluster: node.cluster.0,
@@ -305,13 +304,13 @@ where
             let length = length?;
             if length > self.settings.max_request_bytes + FRAME_OVERHEAD_BYTES {
                 return Err(wire::invalid(
-                    "a request is larger than `ClientPort::max_request_bytes`",
+                    "request size exceeds `ClientPort::max_request_bytes`",
                 ));
             }
             let memory = self.reserve(length).await?;
             let body = within(
                 STALL,
-                "it stalled within a request",
+                "timed out reading the request body",
                 wire::read_body(&mut input, length),
             )
             .await?;
@@ -351,7 +350,7 @@ where
         let is_query = matches!(message.call, wire::Call::Query(..));
         let frame = encode(match self.node.upgrade() {
             Some(shared) => calls::answer(&Replica { shared }, message).await,
-            None => Answer::Later("it has stopped".to_owned()),
+            None => Answer::Later("the member has stopped".to_owned()),
         });
         drop(memory);
         let (bytes, most) = (frame.len(), self.settings.max_buffered_bytes);
@@ -411,5 +410,5 @@ const FRAME_OVERHEAD_BYTES: u32 = 64;
 const STALL: Duration = HANDSHAKE.saturating_mul(2);
 /// The time after which a connection without requests is closed. Its client connects again when it needs to.
 const SILENCE: Duration = Duration::from_secs(120);
-const NOT_READING: &str = "it does not read its answers";
-const NO_MEMORY: &str = "the memory of `ClientPort::max_buffered_bytes` is in use";
+const NOT_READING: &str = "timed out waiting for the client to read responses";
+const NO_MEMORY: &str = "the request memory budget (`ClientPort::max_buffered_bytes`) is exhausted";

@@ -19,7 +19,9 @@ pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::R
     input.read_exact(&mut greeting).await?;
     match greeting[..8] == GREETING[..8] {
         true => Ok(()),
-        false => Err(invalid("the other end speaks another protocol")),
+        false => Err(invalid(
+            "the remote endpoint is not using the Quorate client protocol",
+        )),
     }
 }
 
@@ -90,7 +92,7 @@ impl Frame<Request> {
             READ_BY_LEASE => Call::Query(Consistency::Lease, bytes),
             READ_LOCAL => Call::Query(Consistency::Local, bytes),
             OVERVIEW => Call::Overview,
-            _ => return Err(invalid("there is no such kind of request")),
+            _ => return Err(invalid("unknown request type")),
         };
         let message = Request { timeout_millis, call };
         Ok(Self { id, message })
@@ -160,7 +162,7 @@ impl Frame<Answer> {
                 acknowledged_below: Seq(number()?),
             }),
             RESPONSE_NOT_KEPT => refused(Refusal::ResponseNotKept),
-            _ => return Err(invalid("there is no such kind of answer")),
+            _ => return Err(invalid("unknown response type")),
         };
         Ok(Self { id, message })
     }

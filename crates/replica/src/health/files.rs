@@ -44,7 +44,7 @@ impl FileWatcher {
             self.hand_over_store();
             if self.has_store && !has_store_files(&self.guard) {
                 let detail = format!(
-                    "has lost files of its store in {}, which it cannot rewrite: replace this member",
+                    "is missing embedded store files in `{}` that cannot be recreated; replace this member",
                     store::FOLDER
                 );
                 board.set("store files", vec![self.finding(detail)]);
@@ -66,7 +66,10 @@ impl FileWatcher {
         let rewrites = self.guard.close();
         self.log_rewritten(&rewrites);
         if let Some(failure) = first_failure(&rewrites) {
-            tracing::error!(directory = %self.path.display(), "the member stops with an incomplete data directory: {failure}");
+            tracing::error!(
+                directory = %self.path.display(),
+                "stopping with files missing from the data directory: {failure}"
+            );
         }
         self.hand_over_store();
     }
@@ -79,16 +82,16 @@ impl FileWatcher {
             [first, others @ ..] => format!("{} and {} more", first.display(), others.len()),
         };
         let report = |state: &str| {
-            let detail = format!("had files deleted or replaced by another program ({files}); {state}");
+            let detail = format!("had data files deleted or replaced by another process ({files}); {state}");
             board.set(TOPIC, vec![self.finding(detail)]);
         };
-        report("it is rewriting them");
+        report("the files are being recreated");
         let rewrites = self.guard.rewrite_missing();
         self.log_rewritten(&rewrites);
         report(
             first_failure(&rewrites)
                 .as_deref()
-                .unwrap_or("it has rewritten them"),
+                .unwrap_or("the files have been recreated"),
         );
         true
     }
@@ -108,7 +111,10 @@ impl FileWatcher {
     fn log_rewritten(&self, rewrites: &[Rewrite]) {
         for rewrite in rewrites.iter().filter(|rewrite| rewrite.error.is_none()) {
             let file = self.path.join(&rewrite.path);
-            tracing::warn!(file = %file.display(), "rewrote a needed file that another program had deleted or replaced");
+            tracing::warn!(
+                file = %file.display(),
+                "recreated a data file that another process deleted or replaced"
+            );
         }
     }
 
@@ -120,7 +126,7 @@ impl FileWatcher {
 fn first_failure(rewrites: &[Rewrite]) -> Option<String> {
     rewrites.iter().find_map(|rewrite| {
         let error = rewrite.error.as_ref()?;
-        Some(format!("it cannot rewrite {}: {error}", rewrite.path.display()))
+        Some(format!("failed to recreate {}: {error}", rewrite.path.display()))
     })
 }
 

@@ -1,7 +1,8 @@
-//! The health of a cluster, as [`Replica::health`](crate::Replica::health) reports it.
+//! Cluster health monitoring, as reported by [`Replica::health`](crate::Replica::health).
 //!
-//! Members tell each other four times a second how long their work has been waiting. From all these reports each
-//! member makes a [`Verdict`]: whether writes through it go on, and which member has which trouble.
+//! Members exchange health reports four times per second. Each report includes how long the member's pending
+//! operations have been waiting. Every member combines the reports into a health status ([`Verdict`]), which
+//! indicates whether that member can serve writes and contains a [`Finding`] for each detected problem.
 //!
 //! ```no_run
 //! # fn example<M: quorate::Machine>(node: &quorate::Replica<M>) {
@@ -12,9 +13,26 @@
 //! let is_ready = verdict.serves();
 //! # }
 //! ```
+//!
+//! # References to the manual
+//!
+//! The text returned by [`Cause::advice`] can refer to the manual with a command of the form
+//! `quorate docs PAGE [SECTION]`. If you do not have the `quorate` binary, read the file `PAGE.md` in the
+//! [online manual](https://github.com/quorate/quorate/blob/main/docs/README.md), where `SECTION` is a heading
+//! anchor. For example, `quorate docs disaster-recovery quorum-loss` corresponds to
+//! <https://github.com/quorate/quorate/blob/main/docs/3-run/disaster-recovery.md#quorum-loss>. The pages
+//! named `library` and `library-NAME` are `4-library/README.md` and `4-library/NAME.md`.
+//!
+//! # Logging
+//!
+//! A node logs a warning when a finding appears and an info message when the finding is resolved. Unreachable
+//! or lagging members and a missing leader or quorum are normal while a cluster starts. The node logs these
+//! findings at the info level until the cluster first becomes healthy, for at most 30 seconds after startup.
+//! The reported health status always includes them.
 
 mod board;
 mod files;
+mod finding_log;
 mod probe;
 mod space_meter;
 mod watched_disk;

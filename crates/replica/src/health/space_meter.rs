@@ -46,7 +46,7 @@ impl SpaceMeter {
         };
         match self.gauge.measure(&self.snapshots, needs) {
             Ok(()) => *self.board.space.lock() = Some(self.gauge),
-            Err(error) => tracing::debug!(%error, "could not measure the free disk space"),
+            Err(error) => tracing::debug!(%error, "failed to measure free disk space"),
         }
     }
 }

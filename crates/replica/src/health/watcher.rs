@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_node::health::{
-    Cause, Change, Connection, Effect, Finding, Journal, Monitor, Sample, TICK, Verdict, space_alarm,
+    Cause, Change, Connection, Effect, Finding, Monitor, Sample, TICK, Verdict, space_alarm,
 };
 use quorate_node::supervisor::ClusterClock;
 use quorate_raft::{Index, NodeId, Status};
 use tokio::sync::watch;
 
+use super::finding_log::FindingLog;
 use super::{Board, DiskActivity};
 use crate::archive::Archiving;
 use crate::clock::{ClockReading, read_clocks};
@@ -23,6 +24,7 @@ use crate::codec::MemberContext;
 use crate::config::{Config, Observer};
 use crate::local::LocalNetwork;
 use crate::queue::{Queue, Taken};
+use crate::startup::Severity;
 use crate::storage::Snapshots;
 use crate::supervision::Supervision;
 use crate::transport::{Link, LinkState, LinkStep, Links};
@@ -66,7 +68,7 @@ pub(crate) struct Watcher<W> {
     monitor: Monitor,
     clock: ClusterClock,
     /// Tracks which findings have begun or ended, so that only changes are logged.
-    journal: Journal,
+    journal: FindingLog,
     /// The batch that the apply thread works on, and the index that it has reached.
     apply: Unchanged<Option<(u64, Index)>>,
     ticks: Unchanged<u64>,
@@ -84,7 +86,7 @@ impl<W> Watcher<W> {
             origin: Instant::now(),
             monitor: Monitor::new(config.election_timeout(), Duration::ZERO),
             clock: ClusterClock::default(),
-            journal: Journal::default(),
+            journal: FindingLog::default(),
             apply: Unchanged::default(),
             ticks: Unchanged::default(),
             without_space: BTreeSet::new(),
@@ -217,7 +219,8 @@ impl<W> Watcher<W> {
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
         if let Peers::Sockets(links) = &self.sources.peers {
             for (old, new) in links.outdated() {
-                let detail = format!("reaches a member at {old}, whose recorded address is {new}");
+                let detail =
+                    format!("is connected to a peer at {old}, but that peer's registered address is {new}");
                 findings.push(Finding::new(node, Cause::AddressDiffers, Effect::Warning, detail));
             }
         }
@@ -225,8 +228,8 @@ impl<W> Watcher<W> {
         let damaged = records.map_or(0, |records| records.segments().usage().damaged_records);
         if damaged > 0 {
             let detail = match damaged {
-                1 => "has a damaged record on its disk".to_owned(),
-                _ => format!("has {damaged} damaged records on its disk"),
+                1 => "has a corrupt record on disk".to_owned(),
+                _ => format!("has {damaged} corrupt records on disk"),
             };
             findings.push(Finding::new(node, Cause::DamagedRecord, Effect::Warning, detail));
         }
@@ -240,8 +243,15 @@ impl<W> Watcher<W> {
 
     fn log(&mut self, verdict: &Verdict, status: &Status) {
         let changes = self.journal.changes(verdict, self.origin.elapsed());
-        let name = |node| self.name_of(node, status);
-        let (by, health) = (name(status.id), verdict.state.name());
+        let unnamed = |node: NodeId| format!("node {:016x}", node.0);
+        let name = |node: NodeId| match self.name_of(node, status) {
+            Some(name) => format!("member {name:?}"),
+            None => unnamed(node),
+        };
+        let by = self
+            .name_of(status.id, status)
+            .unwrap_or_else(|| unnamed(status.id));
+        let health = verdict.state.name();
         let has_alarm = verdict
             .findings
             .iter()
@@ -252,13 +262,18 @@ impl<W> Watcher<W> {
                 .member
                 .is_some_and(|member| without_space.contains(&member))
         };
-        for change in changes {
+        for (severity, change) in changes {
             match change {
                 // Whoever raises an alarm logs it.
                 Change::Began(finding) | Change::Ended(finding) if finding.cause == Cause::Alarm => {}
                 // Space that was low has run out.
                 Change::Ended(finding) if finding.cause == Cause::SpaceLow && has_alarm => {}
                 Change::Ended(finding) if finding.cause == Cause::DiskLow && is_full(&finding) => {}
+                Change::Began(finding) if severity == Severity::Info => {
+                    let text = finding.describe(name);
+                    let cause = finding.cause.name();
+                    tracing::info!(name = %by, %health, %cause, "cluster is not healthy yet: {text}");
+                }
                 Change::Began(finding) => {
                     let (text, cause) = (finding.describe(name), finding.cause.name());
                     tracing::warn!(name = %by, %health, %cause, "{text}. {}", finding.cause.advice());
@@ -271,14 +286,13 @@ impl<W> Watcher<W> {
         }
     }
 
-    fn name_of(&self, node: NodeId, status: &Status) -> String {
+    fn name_of(&self, node: NodeId, status: &Status) -> Option<String> {
         let observed = self.observer.as_ref().and_then(|observer| observer.name_of(node));
         let in_log = MemberContext::of(&status.configuration.info(node)).name;
         let mut names = [observed, Some(in_log), self.names.get(&node).cloned()]
             .into_iter()
             .flatten();
-        let name = names.find(|name| !name.is_empty());
-        name.unwrap_or_else(|| format!("node {:016x}", node.0))
+        names.find(|name| !name.is_empty())
     }
 }
 

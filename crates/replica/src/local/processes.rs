@@ -20,8 +20,8 @@ pub(super) struct Process {
 }
 
 impl LocalNetwork {
-    /// Deletes the data of the managed process at this address, as the loss of its disk would. End its node first, and
-    /// start it again with a new [`Managed`](crate::managed::Managed).
+    /// Simulates disk loss by deleting the data of the managed member at the given address. Stop the member's
+    /// node first, and restart it afterward with a new [`Managed`](crate::managed::Managed).
     pub fn wipe(&self, address: &str) {
         self.processes.lock().remove(address);
     }

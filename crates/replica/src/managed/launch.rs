@@ -88,10 +88,13 @@ impl Managed {
             match (heals.await?, damage.remedy) {
                 (false, _) => return Err(error),
                 (true, Remedy::DeleteFile { .. }) => {
-                    tracing::warn!("{}; the file was deleted", damage.problem)
+                    tracing::warn!("{}; deleted the file automatically", damage.problem)
                 }
                 (true, Remedy::ReplaceMember) => {
-                    tracing::warn!(problem = %damage.problem, "its data cannot be used, so this member asks for a new id");
+                    tracing::warn!(
+                        problem = %damage.problem,
+                        "local data is unusable; rejoining the cluster with a new member ID"
+                    );
                 }
             }
         }
@@ -121,7 +124,11 @@ impl Managed {
             Next::Begin(place) => return launcher.launch(Some((place, Start::Bootstrap))).await,
             Next::Join(place) => {
                 let id = format!("{:016x}", place.node.0);
-                tracing::info!(%id, "the cluster has given this member a new id; it votes once it has caught up. Any old data is in the folder `set-aside`");
+                tracing::info!(
+                    %id,
+                    "joining the cluster with a new member ID; this member will vote after catching up, \
+                     and any previous data has been moved to the `set-aside` directory"
+                );
                 return launcher.launch(Some((place, Start::Join))).await;
             }
             Next::Recover(cluster) => {
@@ -133,7 +140,7 @@ impl Managed {
                 }
             }
             Next::Restore => {
-                tracing::warn!("no member has data, so this one restores the backup");
+                tracing::warn!("no member has any data; restoring the cluster from the continuous backup");
                 let progress = self.shared.progress(&is_wanted);
                 let origin = archive.map(|archive| Origin::Backup(Box::new(archive), progress));
                 origin.expect("only a backup in the settings is restorable")
@@ -163,9 +170,12 @@ impl Managed {
             .await;
         *self.shared.waiting.lock() = None;
         match (is_made, is_used?) {
-            (true, true) => tracing::info!("the new cluster has its data; the other members join this one"),
+            (true, true) => {
+                tracing::info!("recovered the data for the new cluster; the other members can now join")
+            }
             (true, false) => tracing::warn!(
-                "the result is not used, because another member has data again, or the list or the directory has changed"
+                "discarding the recovered data because another member now has data, or because the \
+                 members file or data directory changed during recovery"
             ),
             (false, _) => {}
         }
@@ -186,8 +196,9 @@ impl<F> Library<'_, F> {
         let (mut config, name) = (self.config.clone(), &self.managed.shared.name);
         config.listen = config.listen.or(self.address());
         if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
-            let setting = "the list of members";
-            let problem = format!("it does not have the name {name}: add it, or set `Config::listen`");
+            let setting = "member list";
+            let problem =
+                format!("member {name:?} is not listed; add it to the list or set `Config::listen`");
             return Err(StartError::Config { setting, problem });
         }
         (config.peers, config.names, config.witnesses) = Default::default();
@@ -241,7 +252,9 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
         if self.managed.shared.local.get().is_some() {
-            return Err(Self::recovery_failed("a `LocalNetwork` has no files".to_owned()));
+            return Err(Self::recovery_failed(
+                "recovery is not supported on a `LocalNetwork`".to_owned(),
+            ));
         }
         let (node, machine) = (NodeId(random()?.max(1)), self.machine.clone());
         let peers = self.address().map(|address| (node.0, address));
@@ -269,8 +282,8 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
     }
 
     fn recovery_failed(problem: String) -> StartError {
-        let problem = format!("no cluster can be made of its data: {problem}");
-        StartError::config("the survivor", problem)
+        let problem = format!("failed to bootstrap a new cluster from this member's data: {problem}");
+        StartError::config("quorum loss recovery", problem)
     }
 }
 
@@ -290,4 +303,4 @@ fn describe(config: &mut Config, place: &Assignment, start: Start) {
     }
 }
 
-const RECOVERS: &str = "this member is the survivor, and makes a new cluster of its data";
+const RECOVERS: &str = "recovering from quorum loss: bootstrapping a new cluster from this member's data";

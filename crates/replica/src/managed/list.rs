@@ -52,7 +52,7 @@ impl List {
 
     fn complain(&self, problem: &str) {
         if self.complaints.is_due(problem.to_owned(), Instant::now()) {
-            tracing::warn!("the list of members stays as it was: {problem}");
+            tracing::warn!("failed to update the member list; keeping the previous list: {problem}");
         }
     }
 
@@ -66,7 +66,7 @@ impl List {
                 .members()
                 .iter()
                 .map(|member| format!("{}={}", member.name, member.address));
-            tracing::info!(members = %Vec::from_iter(members).join(","), "the list of members has changed");
+            tracing::info!(members = %Vec::from_iter(members).join(","), "loaded updated member list");
             *present = Arc::new(wanted);
         }
     }
@@ -97,8 +97,10 @@ pub(super) fn read(path: &Path) -> Result<Wanted, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
     let wanted = match read {
-        Err(error) => Err(format!("{error}; name a file that this process can read")),
-        Ok(length) if length as u64 > MAX_BYTES => Err("it is too long for a list of members".to_owned()),
+        Err(error) => Err(format!("{error}; check that the file exists and is readable")),
+        Ok(length) if length as u64 > MAX_BYTES => {
+            Err("the file exceeds the maximum size of 1 MiB".to_owned())
+        }
         Ok(_) => text_of(&bytes).parse().map_err(|error| format!("{error}")),
     };
     wanted.map_err(|problem| format!("{}: {problem}", path.display()))
@@ -114,6 +116,6 @@ fn text_of(bytes: &[u8]) -> String {
     String::from_utf16_lossy(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit)))
 }
 
-const NO_TLS: &str =
-    "it has https://, and this member has no TLS between peers: set that up, or write HOST:PORT";
+const NO_TLS: &str = "an address uses https://, but peer TLS is not configured on this member; configure \
+    peer TLS or use HOST:PORT addresses";
 const MAX_BYTES: u64 = 1 << 20;

@@ -1,7 +1,8 @@
-//! A cluster that manages its own members, from a list of their names and addresses.
+//! Managed clusters, whose membership is declared as a list of member names and addresses.
 //!
-//! Nobody chooses ids, adds, removes or replaces members. A member whose directory is empty, old or damaged comes back
-//! under a new id. A cluster begins only when all listed members are empty. The members follow the list when it changes.
+//! A managed cluster assigns member IDs and adds, removes and replaces members automatically to match the
+//! list. A member with an empty, stale or corrupt data directory rejoins with a new member ID. A new cluster
+//! is bootstrapped only if none of the listed members has any data.
 //!
 //! ```no_run
 //! # use quorate::{Config, StateMachine, Typed};
@@ -51,7 +52,8 @@ pub(crate) use list::List;
 #[deprecated(since = "0.2.1", note = "use `Assignment`")]
 pub type Place = Assignment;
 
-/// One process of a cluster that manages its members. It outlives the nodes that it starts. Clones share it.
+/// Controls the lifecycle of one member of a managed cluster. Reuse the same value each time you restart the
+/// member's node within a process. Clones share the same state.
 #[derive(Clone)]
 pub struct Managed {
     shared: Arc<Shared>,
@@ -71,18 +73,19 @@ struct Shared {
 }
 
 impl Managed {
-    /// The process with this name in a list that the program sets.
+    /// Creates a managed member with the given name and a member list that the application supplies.
     #[must_use]
     pub fn new(name: impl Into<String>, wanted: Wanted) -> Self {
         Self::with(name.into(), List::new(wanted, None))
     }
 
-    /// The process with this name in the list of a file, which is read again every second.
+    /// Creates a managed member with the given name that reads the member list from a members file. The file
+    /// is reloaded every second.
     ///
     /// # Errors
-    /// If the file cannot be read, or is no list of members.
+    /// Returns an error if the members file cannot be read or parsed.
     pub fn from_file(name: impl Into<String>, file: impl Into<PathBuf>) -> Result<Self, StartError> {
-        let (file, setting) = (file.into(), "the list of members");
+        let (file, setting) = (file.into(), "members file");
         let wanted = list::read(&file).map_err(|problem| StartError::Config { setting, problem })?;
         Ok(Self::with(name.into(), List::new(wanted, Some(file))))
     }
@@ -99,8 +102,11 @@ impl Managed {
         Self { shared }
     }
 
-    /// Lets this process run in memory, for a test. The network keeps its data under its listed address, which need not
-    /// exist. Call it before the first start. Recovery from a survivor's data is not supported in memory.
+    /// Runs this member on an in-memory network, for use in tests. Call this method before starting the
+    /// member for the first time.
+    ///
+    /// The network identifies the member's data by its address in the member list, which does not have to be
+    /// a real address. Recovery from quorum loss using a surviving member's data is not supported in memory.
     #[must_use]
     pub fn on(self, network: &LocalNetwork) -> Self {
         let (wanted, name) = (self.wanted(), &self.shared.name);
@@ -109,13 +115,14 @@ impl Managed {
         self
     }
 
-    /// The present list.
+    /// Returns the current desired member list.
     #[must_use]
     pub fn wanted(&self) -> Arc<Wanted> {
         self.shared.list.get()
     }
 
-    /// Changes the list. Do that in every process: a list counts once a majority of the voters has it.
+    /// Replaces the desired member list. Call this method on every member. The new list takes effect when a
+    /// majority of the voting members have the same list.
     pub fn set_wanted(&self, wanted: Wanted) {
         self.shared.list.set(wanted);
     }
@@ -130,23 +137,27 @@ impl Managed {
     /// Notes that this process has no TLS between peers. Fails if the list has `https://`.
     #[doc(hidden)]
     pub fn refuse_https(&self) -> Result<(), StartError> {
-        let setting = "the list of members";
+        let setting = "member list";
         (self.shared.list.refuse_https()).map_err(|problem| StartError::Config { setting, problem })
     }
 
-    /// The sentence that says why [`Self::start`] waits and what to do, while it waits.
+    /// Returns a message that explains what [`Self::start`] is waiting for and how to resolve it, or `None`
+    /// if startup is not blocked.
     #[must_use]
     pub fn waiting(&self) -> Option<Arc<str>> {
         self.shared.waiting.lock().clone()
     }
 
-    /// Starts a node. Without usable data it first waits until the cluster has a place for it, however long that takes.
+    /// Starts the member's node. If the member has no usable data, this method waits without a timeout until
+    /// the member can join or bootstrap a cluster.
     ///
-    /// The ids, peers, names and witnesses in `config` are not used. With [`Config::join`], this process never begins an
-    /// empty cluster. `machine` makes the machine in its initial state.
+    /// The IDs, peers, names and witnesses in `config` do not determine the membership. If [`Config::join`]
+    /// is set, this member never bootstraps an empty cluster. `machine` must return the state machine in its
+    /// initial state.
     ///
     /// # Errors
-    /// As [`Replica::start`]. Damage is an error only in a cluster of one member.
+    /// Returns the same errors as [`Replica::start`]. Data corruption is returned as an error only in a
+    /// single-member cluster. In a larger cluster, the member recovers automatically.
     pub async fn start<M: Machine>(
         &self,
         config: &Config,
@@ -167,8 +178,11 @@ impl Managed {
         self.run(&config.data_dir, &mut library).await
     }
 
-    /// True if a node has stopped for a reason that the next [`Self::start`] gets past: it needs a new id, its volume
-    /// was mounted late, or a survivor may have begun a new cluster.
+    /// Returns `true` if the application should call [`Self::start`] again after the node stopped for the
+    /// given reason.
+    ///
+    /// This is the case if the member needs a new member ID, if its volume was mounted after startup, or if
+    /// another member may have bootstrapped a new cluster to recover from quorum loss.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         // The reconciler may hold the lock while a disk hangs, and the caller must not block on that. The next start

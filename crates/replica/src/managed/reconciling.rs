@@ -50,7 +50,7 @@ impl Managed {
             return;
         };
         if node.directory.as_ref().map(|it| it.id()) != *examined {
-            let why = "its volume was mounted during its start";
+            let why = "the data volume was mounted while the node was starting";
             return node.stop_signal.seal(Stopped::DirectoryReplaced(why.into()));
         }
         let (cluster, status) = (node.cluster, Arc::clone(&node.status.borrow()));
@@ -167,12 +167,12 @@ impl<M: Machine> Keeping<M> {
             self.examine(examination);
         }
         self.health.set("list", actions.findings);
-        let halted = actions
-            .halted
-            .map(|advice| format!("too few members answer, so the cluster has stopped. {advice}"));
+        let halted = actions.halted.map(|advice| {
+            format!("the cluster is unavailable because a quorum of members is not reachable. {advice}")
+        });
         let not_deleted = actions
             .not_deleted
-            .map(|error| format!("cannot delete old data that is no longer needed: {error}"));
+            .map(|error| format!("failed to delete obsolete data in the `set-aside` directory: {error}"));
         for warning in halted.into_iter().chain(not_deleted) {
             if self.said.is_due(warning.clone(), Instant::now()) {
                 tracing::warn!("{warning}");
@@ -180,7 +180,8 @@ impl<M: Machine> Keeping<M> {
         }
         if actions.has_deleted {
             tracing::info!(
-                "has deleted its old data in `set-aside`, which is no longer needed. That of any other cluster stays"
+                "deleted this member's obsolete data from the `set-aside` directory; any data from other \
+                 clusters was kept"
             );
         }
         if let Some(target) = actions.change {
@@ -195,7 +196,7 @@ impl<M: Machine> Keeping<M> {
     fn change(&self, status: &Status, target: Target) {
         let (members, wanted) = (&status.configuration, target.info());
         let named =
-            |node: NodeId, info: &MemberInfo| format!("{} ({:016x})", MemberContext::of(info).name, node.0);
+            |node: NodeId, info: &MemberInfo| format!("{:?} ({:016x})", MemberContext::of(info).name, node.0);
         let joining = wanted
             .iter()
             .filter(|(node, info)| !members.is_member(**node) || members.info(**node) != **info);
@@ -206,7 +207,11 @@ impl<M: Machine> Keeping<M> {
             .filter(|node| !wanted.contains_key(node));
         let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
         if self.said.is_due(target.to_string(), Instant::now()) {
-            tracing::info!(%joining, %leaving, "changes the members to follow the list");
+            tracing::info!(
+                %joining,
+                %leaving,
+                "changing cluster membership to match the declared member list"
+            );
         }
         self.inbox.submit(DriverInput::Reconfigure {
             target,

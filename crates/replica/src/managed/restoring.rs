@@ -30,10 +30,13 @@ impl Shared {
         Box::new(move |done, total| {
             let percent = u128::from(done) * 100 / u128::from(total.max(1));
             let stage = match percent {
-                ..99 => format!("{percent} % are read"),
-                _ => "it has read it, and writes its data directory".to_owned(),
+                ..99 => format!("{percent}% read"),
+                _ => "writing the data directory".to_owned(),
             };
-            let text = format!("{} restores the backup: {stage}", shared.name);
+            let text = format!(
+                "member {:?} is restoring from the continuous backup: {stage}",
+                shared.name
+            );
             if said.is_due((), Instant::now()) {
                 tracing::info!("{text}");
             }
@@ -52,7 +55,7 @@ impl Shared {
             .as_ref()
             .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
         let (at, seconds) = (Instant::now(), pause.as_secs());
-        let problem = format!("{problem} (the next attempt comes after {seconds} s, or after a restart)");
+        let problem = format!("{problem} (retrying in {seconds} s, or when the member restarts)");
         *failure = Some(Failure { at, pause, problem });
     }
 }
@@ -69,7 +72,9 @@ pub(super) fn follow_backup(
         archive.lookup().map_err(StartError::of_archive)?,
         Arc::clone(shared),
     );
-    let (sender, receiver) = watch::channel(Backup::Unknown("it has not answered yet".to_owned()));
+    let (sender, receiver) = watch::channel(Backup::Unknown(
+        "no response from the backup location yet".to_owned(),
+    ));
     let look = move || {
         let failure = shared.failed_restore.lock().clone();
         failure

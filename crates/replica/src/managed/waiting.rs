@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Inputs, Next, ROUND};
+use quorate_node::managed::{Blocker, Inputs, Next, PriorData, ROUND, Wait};
 use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::NodeId;
 use tokio::task::JoinSet;
@@ -16,6 +16,7 @@ use super::restoring::follow_backup;
 use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::local::Answering;
+use crate::startup::Severity;
 use crate::threads::random;
 use crate::transport::{self, Questioner, Waiting};
 
@@ -32,7 +33,7 @@ impl Managed {
             return Ok(next);
         }
         let (shared, begun) = (&self.shared, Instant::now());
-        tracing::info!("{} asks the listed members for its place", shared.name);
+        tracing::info!(name = ?shared.name, "waiting to join the cluster");
         let backup = follow_backup(&config, shared)?;
         let port = Arc::new(Waiting {
             process_status: None.into(),
@@ -80,14 +81,13 @@ impl Managed {
                     .inspect(|cluster| it.note_call(*cluster));
                 let next = it.decide(&inputs, &answers)?;
                 *port.process_status.lock() = it.process_status(&inputs.wanted);
-                Ok((next, it.waiting(&inputs.wanted)))
+                let severity = severity_of(it.blocker(&inputs.wanted), inputs.now);
+                Ok((next, it.waiting(&inputs.wanted).map(|text| (severity, text))))
             });
             match decided.await? {
                 (Some(next), _) => break next,
-                (None, Some(text)) => {
-                    if begun.elapsed() >= QUIET && said.is_due(text.clone(), Instant::now()) {
-                        tracing::warn!("{text}");
-                    }
+                (None, Some((severity, text))) => {
+                    log_wait(&said, severity, &text, begun.elapsed());
                     *shared.waiting.lock() = Some(text.into());
                 }
                 (None, None) => {}
@@ -100,5 +100,57 @@ impl Managed {
     }
 }
 
+/// Waiting for other members is normal when a member without data starts. Any other blocker is a warning.
+fn severity_of(blocker: Option<Blocker<'_>>, waited: Duration) -> Severity {
+    let is_expected = matches!(
+        blocker,
+        Some(Blocker::Joining(
+            PriorData::Nothing | PriorData::Declared,
+            Wait::ForAnswers(_) | Wait::ForAgreement | Wait::ForMajority(_) | Wait::ForLeader
+        ))
+    );
+    if is_expected {
+        Severity::after(waited)
+    } else {
+        Severity::Warning
+    }
+}
+
+fn log_wait(throttle: &LogThrottle<(Severity, String)>, severity: Severity, text: &str, waited: Duration) {
+    if waited >= QUIET && throttle.is_due((severity, text.to_owned()), Instant::now()) {
+        match severity {
+            Severity::Info => tracing::info!("{text}"),
+            Severity::Warning => tracing::warn!("{text}"),
+        }
+    }
+}
+
 /// The time for which a wait is not worth a line in the log.
 const QUIET: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::startup::GRACE_PERIOD;
+
+    #[test]
+    fn waiting_for_members_becomes_a_warning_after_the_grace_period() {
+        for wait in [Wait::ForAnswers(vec!["b".to_owned()]), Wait::ForAgreement] {
+            let blocker = Some(Blocker::Joining(PriorData::Nothing, &wait));
+            assert_eq!(severity_of(blocker, QUIET), Severity::Info);
+            assert_eq!(severity_of(blocker, GRACE_PERIOD), Severity::Warning);
+        }
+    }
+
+    #[test]
+    fn misconfiguration_and_data_loss_have_no_grace_period() {
+        for (data, wait) in [
+            (PriorData::Nothing, Wait::OtherList(vec!["b".to_owned()])),
+            (PriorData::Nothing, Wait::Lost(vec!["b".to_owned()])),
+            (PriorData::Unknown, Wait::ForLeader),
+        ] {
+            let blocker = Some(Blocker::Joining(data, &wait));
+            assert_eq!(severity_of(blocker, QUIET), Severity::Warning, "{wait:?}");
+        }
+    }
+}

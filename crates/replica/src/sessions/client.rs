@@ -1,7 +1,8 @@
-//! The handle of a session on a member of the cluster.
+//! Session handles for proposing commands from within a cluster member.
 //!
-//! The handle renews its session. If the session expires all the same, because the process was paused or cut off, the
-//! handle goes on with a new one. Dropping the last handle closes the session if the node can, otherwise it expires.
+//! A handle keeps its session alive automatically. If the session expires anyway, because the process was
+//! suspended or partitioned, the handle opens a new session. Dropping the last handle closes the session. If
+//! the close request fails, the session expires after its TTL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +22,12 @@ use crate::machine::{Repeatable, TooNew};
 use crate::replica::{Replica, is_retryable};
 use crate::threads::NoResponse;
 
-/// A member's handle for commands that are repeated until their outcome is known, and applied once.
+/// A session handle that retries commands automatically and ensures that each command is applied at most
+/// once.
 ///
-/// It is cheap to clone, and works as long as its node runs. If its session expires during a pause of the process,
-/// each command whose outcome was open then fails with [`SessionError::Ended`] or [`SessionError::Unknown`]. All
-/// others go on in a new session.
+/// Handles are cheap to clone and remain usable for as long as the node runs. If the session expires while
+/// the process is suspended, in-flight commands with an unknown outcome fail with [`SessionError::Ended`] or
+/// [`SessionError::Unknown`]. All other commands continue in a new session.
 #[derive(derive_more::Debug)]
 #[debug("Session {{ id: {:?}, ttl: {:?}, .. }}", self.id(), self.session.ttl)]
 pub struct Session<M: Repeatable> {
@@ -33,18 +35,19 @@ pub struct Session<M: Repeatable> {
 }
 
 impl<M: Repeatable> Replica<Sessions<M>> {
-    /// Opens a session that expires after [`DEFAULT_TTL`] without contact.
+    /// Opens a session with a TTL of [`DEFAULT_TTL`].
     ///
     /// # Errors
-    /// If there are too many sessions, no majority was reached in time, or the node stopped.
+    /// Returns an error if the session limit has been reached, a quorum cannot be reached before the request
+    /// times out, or the node has stopped.
     pub async fn open_session(&self) -> Result<Session<M>, OpenError> {
         self.open_session_for(TimeToLive::new(DEFAULT_TTL)).await
     }
 
-    /// As [`Self::open_session`], with the caller's own time to live.
+    /// Like [`Self::open_session`], but with an explicit TTL.
     ///
     /// # Errors
-    /// As [`Self::open_session`].
+    /// Returns the same errors as [`Self::open_session`].
     pub async fn open_session_for(&self, ttl: TimeToLive) -> Result<Session<M>, OpenError> {
         let deadline = Instant::now() + self.shared.request_timeout;
         match Retrying::open(Member(self.clone()), ttl, deadline).await {
@@ -58,13 +61,14 @@ impl<M: Repeatable> Replica<Sessions<M>> {
 }
 
 impl<M: Repeatable> Session<M> {
-    /// The id of the present session in the log. It changes when an expired session is replaced.
+    /// Returns the current session ID. The ID changes when the handle replaces an expired session.
     #[must_use]
     pub fn id(&self) -> SessionId {
         self.session.id()
     }
 
-    /// Proposes a command, and repeats it until its outcome is known. It is applied at most once.
+    /// Proposes a command, retrying until the outcome is known or the request times out. The command is
+    /// applied at most once.
     ///
     /// # Errors
     /// See [`SessionError`].
@@ -73,10 +77,10 @@ impl<M: Repeatable> Session<M> {
         self.propose_until(command, deadline).await
     }
 
-    /// As [`Self::propose`], with the caller's own deadline.
+    /// Like [`Self::propose`], but with an explicit deadline.
     ///
     /// # Errors
-    /// As [`Self::propose`].
+    /// Returns the same errors as [`Self::propose`].
     pub async fn propose_until(
         &self,
         command: M::Command,
@@ -164,5 +168,5 @@ impl<M: Repeatable> Clone for Session<M> {
     }
 }
 
-/// The time after which a session without contact expires, unless its client chooses another: 30 seconds.
+/// The default session TTL (30 seconds). A session expires if it is not used or renewed within its TTL.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(30);

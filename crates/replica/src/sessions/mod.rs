@@ -1,14 +1,15 @@
-//! Client sessions: a command that is repeated is applied once.
+//! Client sessions, which deduplicate retried commands so that each command is applied at most once.
 //!
-//! [`Sessions`] is a machine around another machine ([`quorate_node::sessions`] has the rules), and [`Session`] is a
-//! client's handle, which repeats a request until its outcome is known.
+//! [`Sessions`] wraps a state machine to track sessions and their responses (see [`quorate_node::sessions`]
+//! for the protocol). [`Session`] is the client handle, which retries a request until its outcome is known or
+//! it times out.
 //!
 //! ```no_run
 //! # use quorate::{Config, SessionLimits, StateMachine};
 //! # async fn example<Counter: StateMachine<Command = u64, Response = u64, Query = (), Answer = u64>>(config: Config) -> Result<(), Box<dyn std::error::Error>> {
 //! let node = config.machine(Counter::default()).with_sessions(SessionLimits::default()).start()?;
 //! let session = node.open_session().await?;
-//! let value = session.propose(1).await?; // Applied once, however often it was sent.
+//! let value = session.propose(1).await?; // Applied once, even if the request is retried.
 //! # Ok(())
 //! # }
 //! ```

@@ -163,7 +163,7 @@ impl<L: Link> Retrying<L> {
         // Boxed, so that the future of every proposal stays small.
         let open = Box::pin(Open::new(&self.link, self.ttl, deadline)).await?;
         let old = std::mem::replace(&mut *self.present.lock(), Arc::clone(&open));
-        tracing::info!("{} has expired, and {} takes its place", old.id, open.id);
+        tracing::info!("{} expired; continuing with {}", old.id, open.id);
         Ok(open)
     }
 

@@ -49,13 +49,15 @@ enum Reading {
 pub enum OfflineError {
     /// The directory contains no data of a node.
     #[error(
-        "{} has no data of a node, neither wal nor snapshots: give the --data-dir of `quorate start`",
+        "{} is not a data directory (no `wal` or `snapshots` subdirectory); specify the --data-dir used \
+         by `quorate start`",
         .0.display()
     )]
     NoData(PathBuf),
     /// A running node uses the directory.
     #[error(
-        "{} is in use by a running node: get the backup from that node with --endpoints, or stop it first",
+        "{} is in use by a running member; use --endpoints to take an online backup, or stop the member \
+         first",
         .0.display()
     )]
     InUse(PathBuf),

@@ -59,8 +59,11 @@ impl HealthThreads {
                     );
                 }
                 check_path(directory.as_deref(), id, &board, &signal);
-                let detail =
-                    |index| format!("keeps committed entries up to {index} that a leader has lacked");
+                let detail = |index| {
+                    format!(
+                        "has committed log entries up to index {index} that were missing from a leader's log"
+                    )
+                };
                 let finding =
                     |index| Finding::new(id, Cause::HistoryDiffers, Effect::NotStoring, detail(index));
                 board.set("history", Vec::from_iter(progress.disputed().map(finding)));
@@ -131,7 +134,9 @@ fn without_backup(disk: &dyn Disk, node: NodeId, started: Instant) -> Option<Fin
         let _ = disk.remove(file);
     }
     disk.open(file, OpenMode::Read).ok()?;
-    let detail = "has had a continuous backup, and was started without its URL: set that again, or else wait a day or delete the file ARCHIVED in its data directory";
+    let detail = "previously used continuous backup but was started without a backup URL; set the URL \
+        again. If this is intentional, the warning clears after 24 hours or when you delete the ARCHIVED \
+        file in the data directory";
     Some(Finding::new(node, Cause::BackupBehind, Effect::Warning, detail))
 }
 
@@ -145,12 +150,13 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
         // The id is read again, because the node's own directory may just have reappeared at the path.
         if storage::is_used(directory.root()) && DirId::at(directory.root()) == found {
             let why = format!(
-                "{path} has become another directory with a node's data, probably through a late mount; nothing in it \
-                 was touched, and what this node wrote meanwhile lies beneath the mount; start it again"
+                "{path} now refers to a different data directory, probably because a volume was mounted \
+                 after startup. The mounted data was not modified, and data written since startup is \
+                 hidden beneath the mount point; restart the node"
             );
             return signal.seal(Stopped::DirectoryReplaced(why.into()));
         }
-        let detail = format!("goes on with a data directory that is no longer at {path}");
+        let detail = format!("is still using a data directory that is no longer located at {path}");
         findings.push(Finding::new(node, Cause::DirectoryMoved, Effect::Warning, detail));
     }
     board.set("directory", findings);

@@ -55,7 +55,7 @@ impl<M: Machine> LogLoop<M> {
         }
         if let Err(error) = self.storage.end() {
             // Harmless: the next start merely cannot check the end of the log.
-            tracing::warn!(%error, "it could not be recorded that the node stopped in good order");
+            tracing::warn!(%error, "failed to record clean shutdown in the data directory");
         }
     }
 
@@ -103,10 +103,11 @@ impl<M: Machine> LogLoop<M> {
         let (was_held, is_held) = (self.schedule.next_try.is_some(), self.backlog.has_writes());
         if is_held && !was_held {
             tracing::error!(
-                "the disk is full, and the log has used up its reserve: this node takes part again once there is free space"
+                "disk is full and the space reserved for the WAL is exhausted; this node cannot store log \
+                 entries until disk space is freed"
             );
         } else if was_held && !is_held {
-            tracing::info!("there is disk space for the log again");
+            tracing::info!("disk space is available again; resumed WAL writes");
         }
         self.schedule.next_try = is_held.then(|| Instant::now() + TRY_EVERY);
         Ok(())

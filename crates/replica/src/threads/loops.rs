@@ -79,7 +79,11 @@ impl<M: Machine> ApplyLoop<M> {
                 .applier
                 .save_now(&mut Saver::new(self.snapshots.clone(), None))
         {
-            tracing::warn!(%error, "no snapshot was saved at the stop: the next start applies the log again");
+            tracing::warn!(
+                %error,
+                "failed to save snapshot during shutdown; the Raft log will be replayed at the next \
+                 startup"
+            );
         }
     }
 
@@ -110,7 +114,11 @@ impl<M: Machine> ApplyLoop<M> {
                 let step = self.applier.replace_snapshot(damaged)?;
                 if step.is_some() {
                     let new = self.applier.applied();
-                    tracing::warn!(old = %damaged, %new, "the newest snapshot cannot be sent: writes a new one");
+                    tracing::warn!(
+                        old = %damaged,
+                        %new,
+                        "latest snapshot is corrupt and cannot be sent; creating a new snapshot"
+                    );
                 }
                 self.save(step);
             }
@@ -130,7 +138,9 @@ impl<M: Machine> ApplyLoop<M> {
             match M::encode(command) {
                 // Nobody waits for it: if it is lost, the next upkeep proposes it again.
                 Ok(command) => drop(self.queues.inbox.propose(command)),
-                Err(error) => tracing::warn!(%error, "the machine's upkeep was not proposed"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to encode periodic command from `Machine::upkeep`")
+                }
             }
         }
     }
@@ -160,7 +170,7 @@ impl<M: Machine> ApplyLoop<M> {
         }
         let Some(step) = step else { return };
         if let SaveStep::GiveUp(SnapshotError(why)) = &step {
-            tracing::warn!(%why, "a snapshot was given up");
+            tracing::warn!(%why, "aborted snapshot");
         }
         if let (SaveStep::Begin(meta), Some(archiving)) = (&step, &self.archiving) {
             archiving.note_snapshot(meta.id, self.revision());
@@ -224,7 +234,11 @@ impl<M: Machine> SnapshotLoop<M> {
                 SaverOutput::Reply(reply) => {
                     if let SaveReply::PutOff(Some(retry)) = reply {
                         let (id, needs_more_than) = (retry.id, retry.too_little);
-                        tracing::warn!(%id, needs_more_than, "the disk has no space for a snapshot: it is saved when space is free");
+                        tracing::warn!(
+                            %id,
+                            needs_more_than,
+                            "not enough disk space to save a snapshot; will retry when space is available"
+                        );
                     }
                     let _ = self.queues.apply.push(ApplyWork::Saver(reply));
                 }
@@ -233,7 +247,7 @@ impl<M: Machine> SnapshotLoop<M> {
                 }
                 SaverOutput::ReleaseSpares => drop(self.queues.log.push(LogWork::ReleaseSpares)),
                 SaverOutput::Saved { meta, begun } => {
-                    tracing::info!(id = %meta.id, "a snapshot was saved");
+                    tracing::info!(id = %meta.id, "saved snapshot");
                     if let Some(observer) = &self.observer {
                         observer.snapshot_saved(self.epoch.elapsed().saturating_sub(begun));
                     }

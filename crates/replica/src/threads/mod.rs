@@ -22,6 +22,7 @@
 mod batching;
 mod commit_delay;
 mod connection;
+mod event_text;
 mod health;
 mod inbox;
 mod log;
@@ -420,7 +421,7 @@ impl<M: Machine> NodeThread<M> {
         let body = std::panic::AssertUnwindSafe(|| self.main.run(reactor));
         if std::panic::catch_unwind(body).is_err() {
             self.stop_signal
-                .fail(&"its loop panicked, which is a bug; the log says where");
+                .fail(&"the Raft event loop panicked; this is a bug, see the logs for the panic location");
         }
     }
 }
@@ -436,7 +437,7 @@ impl<M: Machine> Drop for PanicGuard<M> {
         if std::thread::panicking() {
             let thread = self.thread;
             self.stop_signal.fail(&format!(
-                "its {thread} thread panicked, which is a bug; the log says where"
+                "the {thread} thread panicked; this is a bug, see the logs for the panic location"
             ));
         }
     }

@@ -48,7 +48,7 @@ pub(super) fn open_storage<M: Machine>(
     if let Some(cut) = &opened.cut {
         tracing::warn!(
             ?cut,
-            "the unfinished tail that a crash left in the log was cut off"
+            "truncated an incomplete write left at the end of the WAL by a crash"
         );
     }
     if let Some(own) = unrecorded {
@@ -100,7 +100,7 @@ impl Starter for Start<'_> {
         if let PeerNetwork::Sockets(listener) = self.network
             && let Err(error) = snapshot_repair::fetch(self.config, listener, self.disk, repair)
         {
-            tracing::warn!(%error, "no snapshot could be fetched");
+            tracing::warn!(%error, "failed to fetch a snapshot from peers");
         }
     }
 

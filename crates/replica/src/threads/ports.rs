@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use quorate_node::saver::{SaveReply, SaveStep};
 use quorate_raft::{
-    Configuration, EntryId, Envelope, Event, IncompleteLeader, Index, NodeId, ReadLog, SendSnapshot, Status,
-    Write,
+    Configuration, EntryId, Envelope, Event, IncompleteLeader, Index, ReadLog, SendSnapshot, Status, Write,
 };
 use tokio::sync::oneshot;
 
 use super::commit_delay::CommitDelay;
+use super::event_text;
 use super::queues::Queues;
 use super::requests::{Operator, Proposer, Read, Reader, Request, refuse};
 use crate::apply::ApplyTask;
@@ -148,11 +148,14 @@ impl<M: Machine> ThreadPorts<M> {
         }
     }
 
-    /// The text of an event about `node`, with the node's name if that is known.
-    fn with_name(&self, event: &Event, node: NodeId) -> String {
-        let name = self.observer.as_ref().and_then(|observer| observer.name_of(node));
-        let name = name.unwrap_or_else(|| node.to_string());
-        event.to_string().replace(&node.to_string(), &name)
+    /// Returns the log message for an event, with member names where they are known.
+    fn describe(&self, event: &Event) -> String {
+        event_text::describe(event, |node| {
+            match self.observer.as_ref().and_then(|observer| observer.name_of(node)) {
+                Some(name) => format!("{name:?}"),
+                None => node.to_string(),
+            }
+        })
     }
 }
 
@@ -252,19 +255,20 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         if matches!(event, Event::Committed { .. }) {
             return;
         }
-        if let Event::SecondLeader { other, .. } = event {
+        if let Event::SecondLeader { .. } = event {
             // Paper §5.2 rules this out, so a member has forgotten its vote: nothing that either leader says is
             // safe.
-            let event = self.with_name(event, *other);
+            let event = self.describe(event);
             self.queues.stop_signal.fail(&format!(
-                "it {event}: some member lost its data. Stop that member before starting this one again: the others go on without it, and it can be replaced by a new one"
+                "{event}. A member lost its data and voted twice; stop that member before restarting this \
+                 node, then replace it with a new member. The remaining members can continue without it"
             ));
         }
         if let (Event::LeaderLacksCommitted(lacking), PeerOutbox::Sockets(outbox)) = (event, &self.post) {
             outbox.dispute(lacking.to);
         }
-        if let Event::EntriesLost { leader, .. } = event {
-            let why = format!("it {}", self.with_name(event, *leader));
+        if let Event::EntriesLost { .. } = event {
+            let why = self.describe(event);
             self.queues.stop_signal.fail(&match &self.post {
                 PeerOutbox::Sockets(outbox) => outbox.retire(&why),
                 PeerOutbox::Local(_) => why,
@@ -276,12 +280,12 @@ impl<M: Machine> Ports for ThreadPorts<M> {
         ) {
             (Some(_), _) => tracing::debug!("{event}"),
             (None, Event::LeaderLacksCommitted(_)) => {
-                tracing::error!("{event}: {}", IncompleteLeader::ADVICE)
+                tracing::error!("{}: {}", self.describe(event), IncompleteLeader::ADVICE)
             }
-            (None, Event::Ignored { .. }) => tracing::warn!("{event}"),
+            (None, Event::Ignored { .. }) => tracing::warn!("{}", self.describe(event)),
             // Without a majority this happens again and again, and the log says what the node waits for.
             (None, Event::BecamePreCandidate { .. }) => tracing::debug!("{event}"),
-            (None, _) => tracing::info!("{event}"),
+            (None, _) => tracing::info!("{}", self.describe(event)),
         }
         self.role_changed = true;
     }

@@ -79,9 +79,12 @@ impl SegmentLoop {
                 done.full,
             ) {
                 (false, Some(error)) => {
-                    tracing::warn!(%error, "new records stay in memory until the disk has space")
+                    tracing::warn!(
+                        %error,
+                        "disk is full; buffering new records in memory until space is available"
+                    )
                 }
-                (true, None) => tracing::info!("there is disk space for segments again"),
+                (true, None) => tracing::info!("disk space is available again; resumed segment file writes"),
                 _ => {}
             }
             if done.wants_snapshot {

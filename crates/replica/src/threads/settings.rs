@@ -61,12 +61,17 @@ impl SettingsCheck {
             tracing::warn!(
                 %settings,
                 %log,
-                "the members are those of the log, and the settings say something else; a member that \
-                 has moved is to be updated there ({})",
+                "configured peer addresses differ from the stored cluster membership, which takes \
+                 precedence; if a member has moved, update its address with {}",
                 self.host.update_member()
             );
         } else {
-            tracing::info!(%settings, %log, "the settings list other members than the log, which has the last word");
+            tracing::info!(
+                %settings,
+                %log,
+                "configured initial members differ from the stored cluster membership; using the stored \
+                 membership"
+            );
         }
     }
 

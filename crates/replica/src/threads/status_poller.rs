@@ -54,5 +54,5 @@ impl<M: Machine> StatusPoller<M> {
 }
 
 const EVERY: Duration = Duration::from_millis(250);
-const REMOVED: &str =
-    "it was removed from the cluster: it can come back only as a new member, with an empty directory";
+const REMOVED: &str = "this member was removed from the cluster; to rejoin, add it as a new member with an \
+    empty data directory";

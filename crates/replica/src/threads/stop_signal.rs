@@ -32,13 +32,17 @@ impl<M: Machine> StopSignal<M> {
     pub(crate) fn seal(&self, reason: Stopped) {
         if self.reason.set(reason.clone()).is_ok() {
             match &reason {
-                Stopped::Shutdown | Stopped::QueryPanicked => tracing::info!("the node shuts down"),
+                Stopped::Shutdown | Stopped::QueryPanicked => tracing::info!("shutting down node"),
                 Stopped::Failed(why) | Stopped::DirectoryReplaced(why) => {
-                    tracing::error!(%why, "the node stops")
+                    tracing::error!(%why, "stopping node")
                 }
-                Stopped::Removed(why) => tracing::warn!(%why, "the node stops"),
+                Stopped::Removed(why) => tracing::warn!(%why, "stopping node"),
                 Stopped::Recovered(survivor) => {
-                    tracing::warn!(%survivor, "the node stops, because a survivor has begun a new cluster")
+                    tracing::warn!(
+                        %survivor,
+                        "stopping node because another member bootstrapped a new cluster during quorum \
+                         loss recovery"
+                    )
                 }
             }
             self.inbox.stop();

@@ -50,7 +50,7 @@ impl Supervising {
             drop(inbox.propose(entry));
         }
         if let Some(pause) = pause.filter(|_| self.supervision.notices.pause().is_none()) {
-            tracing::info!(node = %status.id, reason = ?pause, "a pause has ended");
+            tracing::info!(node = %status.id, reason = ?pause, "resumed applying commands after a pause");
         }
     }
 }

@@ -10,18 +10,20 @@ use tokio::net::TcpStream;
 
 use crate::client::{ClientConfig, ClientPort};
 
-/// TLS on a member's port for clients. The files are read again when they change.
+/// The TLS configuration of a member's client port. The certificate files are reloaded when they change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PortTls {
-    /// The member's certificate and key. The certificate must name the host at which clients reach the member.
+    /// The member's server certificate and private key. The certificate must be valid for the host that
+    /// clients connect to.
     pub pair: KeyPairFiles,
-    /// The authorities that issue the certificates of clients, in PEM form. Unless set, any client may connect.
+    /// The PEM-encoded CA bundle for verifying client certificates. If `None`, clients are not authenticated.
     pub trusted_ca_file: Option<PathBuf>,
 }
 
 impl PortTls {
-    /// Serves only clients that show a certificate of an authority in `trusted_ca_file`.
+    /// Creates a mutual TLS configuration that requires a client certificate signed by a CA in
+    /// `trusted_ca_file`.
     #[must_use]
     pub fn mutual(pair: KeyPairFiles, trusted_ca_file: impl Into<PathBuf>) -> Self {
         let trusted_ca_file = Some(trusted_ca_file.into());
@@ -31,7 +33,7 @@ impl PortTls {
         }
     }
 
-    /// Serves any client. Only the member shows a certificate.
+    /// Creates a TLS configuration that does not require client certificates, so any client can connect.
     #[must_use]
     pub fn for_anyone(pair: KeyPairFiles) -> Self {
         let trusted_ca_file = None;
@@ -42,18 +44,20 @@ impl PortTls {
     }
 }
 
-/// TLS for the connections of a [`Client`](crate::Client). The files are read again for each new connection.
+/// The TLS configuration of a [`Client`](crate::Client). The certificate files are reloaded for each new
+/// connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientTls {
-    /// The authorities that issue the certificates of members, in PEM form.
+    /// The PEM-encoded CA bundle for verifying the members' server certificates.
     pub trusted_ca_file: PathBuf,
-    /// The client's certificate and key, if it shows one.
+    /// The client certificate and private key for mutual TLS, if any.
     pub pair: Option<KeyPairFiles>,
 }
 
 impl ClientTls {
-    /// Shows the certificate in `pair`, and trusts members with a certificate of an authority in `trusted_ca_file`.
+    /// Creates a mutual TLS configuration that presents the client certificate in `pair` and verifies members
+    /// against the CA bundle in `trusted_ca_file`.
     #[must_use]
     pub fn mutual(pair: KeyPairFiles, trusted_ca_file: impl Into<PathBuf>) -> Self {
         Self {
@@ -62,7 +66,8 @@ impl ClientTls {
         }
     }
 
-    /// Shows no certificate, and trusts members with a certificate of an authority in `trusted_ca_file`.
+    /// Creates a TLS configuration that verifies members against the CA bundle in `trusted_ca_file` and does
+    /// not present a client certificate.
     #[must_use]
     pub fn trusting(trusted_ca_file: impl Into<PathBuf>) -> Self {
         Self {
@@ -73,7 +78,7 @@ impl ClientTls {
 }
 
 impl ClientPort {
-    /// Sets TLS for the port.
+    /// Enables TLS on the client port.
     #[must_use]
     pub fn tls(mut self, tls: PortTls) -> Self {
         self.tls = Some(tls);
@@ -82,7 +87,7 @@ impl ClientPort {
 }
 
 impl ClientConfig {
-    /// Sets TLS for the connections.
+    /// Enables TLS for connections to the members.
     #[must_use]
     pub fn tls(mut self, tls: ClientTls) -> Self {
         self.tls = Some(tls);

@@ -15,48 +15,54 @@ pub(crate) use security::Security;
 use crate::config::Config;
 use crate::transport::inquiry::{InquiryError, Introduced};
 
-/// TLS 1.2 or 1.3 between peers, for accepted and for dialed connections alike.
+/// The TLS configuration for incoming and outgoing peer connections. TLS 1.2 and 1.3 are supported.
 ///
-/// All members of a cluster must have the same kind of setting: a node with TLS and one without refuse each other.
-/// The files are read again when they change, and new connections use the new contents.
+/// All members must use the same TLS mode. A node with TLS enabled cannot communicate with a node that uses
+/// plain TCP. The certificate files are reloaded when they change, and new connections use the updated
+/// certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerTls {
-    /// Both peers show a certificate to each other.
+    /// Mutual TLS: peers authenticate each other with certificates.
     Mutual {
-        /// This node's certificate and key. The certificate must be valid for both ends of a connection, and
-        /// should name the host at which peers reach the node.
+        /// This node's certificate and private key. The certificate must permit both server and client
+        /// authentication, and should be valid for the host in the node's peer address.
         pair: KeyPairFiles,
-        /// The authorities that issue the certificates of peers, in PEM form. They should not be those of clients.
+        /// The PEM-encoded CA bundle for verifying peer certificates. Use a different CA for client
+        /// certificates.
         trusted_ca_file: PathBuf,
-        /// The certificates that belong to peers, among all that these authorities issued.
+        /// Restricts which of the certificates signed by a trusted CA are accepted as peers.
         allowed: AllowedPeers,
-        /// Further demands on both ends. [`TlsPolicy::allowed`] is ignored: `allowed` takes its place.
+        /// Additional TLS requirements for incoming and outgoing connections. [`TlsPolicy::allowed`] is
+        /// ignored in favor of this variant's `allowed` field.
         terms: TlsPolicy,
     },
-    /// Connections are encrypted, but nobody proves who they are: anyone can pretend to be a peer. The certificate
-    /// may be self-signed.
+    /// Encryption without authentication. Certificates are not verified and may be self-signed, so anyone who
+    /// can reach the peer port can impersonate a member.
     EncryptedOnly {
-        /// This node's certificate and its key.
+        /// This node's certificate and private key.
         pair: KeyPairFiles,
-        /// The versions and cipher suites that may be used.
+        /// The allowed TLS versions and cipher suites.
         protocol: TlsProtocol,
     },
 }
 
-/// The certificates that belong to peers, among all that the peers' authorities issued.
+/// The rule that determines whether a certificate signed by a trusted CA is accepted as a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AllowedPeers {
-    /// A certificate belongs to the member whose host it names.
+    /// The certificate must be valid for the host in the member's peer address.
     #[default]
     MemberHost,
-    /// A certificate with one of these common names belongs to any member.
+    /// The certificate must have one of these common names (CNs). A matching certificate can authenticate as
+    /// any member.
     CommonNames(BTreeSet<String>),
-    /// A certificate for one of these hosts belongs to any member.
+    /// The certificate must be valid for one of these hosts. A matching certificate can authenticate as any
+    /// member.
     Hosts(BTreeSet<String>),
 }
 
 impl PeerTls {
-    /// Certificates on both sides, each for the host at which its member is reached.
+    /// Creates a mutual TLS configuration in which each member's certificate must be valid for the host in
+    /// its peer address.
     #[must_use]
     pub fn mutual(pair: KeyPairFiles, trusted_ca_file: impl Into<PathBuf>) -> PeerTls {
         PeerTls::Mutual {
@@ -69,7 +75,7 @@ impl PeerTls {
 }
 
 impl Config {
-    /// Sets TLS between peers.
+    /// Enables TLS for peer connections.
     #[must_use]
     pub fn tls(mut self, tls: PeerTls) -> Self {
         self.tls = Some(tls);

@@ -85,7 +85,7 @@ impl Security {
             return Ok(());
         };
         let certificate =
-            certificate.ok_or_else(|| Refusal::because("no certificate was shown".to_owned()))?;
+            certificate.ok_or_else(|| Refusal::because("no peer certificate was presented".to_owned()))?;
         match allowed {
             // The host that the certificate must name is known only with the node: see `admit_as`.
             AllowedPeers::MemberHost => Ok(()),
@@ -94,7 +94,7 @@ impl Security {
                 match name.as_ref().is_some_and(|name| names.contains(name)) {
                     true => Ok(()),
                     false => Err(Refusal::because(format!(
-                        "the certificate that was shown has the common name {:?}, which is not among those allowed",
+                        "peer certificate common name {:?} is not in the list of allowed names",
                         name.unwrap_or_default()
                     ))),
                 }
@@ -102,7 +102,7 @@ impl Security {
             AllowedPeers::Hosts(hosts) => match hosts.iter().any(|host| certificate.is_for(host)) {
                 true => Ok(()),
                 false => Err(Refusal::because(
-                    "the certificate that was shown is for none of the hosts allowed".to_owned(),
+                    "peer certificate is not valid for any of the allowed hosts".to_owned(),
                 )),
             },
         }
@@ -122,7 +122,7 @@ impl Security {
         match roster.contacts().get(&node) {
             Some(contact) if certificate.is_for(host_of(&contact.address)) => Ok(()),
             Some(contact) => Err(Refusal::because(format!(
-                "the certificate that was shown is not for {}, where node {:016x} is reached",
+                "peer certificate is not valid for {}, the host of member {:016x}",
                 host_of(&contact.address),
                 node.0
             ))),
@@ -131,7 +131,7 @@ impl Security {
             // The peer will be refused later because it is not a member, which is the more helpful error.
             None if !roster.admits(node) => Ok(()),
             None => Err(Refusal::because(format!(
-                "the address of node {:016x} is not known, so its certificate cannot be checked",
+                "cannot verify the peer certificate because the address of member {:016x} is unknown",
                 node.0
             ))),
         }
@@ -142,9 +142,7 @@ impl Security {
         let Some(validity) = self.acceptor.validity() else {
             return Vec::new();
         };
-        let authority = validity
-            .authority
-            .map(|dates| ("certificate authority for peers", dates));
+        let authority = validity.authority.map(|dates| ("peer CA certificate", dates));
         let client = self
             .connector
             .validity()

@@ -61,7 +61,7 @@ pub(super) async fn accept(shared: Arc<TransportContext>, listener: TcpListener,
                     .complaints
                     .is_due((None, format!("accept: {error}")), Instant::now())
                 {
-                    tracing::warn!(%error, "cannot accept a connection of a peer");
+                    tracing::warn!(%error, "failed to accept peer connection");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
@@ -76,13 +76,15 @@ fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReach
     let pending = shared.host.setting("max_pending_peer_connections");
     let reason = match reached {
         LimitReached::Address(count) => {
-            format!("its address has {count} connections already ({per_address})")
+            format!("the remote address already has {count} connections (limit: {per_address})")
         }
         LimitReached::PendingOfAddress(count) => {
-            format!("its address has {count} unidentified connections already (a quarter of {pending})")
+            format!(
+                "the remote address already has {count} pending handshakes (limit: a quarter of {pending})"
+            )
         }
         LimitReached::Pending(count) => {
-            format!("{count} other connections have not identified themselves yet ({pending})")
+            format!("{count} connections already have pending handshakes (limit: {pending})")
         }
     };
     // Per-address limits are logged per address, so that the warning about one does not suppress that about another.
@@ -91,7 +93,7 @@ fn turn_away(shared: &TransportContext, address: SocketAddr, reached: LimitReach
         .strangers
         .is_due(format!("{culprit:?} is turned away: {reason}"), Instant::now())
     {
-        tracing::warn!(%address, "a connection was closed at once: {reason}");
+        tracing::warn!(%address, "rejected peer connection: {reason}");
     }
 }
 
@@ -102,7 +104,7 @@ async fn serve(shared: &TransportContext, stream: TcpStream, address: SocketAddr
     let is_reset = matches!(&error, ConnectionError::Io(error) if error.kind() == ErrorKind::ConnectionReset);
     let has_left = matches!(&error, ConnectionError::Tls(error) if error.is_closed());
     if is_reset || has_left || matches!(error, ConnectionError::Closed) {
-        tracing::debug!(%peer, %address, "a peer closed its connection");
+        tracing::debug!(%peer, %address, "peer closed the connection");
         return;
     }
     // Only members' ids count for log throttling: otherwise one caller could fill the log under many ids.
@@ -113,7 +115,7 @@ async fn serve(shared: &TransportContext, stream: TcpStream, address: SocketAddr
         None => shared.strangers.is_due(reason, now),
     };
     if is_due {
-        tracing::warn!(%peer, %address, %error, "a connection was closed");
+        tracing::warn!(%peer, %address, %error, "closed incoming peer connection");
     }
 }
 

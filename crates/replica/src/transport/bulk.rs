@@ -30,11 +30,16 @@ pub(super) async fn send(shared: Arc<TransportContext>, request: SendSnapshot) {
     match bring(&shared, request.clone()).await {
         Ok(0) => {
             transfer.outcome = Delivery::Delivered;
-            tracing::info!(%peer, %id, "a snapshot was delivered");
+            tracing::info!(%peer, %id, "sent snapshot");
         }
         Ok(lost) => {
             transfer.outcome = Delivery::Delivered;
-            tracing::warn!(%peer, %id, lost, "a snapshot was delivered without the damaged records that no member has");
+            tracing::warn!(
+                %peer,
+                %id,
+                lost,
+                "sent snapshot without corrupt records that could not be recovered from any member"
+            );
         }
         Err(why) => {
             if why.needs_new_snapshot() {
@@ -44,7 +49,7 @@ pub(super) async fn send(shared: Arc<TransportContext>, request: SendSnapshot) {
                 .complaints
                 .is_due((Some(to), format!("snapshot: {why}")), Instant::now())
             {
-                tracing::warn!(%peer, %id, %why, "a snapshot was not delivered");
+                tracing::warn!(%peer, %id, %why, "failed to send snapshot");
             }
         }
     }
@@ -66,7 +71,7 @@ async fn bring(shared: &TransportContext, request: SendSnapshot) -> Result<usize
         let decide = move |sender: &mut Sender| (sender.tries_again(error.of_transfer()), error);
         let (pause, error) = sender.with(decide).await?;
         let Some(pause) = pause else { return Err(error) };
-        tracing::debug!(%to, %error, "a transfer of a snapshot was interrupted");
+        tracing::debug!(%to, %error, "snapshot transfer interrupted; retrying");
         tokio::time::sleep(pause).await;
     }
 }

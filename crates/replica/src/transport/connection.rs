@@ -36,48 +36,48 @@ pub(super) enum ConnectionError {
     Io(io::Error),
     #[error(transparent)]
     Unreached(#[from] Unreached),
-    #[error("it accepted the connection, but did not answer the handshake within {} s", HANDSHAKE.as_secs())]
+    #[error("the peer accepted the connection, but the handshake timed out after {} s", HANDSHAKE.as_secs())]
     NoWelcome,
     #[error(
-        "the other end speaks HTTP, so it is probably etcd, or a port for clients. Members of etcd and of Quorate cannot \
-         be in one cluster: docs/3-run/migration.md says how to move one"
+        "received an HTTP response, so the peer address is probably a client port or an etcd member; etcd \
+         and Quorate members cannot be mixed in one cluster (see `quorate docs migration`)"
     )]
     AnswersHttp,
-    #[error("nothing of what was sent to it has arrived for {} s", .0.as_secs())]
+    #[error("connection stalled: the peer has not acknowledged any data for {} s", .0.as_secs())]
     Stalled(Duration),
     #[error(transparent)]
     Tls(#[from] HandshakeError),
-    #[error("the other end speaks TLS, and this node does not: all members must be set up alike")]
+    #[error("the peer uses TLS, but this member does not; enable peer TLS on all members or on none")]
     UnexpectedTls,
-    #[error("the other end speaks HTTP")]
+    #[error("received an unexpected HTTP request on a peer connection")]
     UnexpectedHttp,
-    #[error("a client has come to the port for members: clients are served at {0}")]
+    #[error("received an HTTP request on the peer port; clients must connect to {0}")]
     Client(&'static str),
-    #[error("bad frame: {0}")]
+    #[error("invalid frame: {0}")]
     Decode(DecodeError),
     #[error("refused: {0}")]
     Refused(#[from] Refusal),
-    #[error("the other end is not trusted: {0}")]
+    #[error("the peer is not trusted: {0}")]
     Untrusted(String),
-    #[error("no longer trusted: {0}")]
+    #[error("the peer certificate is no longer trusted: {0}")]
     NoLongerTrusted(HandshakeError),
     #[error("the peer is no longer a member")]
     Left,
-    #[error("the peer answers at its new address")]
+    #[error("the peer moved to a new address")]
     Moved,
     #[error("unexpected {0} frame")]
     Unexpected(&'static str),
-    #[error("the peer sent a message from {from} to {to}, which does not belong on its connection")]
+    #[error("received a message whose sender ({from}) or recipient ({to}) does not match the connection")]
     Misaddressed { from: NodeId, to: NodeId },
     #[error(transparent)]
     Transfer(#[from] TransferError),
     #[error("the peer has restarted")]
     Restarted,
-    #[error("this node's disk does not answer")]
+    #[error("timed out waiting for the member's disk")]
     OwnDisk,
-    #[error("no answer in time")]
+    #[error("timed out waiting for the peer")]
     TimedOut,
-    #[error("closed by the other end")]
+    #[error("connection closed by the peer")]
     Closed,
 }
 
@@ -85,6 +85,16 @@ impl ConnectionError {
     /// True if the host answers but nothing listens on the port: the peer's process is gone.
     pub(super) fn is_refused(&self) -> bool {
         matches!(self, Self::Unreached(unreached) if unreached.step() == LinkStep::Refused)
+    }
+
+    /// Returns `true` if a peer that has not finished starting can cause this error.
+    pub(super) fn is_peer_absent(&self) -> bool {
+        match self {
+            Self::Unreached(_) | Self::NoWelcome | Self::Closed => true,
+            Self::Io(error) => error.kind() == io::ErrorKind::ConnectionReset,
+            Self::Tls(error) => error.is_closed(),
+            _ => false,
+        }
     }
 
     /// The step at which an attempt to connect has failed with this error.
@@ -539,9 +549,32 @@ const HTTP: [&[u8; 4]; 5] = [b"PRI ", b"GET ", b"POST", b"HEAD", b"PUT "];
 /// The first bytes of an answer by HTTP/1.1.
 const HTTP_ANSWER: [u8; 4] = *b"HTTP";
 const WRONG_PORT: &str = "HTTP/1.1 421 Misdirected Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
-    This port is for members of the cluster. Clients are served at ";
+    This is the peer port. Clients must connect to ";
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The largest buffer that is kept for the next frames, in bytes.
 const KEPT_BYTES: usize = 4 << 20;
 /// The memory that is reserved for each read, in bytes.
 const READ_BYTES: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn misconfigured_peer_is_not_treated_as_absent() {
+        let refused = Unreached::Connect {
+            address: std::net::SocketAddr::from(([127, 0, 0, 1], 2380)),
+            error: io::ErrorKind::ConnectionRefused.into(),
+        };
+        assert!(ConnectionError::Unreached(refused).is_peer_absent());
+        assert!(ConnectionError::Io(io::ErrorKind::ConnectionReset.into()).is_peer_absent());
+        for error in [
+            ConnectionError::UnexpectedTls,
+            ConnectionError::AnswersHttp,
+            ConnectionError::Untrusted("unknown common name".to_owned()),
+            ConnectionError::Refused(Refusal::because("cluster ID mismatch")),
+        ] {
+            assert!(!error.is_peer_absent(), "{error}");
+        }
+    }
+}

@@ -16,6 +16,7 @@ use super::send_queue::SendQueue;
 use super::{TransportContext, sending};
 use crate::codec::StreamKind;
 use crate::error::Stopped;
+use crate::startup::Severity;
 
 /// Sends the messages in `lane` to the peer `to`, and reconnects as needed, until the task is aborted.
 ///
@@ -31,6 +32,7 @@ pub(super) async fn keep_sending(
     let mut backoff = Backoff::new(shared.timeout / 2);
     let arrival = shared.arrival_of(to);
     let mut down_since = Instant::now();
+    let mut has_connected = false;
     // A managed member's reconciler looks at the listed addresses itself.
     for may_fall_back in [false, !shared.is_managed].into_iter().cycle() {
         let (roster, has_leader) = (shared.roster(), shared.admission().has_leader());
@@ -43,7 +45,8 @@ pub(super) async fn keep_sending(
         let (step, error) = match Connection::dial(&shared, to, &contact.address, StreamKind::Messages).await
         {
             Ok(connection) => {
-                tracing::info!(%peer, "connected");
+                tracing::info!(%peer, "connected to peer");
+                has_connected = true;
                 shared.start_checks.tried(to);
                 backoff.reset();
                 shared.links.note_connected(to, &contact.address);
@@ -73,14 +76,31 @@ pub(super) async fn keep_sending(
         }
         // The attempt is over. If the peer knows a reason why this node must not vote, it has said so by now.
         shared.start_checks.tried(to);
+        // A managed member rejects handshakes until it has agreed on the initial membership.
+        let may_be_starting = error.is_peer_absent() || (shared.is_managed && step == LinkStep::Rejected);
+        let severity = if may_be_starting && !has_connected {
+            Severity::after(down_since.elapsed())
+        } else {
+            Severity::Warning
+        };
         // A peer that is down would otherwise be logged at each attempt.
-        let reason = (Some(to), error.to_string());
+        let reason = (Some(to), format!("{severity:?}: {error}"));
         if shared.is_managed && is_part_of_healing(&shared, to, step, down_since) {
-            tracing::debug!(%peer, %error, "not connected");
+            tracing::debug!(%peer, %error, "failed to connect to peer");
         } else if shared.complaints.is_due(reason, Instant::now()) {
-            tracing::warn!(%peer, %error, "not connected");
+            log_failure(severity, step, &peer, &error);
         }
         backoff.wait(&arrival).await;
+    }
+}
+
+fn log_failure(severity: Severity, step: LinkStep, peer: &str, error: &ConnectionError) {
+    if severity == Severity::Info {
+        tracing::info!(%peer, %error, "waiting for peer to become reachable");
+    } else if step == LinkStep::Stream {
+        tracing::warn!(%peer, %error, "lost connection to peer");
+    } else {
+        tracing::warn!(%peer, %error, "failed to connect to peer");
     }
 }
 

@@ -57,14 +57,15 @@ pub enum Recognition {
 pub enum InquiryError {
     /// Members answered, but none of them expects the node.
     #[error(
-        "no member of the cluster expects a node at {address}: add it first, by the very address that it advertises"
+        "the cluster has no member with peer address {address}; add the member first, using exactly the \
+         peer address that it advertises"
     )]
     NotExpected {
         /// The address that the node gave.
         address: String,
     },
     /// No member answered.
-    #[error("none of the members answers; the last one tried was {member}: {source}")]
+    #[error("failed to contact any cluster member (last tried {member}): {source}")]
     Unreachable {
         /// The last member that was asked.
         member: String,
@@ -72,10 +73,10 @@ pub enum InquiryError {
         source: io::Error,
     },
     /// The certificates for the connection cannot be used.
-    #[error("TLS between peers: {0}")]
+    #[error("invalid peer TLS configuration: {0}")]
     Tls(#[from] TlsError),
     /// The list of members is empty.
-    #[error("there is no member to ask: name at least one")]
+    #[error("no existing members to contact; specify at least one peer address")]
     Nobody,
 }
 

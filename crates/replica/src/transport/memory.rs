@@ -101,10 +101,10 @@ impl StartChecks {
     /// Records in the data directory that it is outdated, so that this node cannot start there again. Returns the
     /// reason with the advice that belongs to it.
     pub(super) fn retire(&self, reason: &str) -> String {
-        let advise = |way| format!("{reason}. {ADVICE} ({way}), which gets everything from the others");
+        let advise = |way| format!("{reason}. {ADVICE} with {way}");
         let reason = self.replace.map_or_else(|| reason.to_owned(), advise);
         if let Err(error) = self.own.retire(&reason) {
-            tracing::warn!(%error, "it could not be recorded that the data directory is outdated");
+            tracing::warn!(%error, "failed to mark the data directory as stale");
         }
         reason
     }
@@ -112,13 +112,13 @@ impl StartChecks {
     /// Writes changes to the disk, and may block as long as that takes.
     pub(super) fn save(&self) {
         if let Err(error) = self.own.flush() {
-            tracing::warn!(%error, "the refusal of the leader could not be recorded");
+            tracing::warn!(%error, "failed to record that the leader is missing committed log entries");
         }
         // The lock is released before the file is written, because the thread of the sockets takes it too.
         let unsaved = self.admission.lock().starts.unsaved();
         if let Some(Err(error)) = unsaved.map(|unsaved| unsaved.write()) {
             // Only a warning: the record helps other nodes, and the log will notice a failing disk.
-            tracing::warn!(%error, "the record of the peers' starts could not be written");
+            tracing::warn!(%error, "failed to save peer restart history");
         }
     }
 }
@@ -146,7 +146,9 @@ impl TransportContext {
     /// Admits or refuses a peer that has dialed this node.
     pub(super) async fn check_hello(&self, hello: &Hello) -> Result<Welcome, Refusal> {
         if self.is_repairing.load(Ordering::Relaxed) {
-            return Err(Refusal::because("this node fetches a snapshot before it starts"));
+            return Err(Refusal::because(
+                "the member is fetching a snapshot and has not started yet",
+            ));
         }
         let check = |admission: &mut Admission, found| admission.on_hello(hello, &self.roster(), found);
         self.admit(hello.from, hello.start, check).await
@@ -185,7 +187,7 @@ impl TransportContext {
                 Err(Objection::Unproven(why)) => {
                     let peer = self.describe(peer);
                     return Err(Refusal::because(format!(
-                        "the caller claims to be {peer}, but {why}"
+                        "the connecting peer claims to be {peer}, but {why}"
                     )));
                 }
                 Err(Objection::LostDirectory(known)) => {
@@ -213,11 +215,11 @@ impl TransportContext {
             Err(error) => error.to_string(),
             Ok(Err(error @ StorageError::TooManyPeers { .. })) => error.to_string(),
             Ok(Err(error)) if error.is_full() => {
-                "this node's disk has no space to record your data directory".to_owned()
+                "not enough disk space to record the peer's data directory ID".to_owned()
             }
             Ok(Err(error)) => {
                 self.deliver.fail(&error);
-                "this node's disk has failed".to_owned()
+                "a disk error prevented recording the peer's data directory ID".to_owned()
             }
         }))
     }
@@ -225,7 +227,9 @@ impl TransportContext {
     /// Ends this node because a peer knows that its data directory is outdated, and records that in the directory,
     /// so that it cannot start there again.
     pub(super) fn retire(&self, peer: &str, reason: &str) {
-        let reason = self.start_checks.retire(&format!("{peer} reports: {reason}"));
+        let reason = self
+            .start_checks
+            .retire(&format!("peer {peer} reported: {reason}"));
         self.deliver.fail(&reason);
     }
 }
@@ -234,13 +238,14 @@ fn old_copy(peer: &str, found: OldCopy) -> Refusal {
     Refusal {
         outdated: true,
         ..Refusal::because(format!(
-            "the data directory of {peer} is an older copy, or has lost the end of its log: {found}"
+            "the data directory of member {peer} is a stale copy or is missing its most recent log \
+             entries: {found}"
         ))
     }
 }
 
-const ADVICE: &str = "It has forgotten what it acknowledged, and must not vote: put back the directory as it was when the node last \
-                      stopped, or replace the member by a new one";
+const ADVICE: &str = "This member has lost acknowledged writes and cannot vote safely. Restore the data \
+    directory to its exact state when the member last stopped, or replace the member";
 const MAX_SAVERS: usize = 8;
 /// The interval at which changes are written.
 const SAVE_EVERY: Duration = Duration::from_secs(5);

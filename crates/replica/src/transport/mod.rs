@@ -283,19 +283,21 @@ impl TransportContext {
     }
 }
 
-const LAST_COPY: &str = "a majority of the members has new, empty directories, and what they agree on is another cluster: this \
-                         member may be the last that has the data. Do not remove it, nor its directory. To bring the cluster back";
+const LAST_COPY: &str = "a majority of the members restarted with empty data directories and can form a \
+    separate cluster. This member may hold the last copy of the data, so do not remove it or delete its \
+    data directory. To recover the cluster";
 
-const REMOVED: &str = "it was removed from the cluster, as most of the other voters say: it can come back only as a new member, \
-                       which is added first and has an empty directory";
+const REMOVED: &str = "a majority of the other voting members report that this member was removed from the \
+    cluster; to rejoin, add it as a new member and start it with an empty data directory";
 
 /// The refusal of a node that has lost its directory. The logs of both ends show it, so it says which of them to
 /// replace.
 fn lost_directory(node: NodeId, own: NodeId, known: Incarnation, host: Host) -> Refusal {
     let (node, own) = (node.0, own.0);
     Refusal::because(format!(
-        "node {node:016x} had data directory {known} and has another now: it has lost its data and forgotten its votes. Give \
-         {node:016x} its directory back, or replace {node:016x} by a new member; {own:016x}, which says this, has kept its data{}",
+        "member {node:016x} has lost its data and voting history: its data directory ID is no longer \
+         {known}. Restore the original data directory of {node:016x} or replace that member. The \
+         reporting member {own:016x} still has its data{}",
         host.other_cluster()
     ))
 }

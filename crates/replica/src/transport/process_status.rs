@@ -4,6 +4,7 @@
 //! with TLS has checked the certificate for its host.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,6 +20,7 @@ use crate::PeerCredentials;
 use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
 use crate::local::LocalProcess;
+use crate::startup::Severity;
 use crate::tls::Security;
 use quorate_connections::LogThrottle;
 
@@ -27,7 +29,8 @@ use quorate_connections::LogThrottle;
 pub(crate) struct Questioner {
     tls: PeerCredentials,
     local: Option<LocalProcess>,
-    complaints: Arc<LogThrottle<String>>,
+    complaints: Arc<LogThrottle<(Severity, String)>>,
+    started: Instant,
 }
 
 impl Questioner {
@@ -37,6 +40,7 @@ impl Questioner {
             tls,
             local,
             complaints,
+            started: Instant::now(),
         }
     }
 
@@ -53,7 +57,7 @@ impl Questioner {
         let security = match self.tls.open() {
             Ok(security) => security,
             Err(error) => {
-                self.complain("the other members", &error);
+                self.complain(Severity::Warning, "the other members", &error);
                 return answers;
             }
         };
@@ -70,15 +74,25 @@ impl Questioner {
                 Ok(process_status) => drop(answers.0.insert(address, process_status)),
                 // A process that is not there is the usual case, and the caller says what follows from it.
                 Err(ConnectionError::Unreached(_) | ConnectionError::TimedOut | ConnectionError::Closed) => {}
-                Err(error) => self.complain(&address, &error),
+                // A starting member refuses the question until its reconciler is running.
+                Err(error) if error.is_peer_absent() || matches!(error, ConnectionError::Refused(_)) => {
+                    self.complain(Severity::after(self.started.elapsed()), &address, &error);
+                }
+                Err(error) => self.complain(Severity::Warning, &address, &error),
             }
         }
         answers
     }
 
-    fn complain(&self, whom: &str, error: &dyn std::fmt::Display) {
-        if self.complaints.is_due(whom.to_owned(), std::time::Instant::now()) {
-            tracing::warn!(%error, "cannot ask {whom} about its data");
+    fn complain(&self, severity: Severity, whom: &str, error: &dyn std::fmt::Display) {
+        if self
+            .complaints
+            .is_due((severity, whom.to_owned()), Instant::now())
+        {
+            match severity {
+                Severity::Info => tracing::info!(%error, "waiting for member status from {whom}"),
+                Severity::Warning => tracing::warn!(%error, "failed to get member status from {whom}"),
+            }
         }
     }
 }
@@ -153,12 +167,16 @@ async fn answer_one(
         Frame::Request(body) if body == QUESTION => {
             Frame::Response(process_status.ok_or(ConnectionError::Closed)?.encode())
         }
-        _ if process_status.is_none() => Frame::Refusal(Refusal::because("it waits, and its log says why")),
+        _ if process_status.is_none() => Frame::Refusal(Refusal::because(
+            "the member is waiting to start; check its logs for the reason",
+        )),
         other => {
             if let Frame::Hello(hello) = other {
                 *waiting.caller.lock() = Some(hello.cluster);
             }
-            Frame::Refusal(Refusal::because("it has no usable data, and waits for a new id"))
+            Frame::Refusal(Refusal::because(
+                "the member has no usable data and is waiting for a new member ID",
+            ))
         }
     };
     connection.write(&answer).await

@@ -26,13 +26,11 @@ use super::roster::host_of;
 /// The reason why no TCP connection was made.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreached {
-    #[error("the lookup of the name {host} failed: {error}")]
+    #[error("DNS lookup for {host} failed: {error}")]
     Lookup { host: String, error: String },
-    #[error(
-        "the lookup of the name {host} has had no answer yet: check the name servers in /etc/resolv.conf"
-    )]
+    #[error("DNS lookup for {host} has not completed yet; check the name servers in /etc/resolv.conf")]
     SlowLookup { host: String },
-    #[error("connecting to {address} failed: {error}")]
+    #[error("failed to connect to {address}: {error}")]
     Connect { address: SocketAddr, error: io::Error },
 }
 
@@ -168,7 +166,7 @@ impl Host {
         if self.is_lookup_running {
             return Err(Unreached::SlowLookup { host });
         }
-        let error = self.error.as_deref().unwrap_or("it has no address").to_owned();
+        let error = self.error.as_deref().unwrap_or("no addresses found").to_owned();
         Err(Unreached::Lookup { host, error })
     }
 
@@ -213,7 +211,7 @@ async fn connect_to(address: SocketAddr, timeout: Duration) -> Result<TcpStream,
     let silent = |_elapsed| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {timeout:?}"),
+            format!("timed out after {timeout:?}"),
         ))
     };
     connected
@@ -330,7 +328,7 @@ mod tests {
         let ((hosts, answer), (_listener, good), (_socket, closed)) = (hosts(), listening(), refusing());
         answer.send(Err(io::Error::other("unknown"))).unwrap();
         let error = reached(&hosts, HOUR).await.unwrap_err();
-        assert_eq!(error.to_string(), "the lookup of the name peer failed: unknown");
+        assert_eq!(error.to_string(), "DNS lookup for peer failed: unknown");
         answer.send(Ok(vec![closed])).unwrap();
         assert_eq!(reached(&hosts, HOUR).await.unwrap_err().step(), LinkStep::Refused);
         answer.send(Ok(vec![good])).unwrap();

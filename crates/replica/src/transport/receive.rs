@@ -146,7 +146,7 @@ impl TransportContext {
         // For the core this message means that the snapshot is on the disk. So it must only come after the data.
         if let Message::InstallSnapshot(_) = envelope.message {
             return Err(ConnectionError::Unexpected(
-                "InstallSnapshot without data, in a message",
+                "InstallSnapshot (without snapshot data)",
             ));
         }
         Ok(envelope)

@@ -30,11 +30,15 @@ impl<M: Machine> Replica<M> {
     /// This is for `quorate-server`, and may change in any release.
     #[doc(hidden)]
     pub async fn request_of_peer(&self, peer: NodeId, body: Bytes) -> Result<Bytes, String> {
-        let requests = self.shared.requests.as_ref().ok_or("this node has no sockets")?;
+        let requests = self
+            .shared
+            .requests
+            .as_ref()
+            .ok_or("peer requests are not supported on an in-memory network")?;
         let (respond, response) = oneshot::channel();
         let request = Outgoing { peer, body, respond };
         let sent = requests.outgoing.try_send(request);
-        sent.map_err(|_| "this member cannot send a request now")?;
+        sent.map_err(|_| "the peer request queue is full or closed")?;
         response.await.map_err(|_| "this member is stopping")?
     }
 
@@ -122,7 +126,7 @@ impl Requests {
         match self.listed.get() {
             Some(listed) => Frame::Response((listed.process_status)()),
             None => Frame::Refusal(Refusal::because(
-                "it is starting, or was started without a list of members",
+                "the member is still starting or was started without a members file",
             )),
         }
     }
@@ -136,7 +140,9 @@ impl Requests {
         }
         match timeout(SLOW_PEER, response).await {
             Ok(Ok(response)) => Frame::Response(response),
-            _ => Frame::Refusal(Refusal::because("it answers no requests now")),
+            _ => Frame::Refusal(Refusal::because(
+                "the member is not currently handling peer requests",
+            )),
         }
     }
 }
@@ -164,7 +170,7 @@ pub(super) async fn send(shared: Arc<TransportContext>, mut requests: mpsc::Rece
             Arc::new(Pool { permits, idle })
         });
         let Ok(permit) = Arc::clone(&pool.permits).try_acquire_owned() else {
-            let why = "it has not answered earlier requests yet";
+            let why = "too many pending requests to the peer";
             let _ = request.respond.send(Err(why.to_owned()));
             continue;
         };
@@ -192,7 +198,7 @@ async fn exchange(
     body: Bytes,
 ) -> Result<Bytes, String> {
     match shared.links.all().remove(&peer).map(|link| link.state) {
-        None => return Err("it is not a member".to_owned()),
+        None => return Err("the peer is not a member of the cluster".to_owned()),
         // Connections to a frozen process would pile up in its queue, and all arrive when it goes on.
         Some(LinkState::Down { error, .. }) => return Err(error),
         Some(LinkState::Connecting | LinkState::Connected) => {}
@@ -209,7 +215,7 @@ async fn exchange(
         .await
         .map_err(|error| error.to_string())?;
     if connection.version() < REQUESTS_SINCE {
-        return Err("it runs an earlier release".to_owned());
+        return Err("the peer runs an older release that does not support this request".to_owned());
     }
     let response = exchange_on(connection, pool, &request).await;
     response.map_err(|error| error.to_string())

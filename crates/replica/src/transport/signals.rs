@@ -38,7 +38,11 @@ pub(super) async fn run(
             Err(error) => {
                 let reason = (Some(to), format!("signals: {error}"));
                 if shared.complaints.is_due(reason, std::time::Instant::now()) {
-                    tracing::warn!(peer = %shared.describe(to), %error, "the second connection, for signs of life, is not made");
+                    tracing::warn!(
+                        peer = %shared.describe(to),
+                        %error,
+                        "failed to open heartbeat connection to peer"
+                    );
                 }
             }
         }
@@ -59,7 +63,7 @@ async fn send(
         tokio::select! {
             exchanged = connection.exchange() => match exchanged? {
                 Exchanged::Written => continue,
-                Exchanged::Read => return Err(ConnectionError::Unexpected("answering")),
+                Exchanged::Read => return Err(ConnectionError::Unexpected("response")),
             },
             () = lane.take_signals(&mut batch), if is_idle => {
                 batch.drain(..).for_each(|envelope| frame::encode_message(&envelope, connection.queue()));

@@ -88,7 +88,7 @@ async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> i
         }
     }
     for (peer, error) in errors {
-        tracing::warn!(peer = %shared.describe(peer), %error, "a member has sent no snapshot");
+        tracing::warn!(peer = %shared.describe(peer), %error, "failed to fetch snapshot from peer");
     }
     // The next start keeps the records that have arrived.
     let abandoned = shared.receiver.with(|receiver| receiver.abandon()).await;
@@ -127,7 +127,10 @@ async fn ask(
 async fn receive(shared: &TransportContext, peer: NodeId, least: Index) -> Result<(), ConnectionError> {
     let mut connection = bulk::dial(shared, peer).await?;
     if !connection.has_lists() {
-        return Err(Refusal::because("its release sends no snapshot on request").into());
+        return Err(Refusal::because(
+            "the peer runs an older release that does not support snapshot requests",
+        )
+        .into());
     }
     connection.write(&Frame::Fetch(Fetch::Snapshot { least })).await?;
     let offer = connection.read_patiently(SLOW_PEER).await?;
@@ -173,19 +176,26 @@ async fn rescue(shared: &TransportContext, least: Index) -> bool {
         };
         if is_damaged && is_due(None, format!("rescue {least}")) {
             tracing::warn!(
-                "entry {least} needs a record that is damaged here, and no other member has sent it: this member asks them \
-                 for a snapshot, and applies nothing until it has one"
+                "cannot apply log entry {least} because a local record is corrupt and no peer has \
+                 supplied a copy; pausing the state machine until a snapshot is fetched from a peer"
             );
         }
         match ask(shared, &mut search, peer, least).await {
             Ok(()) if !is_damaged => {
-                tracing::info!(peer = %shared.describe(peer), "a member has sent its state")
+                tracing::info!(peer = %shared.describe(peer), "fetched snapshot from peer")
             }
             Ok(()) => {
-                tracing::warn!(peer = %shared.describe(peer), "a snapshot has replaced the damaged record; check the disk");
+                tracing::warn!(
+                    peer = %shared.describe(peer),
+                    "repaired corrupt record with a snapshot from a peer; check the local disk"
+                );
             }
             Err(error) if is_due(Some(peer), format!("rescue: {error}")) => {
-                tracing::info!(peer = %shared.describe(peer), %error, "a member has sent no snapshot so far");
+                tracing::info!(
+                    peer = %shared.describe(peer),
+                    %error,
+                    "failed to fetch snapshot from peer; will retry"
+                );
             }
             Err(_) => {}
         }
