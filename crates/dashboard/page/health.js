@@ -120,7 +120,7 @@ function aboutWrites(status, members) {
 
 function advise({ member: id, cause, text, advice }, status, lacksMajority) {
   const member = status.members.find((member) => member.id === id);
-  const finding = { text: `${member ? text : text[0].toUpperCase() + text.slice(1)}.`, advice };
+  const finding = { text: `${text[0].toUpperCase()}${text.slice(1)}.`, advice };
   if (isAboutKeys({ cause, text }))
     return { ...finding, advice: freeing(status), commands: [compaction(status)], isAboutSpace: true };
   if (cause !== "down" || !member) return finding;

@@ -167,24 +167,27 @@ impl fmt::Display for Event {
                 term,
                 leader: Some(leader),
             } => write!(f, "follows {leader} in term {term}"),
-            Self::BecameFollower { term, leader: None } => write!(f, "follows nobody in term {term}"),
+            Self::BecameFollower { term, leader: None } => write!(f, "has no leader in term {term}"),
             Self::BecamePreCandidate { term } => write!(f, "is pre-candidate in term {term}"),
             Self::BecameCandidate { term } => write!(f, "is candidate in term {term}"),
-            Self::LeaderGone { leader } => write!(f, "learns that the process of {leader} has ended"),
+            Self::LeaderGone { leader } => write!(f, "detects that the process of {leader} has exited"),
             Self::LeaderSilent { leader, ticks } => {
-                write!(f, "takes {leader} for gone, after a silence of {ticks} ticks")
+                write!(
+                    f,
+                    "suspects that {leader} has failed after {ticks} ticks without a message"
+                )
             }
             Self::BecameLeader { term } => write!(f, "leads term {term}"),
             Self::SteppedDown { term, reason } => write!(f, "steps down from term {term}: {reason}"),
             Self::VoteGranted { term, to } => write!(f, "votes for {to} in term {term}"),
             Self::LogTruncated { from } => write!(f, "truncates its log from {from}"),
-            Self::LogFetched { from, last } => write!(f, "takes the log up to {last} from {from}"),
+            Self::LogFetched { from, last } => write!(f, "fetches the log up to {last} from {from}"),
             Self::Committed { index } => write!(f, "commit={index}"),
             Self::ConfigurationChanged { index } => write!(f, "uses the configuration as of entry {index}"),
             Self::Removed { index } => write!(f, "was removed by entry {index}"),
             Self::CaughtUp { node } => write!(f, "finds that {node} has caught up"),
-            Self::TransferStarted { to } => write!(f, "hands over to {to}"),
-            Self::TransferAborted { to } => write!(f, "gives up handing over to {to}"),
+            Self::TransferStarted { to } => write!(f, "transfers leadership to {to}"),
+            Self::TransferAborted { to } => write!(f, "aborts the leadership transfer to {to}"),
             Self::SnapshotNeeded { by } => write!(f, "finds that {by} needs a snapshot"),
             Self::SnapshotInstalled { id } => write!(f, "installs snapshot {id}"),
             Self::LeaderLacksCommitted(IncompleteLeader { leader, from, to }) => {

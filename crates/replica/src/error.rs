@@ -249,7 +249,7 @@ impl StartError {
 
     /// The error for settings of the continuous backup that cannot be used.
     pub(crate) fn of_archive(problem: impl ToString) -> Self {
-        Self::config("continuous backup", problem)
+        Self::config("the backup", problem)
     }
 
     /// True for the errors whose message starts with the path of the data directory.

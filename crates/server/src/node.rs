@@ -368,6 +368,11 @@ impl Node {
         }
     }
 
+    /// A member as the subject or object of a message. The name is quoted, because a name like `a` reads as a word.
+    pub(crate) fn label_of(&self, member: NodeId) -> String {
+        format!("member \"{}\"", self.name_of(member))
+    }
+
     /// The size in bytes to which the keyspace can grow on this member.
     pub(crate) fn quota_bytes(&self) -> u64 {
         self.space.capacity(&self.shared)

@@ -85,7 +85,7 @@ impl Managed {
     /// # Errors
     /// Returns an error if the members file cannot be read or parsed.
     pub fn from_file(name: impl Into<String>, file: impl Into<PathBuf>) -> Result<Self, StartError> {
-        let (file, setting) = (file.into(), "members file");
+        let (file, setting) = (file.into(), "the list of members");
         let wanted = list::read(&file).map_err(|problem| StartError::Config { setting, problem })?;
         Ok(Self::with(name.into(), List::new(wanted, Some(file))))
     }
@@ -137,7 +137,7 @@ impl Managed {
     /// Notes that this process has no TLS between peers. Fails if the list has `https://`.
     #[doc(hidden)]
     pub fn refuse_https(&self) -> Result<(), StartError> {
-        let setting = "member list";
+        let setting = "the list of members";
         (self.shared.list.refuse_https()).map_err(|problem| StartError::Config { setting, problem })
     }
 

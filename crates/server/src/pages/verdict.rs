@@ -142,7 +142,7 @@ pub(super) fn troubles(node: &Node, verdict: &Verdict) -> Vec<String> {
         .filter(|finding| finding.cause != Cause::Alarm);
     findings
         .take(MAX_LINES)
-        .map(|finding| finding.describe(|id| node.name_of(id)))
+        .map(|finding| finding.describe(|id| node.label_of(id)))
         .collect()
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn json(node: &Node) -> Value {
             "member": finding.member.map(hex),
             "cause": finding.cause.name(),
             "effect": finding.effect.name(),
-            "text": finding.describe(|id| node.name_of(id)),
+            "text": finding.describe(|id| node.label_of(id)),
             "advice": finding.cause.advice(),
         })
     };

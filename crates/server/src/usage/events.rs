@@ -50,7 +50,7 @@ impl Observer {
                 Cause::Behind,
             ];
             if !(is_starting && passing.contains(&finding.cause)) {
-                let text = finding.describe(|id| node.name_of(id));
+                let text = finding.describe(|id| node.label_of(id));
                 let event = Event::new("trouble", finding.member, finding.cause.name(), &text);
                 let alarm = if finding.cause == Cause::Alarm {
                     &finding.detail
@@ -76,7 +76,7 @@ impl Observer {
         if let Some(id) = raft.leader
             && self.leader.replace((id, term)) != Some((id, term))
         {
-            let text = format!("{} became leader at term {term}", node.name_of(id));
+            let text = format!("{} became leader at term {term}", node.label_of(id));
             events.push(Event::new("leader", id, &term.to_string(), &text));
         }
     }
@@ -86,7 +86,7 @@ impl Observer {
             return;
         }
         let configuration = &node.raft().configuration;
-        let member = |id| (id, (node.name_of(id), configuration.is_voter(id)));
+        let member = |id| (id, (node.label_of(id), configuration.is_voter(id)));
         let members: BTreeMap<_, _> = configuration.members().into_iter().map(member).collect();
         let before = self.members.take().unwrap_or_else(|| members.clone());
         let mut note = |id: &NodeId, name, detail, what| {
@@ -113,7 +113,7 @@ impl Observer {
             if *id != verdict.node
                 && before.is_some_and(|before| member.uptime + Duration::from_secs(1) < before)
             {
-                let mut event = Event::new("start", *id, "", &format!("{} started", node.name_of(*id)));
+                let mut event = Event::new("start", *id, "", &format!("{} started", node.label_of(*id)));
                 event.time = event.time.saturating_sub(member.uptime.as_secs());
                 events.push(event);
             }

@@ -86,7 +86,7 @@ pub(crate) fn note_backup(node: &Node, revision: i64, bytes: u64) {
     let (id, size) = (node.replica().node(), text::size(bytes));
     let text = format!(
         "{} sent a snapshot backup to a client ({size}, revision {revision})",
-        node.name_of(id)
+        node.label_of(id)
     );
     node.usage.note(Event::new("backup", id, "", &text));
 }
@@ -145,7 +145,7 @@ async fn top(node: &Arc<Node>, span: Duration) -> Value {
     notices.extend(usage.space_notice.lock().clone());
     let (slow, failed) = usage.traffic.troubles();
     let verdict = node.replica().health();
-    let backup_problem = backup::problem(&verdict).map(|finding| finding.describe(|id| node.name_of(id)));
+    let backup_problem = backup::problem(&verdict).map(|finding| finding.describe(|id| node.label_of(id)));
     let mut report = json!(usage.traffic.busiest(span));
     report["notices"] = json!(notices);
     report["slow"] = json!(slow);

@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         "stop",
         id,
         "",
-        &format!("{} stopped", node.name_of(id)),
+        &format!("{} stopped", node.label_of(id)),
     ));
     usage.files.close().await;
 }
@@ -87,7 +87,7 @@ impl<'a> Sampler<'a> {
         let (node, usage, now) = (self.node, &self.node.usage, Instant::now());
         let id = node.replica().node();
         let gap = now - std::mem::replace(&mut self.last, now);
-        let name = shown(node.name_of(id).as_bytes());
+        let name = shown(node.label_of(id).as_bytes());
         if gap >= LONGEST_GAP {
             let gap = span(gap.as_secs());
             let text = format!(
