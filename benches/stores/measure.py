@@ -80,7 +80,7 @@ def recovery(cluster: Cluster, megabytes: int) -> None:
     groups = {member: cluster.stack.enter_context(memory_group(member)) for member in (1, 2, 3)}
     members = {member: cluster.start("sqlite", member, group=groups[member]) for member in (1, 2)}
     rows = cluster.fill(megabytes * 1000, 1000)
-    while cluster.logged().count("a snapshot was saved") < 4:
+    while cluster.logged().count("saved snapshot") < 4:
         rows += int(cluster.run("insert", 64, 1, 1000, 1)[0])
     print(f"{rows} rows in {(cluster.folder / '1/quorate-store/state.db').stat().st_size / 1e6:.0f} MB")
 
@@ -132,7 +132,7 @@ def pauses(cluster: Cluster, megabytes: int, seconds: int) -> None:
             times.append((cluster.run("insert", 1, 5, 5000, 0)[1], sync.result()))
     print("the slowest command of each 5 s, and the slowest sync of another program, in ms:")
     print(*(f"{took * 1000:.0f}/{sync * 1000:.0f}" for took, sync in sorted(times)))
-    for words in ("a snapshot was saved", "reason=Comparison", "reason=Snapshot", "stuck"):
+    for words in ("saved snapshot", "reason=Comparison", "reason=Snapshot", "stuck"):
         print(f"{cluster.logged()[before:].count(words)} lines of the logs say {words!r}")
 
 

@@ -491,7 +491,7 @@ mod tests {
             "c:1: tcp connect error; check that the cluster is running and that --endpoints is correct"
         );
         refusals.add("d:1", &Status::unavailable("etcdserver: server stopped"));
-        assert!(!refusals.to_string().contains("majority"), "{refusals}");
+        assert!(!refusals.to_string().contains("quorum"), "{refusals}");
         refusals.add("b:1", &Status::unavailable("etcdserver: request timed out"));
         assert!(
             refusals.to_string().starts_with("the request timed out"),

@@ -96,7 +96,7 @@ fn the_members_themselves_notice_that_they_differ() {
     check_found(
         result,
         8,
-        &["stopped", "differs in `(the timers)` from the one that"],
+        &["stopped", "differs in `(the timers)` from the state of"],
     );
 }
 

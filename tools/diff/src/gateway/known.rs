@@ -47,7 +47,7 @@ const NOT_ASKED: &[WithheldRequest] = &[
                no member.",
         versions: &[],
         path: "/maintenance/alarm",
-        refusal: "quorate: name the alarm to raise",
+        refusal: "quorate: an alarm type is required to activate an alarm",
     },
     WithheldRequest {
         name: "no-right",
@@ -168,7 +168,7 @@ pub(super) const KNOWN: &[Known<Request, Answer>] = &[
             quorate.is_refused_as(400, 3)
                 && quorate
                     .error()
-                    .starts_with("quorate: the request is not JSON: trailing characters")
+                    .starts_with("quorate: the request is not valid JSON: trailing characters")
                 && (etcd.is_success() || etcd.is_refused_by_code())
         },
     },
@@ -307,8 +307,8 @@ pub(super) const KNOWN: &[Known<Request, Answer>] = &[
 fn is_unread(quorate: &Answer) -> bool {
     let reasons = [
         "quorate: the request is not ",
-        "quorate: the request ends within ",
-        "quorate: each message of a stream must be ",
+        "quorate: the request body ends with an incomplete ",
+        "quorate: each message in a request stream must be ",
     ];
     let is_so = |text: &str| {
         reasons.iter().any(|reason| text.starts_with(reason)) || text.ends_with(" is out of range")
