@@ -73,7 +73,7 @@ async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_e
     for node in [1, 2] {
         cluster.stop_node(node).await;
         let in_use = cluster.config(node).restore(&file).unwrap_err();
-        assert!(in_use.to_string().contains("move it away"), "{in_use}");
+        assert!(in_use.to_string().contains("move it aside"), "{in_use}");
         fs::remove_dir_all(cluster.data_dir(node)).unwrap();
     }
     for node in [1, 2] {
@@ -87,7 +87,7 @@ async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_e
         new.term > old.term && new.snapshot.index > old.last.index,
         "{new:?}"
     );
-    logged(&["you are of cluster 0000000000005ea7"]).await;
+    logged(&["the connecting node belongs to cluster 0000000000005ea7"]).await;
     assert!(!cluster.node(3).read_local(()).await.unwrap().contains(&4));
     cluster.stop_node(3).await;
 
@@ -152,7 +152,7 @@ async fn a_stopped_directory_gives_its_snapshot_its_log_and_its_sessions() {
         "{entries:?}"
     );
     let missing = describe_entry(path("old"), 1 << 40).unwrap_err();
-    assert!(missing.to_string().contains("only 2 to"), "{missing}");
+    assert!(missing.to_string().contains("contains entries 2 to"), "{missing}");
 
     alone(&path("new")).restore(path("backup")).unwrap();
     let plain = alone(&path("new")).start::<Journal>().unwrap_err();
@@ -208,7 +208,7 @@ async fn a_bad_file_or_path_is_named_and_leaves_nothing_behind() {
     node.shutdown().await;
     let whole = fs::read(path("backup")).unwrap();
     for (bytes, problem) in [
-        (&whole[..whole.len() - 9], "cut short"),
+        (&whole[..whole.len() - 9], "unexpected end of file"),
         (b"notes", "not a backup"),
     ] {
         fs::write(path("bad"), bytes).unwrap();
@@ -264,7 +264,7 @@ async fn a_directory_refuses_every_other_kind_of_machine_with_or_without_its_rec
             for other in (0..4).filter(|other| *other != kind) {
                 let error = run(config.clone(), other, false).await.unwrap_err();
                 assert!(
-                    error.to_string().contains("holds the data of"),
+                    error.to_string().contains("the data directory was written by"),
                     "{kind} {other} {lacks}: {error}"
                 );
                 assert!(error.damage().is_none() && record.exists() == (lacks == "nothing"));

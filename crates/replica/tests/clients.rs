@@ -97,8 +97,8 @@ async fn a_client_with_other_types_or_settings_is_told_so() {
         }
     };
     for (error, reason) in [
-        (propose("text".to_owned()).await, "cannot read the command"),
-        (other.read("text".to_owned()).await, "cannot read the query"),
+        (propose("text".to_owned()).await, "failed to decode the command"),
+        (other.read("text".to_owned()).await, "failed to decode the query"),
         (propose("x".repeat(1 << 17)).await, "max_request_bytes"),
     ] {
         assert!(
@@ -106,7 +106,11 @@ async fn a_client_with_other_types_or_settings_is_told_so() {
             "{error:?}"
         );
     }
-    refused_with(settings(&[address]).cluster_name("another"), "member of cluster").await;
+    refused_with(
+        settings(&[address]).cluster_name("another"),
+        "the member belongs to cluster",
+    )
+    .await;
     let nowhere = ClientConfig::new(["http://host"]).connect::<Journal>().await;
     assert!(matches!(nowhere, Err(ClientError::Config { .. })), "{nowhere:?}");
 }
@@ -131,10 +135,10 @@ async fn no_bytes_of_a_client_stop_the_member() {
         ..SessionLimits::default()
     };
     for (request, expected) in [
-        (frame(Command::Configure(limits)), "may only open"),
-        (frame(apply(vec![0xc1, 1, 2])), "cannot read"),
-        (frame(apply(vec![1, 2])), "cannot read"),
-        (frame(apply(vec![0x91; 60_000])), "cannot read"),
+        (frame(Command::Configure(limits)), "can only open"),
+        (frame(apply(vec![0xc1, 1, 2])), "failed to decode"),
+        (frame(apply(vec![1, 2])), "failed to decode"),
+        (frame(apply(vec![0x91; 60_000])), "failed to decode"),
         (u32::MAX.to_le_bytes().to_vec(), ""),
         (vec![1, 0, 0, 0, 9], ""),
     ] {
@@ -165,7 +169,7 @@ async fn a_port_limits_its_connections_and_ends_with_its_node() {
     port.max_connections = 1;
     let address = node.serve_clients(port).await.unwrap();
     let first = settings(&[address]).connect::<Journal>().await.unwrap();
-    refused_with(settings(&[address]), "did not greet").await;
+    refused_with(settings(&[address]), "handshake failed; check").await;
     drop(first);
     let second = settings(&[address]).connect::<Journal>().await.unwrap();
     assert_eq!(second.propose(1).await, Ok(1));
@@ -231,13 +235,13 @@ async fn a_port_with_tls_serves_only_clients_of_its_authority() {
 
     let stranger = theirs.issue(path, "stranger", &Leaf::named("stranger"));
     for (tls, words) in [
-        (ClientTls::mutual(stranger, &trusted), "did not greet"),
-        (ClientTls::trusting(&trusted), "did not greet"),
+        (ClientTls::mutual(stranger, &trusted), "handshake failed; check"),
+        (ClientTls::trusting(&trusted), "handshake failed; check"),
         (ClientTls::mutual(pair, untrusted), "certificate"),
     ] {
         refused_with(config.clone().tls(tls), words).await;
     }
-    refused_with(config, "use TLS").await;
+    refused_with(config, "TLS is enabled on both sides").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -114,7 +114,7 @@ async fn whoever_does_not_belong_is_refused_with_a_reason() {
     let misled = refusal(|hello| hello.to = NodeId(3));
     assert_says(
         misled,
-        &["you want node 0000000000000003, this is node 0000000000000001"],
+        &["intended for node 0000000000000003, but reached node 0000000000000001"],
     );
     let stranger = refusal(|hello| hello.from = NodeId(8));
     assert_says(stranger, &["node 0000000000000008 is not a member"]);
@@ -250,7 +250,7 @@ async fn strangers_take_no_room_from_the_log_lines_about_members() {
     let address = member.stream.local_addr().unwrap().to_string();
     be_welcomed(&mut member, hello_of_member(&cluster));
     member.say(&Frame::SnapshotDone);
-    logged(&["a connection was closed", &address]).await;
+    logged(&["closed incoming peer connection", &address]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -296,7 +296,7 @@ async fn a_leader_that_sees_another_in_its_term_stops() {
     let stopped = stopped_by(&cluster, incarnation, claim).await;
     assert_says(
         stopped,
-        &[&format!("sees {} lead term {term} too", NodeId(follower))],
+        &[&format!("a second leader, {}, at term {term}", NodeId(follower))],
     );
 }
 
@@ -309,7 +309,7 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
     let stopped = stopped_by(&cluster, cluster.node(leader).incarnation(), counted_on).await;
     assert_says(
         stopped,
-        &["has lost entries: its log ends at", "`Replica::replace`"],
+        &["has lost entries: its Raft log ends at", "`Replica::replace`"],
     );
 
     cluster.stop_node(follower).await;
@@ -320,7 +320,7 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
 
 const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const OTHER_STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
-const CLOSED_AT_ONCE: &str = "a connection was closed at once";
+const CLOSED_AT_ONCE: &str = "rejected peer connection";
 
 /// A connection that is let in gets an answer to its handshake, if only a refusal.
 fn is_closed_at_once(mut line: Line) -> bool {
@@ -339,7 +339,7 @@ async fn an_address_has_few_connections_that_have_not_said_whose_they_are() {
     cluster.all_have_met().await;
     let silent: Vec<Line> = (0..2).map(|_| connect_from(&cluster, STRANGER)).collect();
     assert!(is_closed_at_once(connect_from(&cluster, STRANGER)));
-    logged(&[CLOSED_AT_ONCE, "127.0.0.2", "2 unidentified connections already"]).await;
+    logged(&[CLOSED_AT_ONCE, "127.0.0.2", "already has 2 pending handshakes"]).await;
     // The line about one address does not hide another.
     let third = [127, 0, 0, 4].into();
     let crowd: Vec<Line> = (0..2).map(|_| connect_from(&cluster, third)).collect();
@@ -379,7 +379,7 @@ async fn an_address_has_so_many_connections_in_all() {
     logged(&[
         CLOSED_AT_ONCE,
         "127.0.0.2",
-        "5 connections already (`Config::max_peer",
+        "already has 5 connections (limit: `Config::max_peer",
     ])
     .await;
     cluster.write(3, 2).await;
@@ -424,6 +424,6 @@ async fn a_client_is_told_that_the_port_is_another() {
         let _ = line.stream.read_to_end(&mut answer);
         let answer = String::from_utf8_lossy(&answer);
         assert!(answer.starts_with("HTTP/1.1 421 "), "{begun:?}: {answer}");
-        assert!(answer.contains("served at another port"), "{answer}");
+        assert!(answer.contains("must connect to the client port"), "{answer}");
     }
 }

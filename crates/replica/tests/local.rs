@@ -192,5 +192,5 @@ async fn a_machine_that_panics_is_told_where_and_what_to_do() {
     node.propose(2).await.unwrap();
     node.propose(3).await.unwrap_err();
     let why = node.closed().await.to_string();
-    assert_says(why, &["panicked at entry ", "correct `apply` and start again"]);
+    assert_says(why, &["panicked at entry ", "fix `apply` and restart"]);
 }

@@ -145,7 +145,7 @@ async fn a_cluster_begins_only_with_all_its_members_and_then_follows_the_list() 
     let mut processes = Processes::of(3);
     processes.start(1);
     processes.start(2);
-    processes.waits(1, "no answer from m3:").await;
+    processes.waits(1, "no response from \"m3\";").await;
     processes.start(3);
     let (first, _) = processes.settled().await;
     processes.write(1).await;
@@ -217,7 +217,9 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
     processes.start(2);
     processes.start(3);
     logged(&[&format!("recover m1 {cluster} ")]).await;
-    processes.waits(2, "the log of m1 says what to do").await;
+    processes
+        .waits(2, "recovery instructions logged by member \"m1\"")
+        .await;
     // Without a leader the log stays as it is.
     let last = processes.node(1).unwrap().status().await.unwrap().last;
     let advice = format!("recover m1 {cluster} {last}");
@@ -291,7 +293,7 @@ async fn a_cluster_without_data_waits_beside_its_backup_and_restores_it_if_it_ma
 
     start(&mut processes, false);
     for number in 1..=3 {
-        processes.waits(number, "because there is a backup").await;
+        processes.waits(number, "because a backup exists").await;
     }
     for process in std::mem::take(&mut processes.running).into_values() {
         process.task.abort();
@@ -338,7 +340,7 @@ async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
     let (path, volume) = (processes.room.data_dir(1), processes.room.data_dir(5));
     fs::rename(&path, &volume).unwrap();
     processes.start(1);
-    processes.waits(1, "no answer from").await;
+    processes.waits(1, "no response from \"").await;
     fs::rename(&volume, &path).unwrap();
     eventually("a start from the volume", || async { processes.node(1) }).await;
     processes.start(2);

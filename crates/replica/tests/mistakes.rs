@@ -138,7 +138,7 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
         let stopped = stopped.await;
         assert_says(
             stopped.closed().await,
-            &["in `drawn`", "the order of a hash map", "`Config::reconcile`"],
+            &["in `drawn`", "hash map iteration order", "`Config::reconcile`"],
         );
         for node in 1..=3 {
             if !is_killed {
@@ -228,9 +228,12 @@ async fn what_cannot_be_read_back_enters_neither_the_log_nor_a_snapshot() {
             .cloned()
     })
     .await;
-    assert!(finding.detail.contains("Rules` cannot be read back"), "{finding}");
+    assert!(
+        finding.detail.contains("Rules` cannot be deserialized"),
+        "{finding}"
+    );
     let backup = node.backup(place.data_dir(1).with_extension("backup")).await;
-    assert!(backup.unwrap_err().to_string().contains("gave up"));
+    assert!(backup.unwrap_err().to_string().contains("attempts were aborted"));
     node.shutdown().await;
     // The whole log is replayed, and a local read waits for that.
     assert_eq!(start::<Rules>(&place, 1).read_local(()).await.unwrap(), "2");
@@ -327,6 +330,6 @@ fn a_program_without_tokio_is_told_which_timer_has_panicked() {
     node.propose(14).unwrap();
     assert_says(
         quorate::blocking::wait(node.closed()),
-        &["the timer \"next\" panicked"],
+        &["the command for timer \"next\" panicked"],
     );
 }

@@ -244,9 +244,9 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
     let file = |at| place.data_dir(at).join("quorate-store/state.db");
     let [older, newer, foreign] = [1, 2, 3].map(|at| fs::read(file(at)).unwrap());
     for (at, store, words) in [
-        (1, newer, "the log ends at"),
+        (1, newer, "the Raft log ends at"),
         (1, foreign, "another cluster"),
-        (2, older, "had synced"),
+        (2, older, "was previously synced"),
     ] {
         fs::write(file(at), &store).unwrap();
         assert_says(start(at).unwrap_err(), &[words]);
@@ -259,7 +259,7 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
     }
     let full = "PRAGMA max_page_count = 1; INSERT INTO items VALUES (9, zeroblob(99999))";
     let failure = start(3).unwrap().propose(full.to_owned()).await.unwrap_err();
-    assert_says(failure, &["the store has failed", "full"]);
+    assert_says(failure, &["the embedded store failed", "full"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -293,7 +293,7 @@ proptest::proptest! {
         let mut copy = *include_bytes!("golden/store-copy-v1.bin");
         assert_eq!(resume(None, &copy).unwrap(), 1);
         resume(Some(&mark), &[]).unwrap();
-        assert_says(resume(None, b"QUORSYN\x01").unwrap_err(), &["had synced"]);
+        assert_says(resume(None, b"QUORSYN\x01").unwrap_err(), &["was previously synced"]);
         mark[at % mark.len()] ^= change;
         copy[at % copy.len()] ^= change;
         resume(Some(&mark), &[]).unwrap_err();

@@ -104,12 +104,12 @@ async fn takes_part(cluster: &Cluster, node: u64) -> bool {
 
 /// Waits until a node has logged that a connection to it was closed for this reason.
 async fn logged_as_closed(reason: &str) {
-    logged(&["connection was closed", reason]).await;
+    logged(&["closed incoming peer connection", reason]).await;
 }
 
 /// Waits until a node has logged that it cannot connect to this one for this reason.
 async fn logged_as_unreached(cluster: &Cluster, node: u64, reason: &str) {
-    logged(&["not connected", &cluster.address(node), reason]).await;
+    logged(&["failed to connect to peer", &cluster.address(node), reason]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,10 +131,10 @@ async fn a_certificate_speaks_for_the_member_at_its_host_only() {
     let other = refusal(&cluster, &Leaf::for_hosts(["127.0.0.9"]), &hello);
     assert_says(
         &other,
-        &["not for 127.0.0.1, where node 0000000000000002 is reached"],
+        &["not valid for 127.0.0.1, the host of member 0000000000000002"],
     );
     let nobody = refusal(&cluster, &Leaf::named("127.0.0.1"), &hello);
-    assert!(nobody.contains("not for 127.0.0.1"), "{nobody}");
+    assert!(nobody.contains("not valid for 127.0.0.1"), "{nobody}");
     // The host is right, so the refusal is for a reason that is checked later.
     let right = refusal(&cluster, &for_members(), &hello);
     assert!(right.contains("data directory"), "{right}");
@@ -162,8 +162,11 @@ async fn a_list_of_names_or_hosts_says_who_is_a_peer() {
     let hosts = |config| allowing(config, AllowedPeers::Hosts(["127.0.0.1".to_owned()].into()));
     let client = Leaf::for_hosts(["127.0.0.8"]).and_named("client");
     for (settings, why) in [
-        (names as fn(Config) -> Config, "the common name \"client\""),
-        (hosts, "none of the hosts allowed"),
+        (
+            names as fn(Config) -> Config,
+            "certificate common name \"client\"",
+        ),
+        (hosts, "not valid for any of the allowed hosts"),
     ] {
         let cluster = Cluster::start_written(3, settings).await;
         cluster.all_hold(&[1]).await;
@@ -191,14 +194,18 @@ async fn a_node_of_another_authority_is_left_out_until_the_files_say_otherwise()
     cluster.write(1, 2).await;
     assert!(!takes_part(&cluster, 3).await);
     // Its own connections are refused, and the others close theirs to it. Both sides log the reason.
-    logged_as_closed("not by an authority that is trusted here").await;
-    logged_as_unreached(&cluster, 3, "not by an authority that is trusted here").await;
-    logged_as_unreached(&cluster, 1, "refused the TLS handshake: UnknownCA").await;
+    logged_as_closed("not signed by a trusted CA").await;
+    logged_as_unreached(&cluster, 3, "not signed by a trusted CA").await;
+    logged_as_unreached(&cluster, 1, "rejected the TLS handshake: UnknownCA").await;
 
     let ca = directory.join("ca.pem");
     let both = fs::read_to_string(&ca).unwrap() + &read(&THEIRS.write(&directory, "theirs"));
     fs::write(&ca, "no certificate").unwrap();
-    logged(&["stay in use", "ca.pem: there is no certificate"]).await;
+    logged(&[
+        "continuing to use the previous certificates",
+        "ca.pem: no PEM-encoded certificate found",
+    ])
+    .await;
     fs::write(&ca, both).unwrap();
     cluster.all_hold(&[1, 2]).await;
     cluster.write(3, 3).await;
@@ -214,10 +221,14 @@ async fn an_expired_certificate_is_no_peers() {
     cluster.start_node(2);
     cluster.write(1, 2).await;
     assert!(!takes_part(&cluster, 2).await);
-    logged(&["a certificate of this node is not valid", "node2.pem"]).await;
-    logged_as_closed("it has expired").await;
-    logged_as_unreached(&cluster, 2, "it has expired").await;
-    logged_as_unreached(&cluster, 1, "refused the TLS handshake: CertificateExpired").await;
+    logged(&[
+        "local TLS certificate has expired or is not yet valid",
+        "node2.pem",
+    ])
+    .await;
+    logged_as_closed("the certificate has expired").await;
+    logged_as_unreached(&cluster, 2, "the certificate has expired").await;
+    logged_as_unreached(&cluster, 1, "rejected the TLS handshake: CertificateExpired").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,11 +239,17 @@ async fn plain_text_and_tls_refuse_each_other_and_say_so() {
     });
     cluster.write(1, 1).await;
     assert!(!takes_part(&cluster, 3).await);
-    let ours = "the other end speaks TLS, and this node does not";
+    let ours = "the peer uses TLS, but this member does not";
     logged_as_closed(ours).await;
     logged_as_unreached(&cluster, 1, ours).await;
-    logged_as_closed("the other end does not speak TLS, and this end does").await;
-    logged_as_unreached(&cluster, 3, "does it speak TLS?").await;
+    logged_as_closed("expected a TLS handshake, but the remote host sent non-TLS data").await;
+    // During the startup grace period, a peer that closes the connection is assumed to be starting.
+    logged(&[
+        "waiting for peer to become reachable",
+        &cluster.address(3),
+        "check that it is configured to use TLS",
+    ])
+    .await;
 
     // What is no TLS at all gets no answer in the peers' protocol.
     let mut stream = Line::dial(&cluster.address(1)).stream;
@@ -254,8 +271,8 @@ async fn a_member_whose_certificate_was_revoked_is_refused_at_either_end() {
         knowing_revoked(config, &leaf, revoked_file)
     });
     cluster.write(1, 1).await;
-    logged_as_closed("it was revoked").await;
-    logged(&["not connected", "it was revoked"]).await;
+    logged_as_closed("the certificate has been revoked").await;
+    logged(&["failed to connect to peer", "the certificate has been revoked"]).await;
 }
 
 /// Writes a value once both others have shut node 3 out, which each does when it reads its files again.
@@ -298,8 +315,14 @@ async fn connections_end_when_the_certificate_is_revoked_that_they_began_with() 
 
     OURS.revoke(&directory, "revoked", &[99, 103]);
     let third = cluster.address(3);
-    for what in ["connection was closed", "not connected"] {
-        logged(&[what, &third, "no longer trusted", "it was revoked"]).await;
+    for what in ["closed incoming peer connection", "lost connection to peer"] {
+        logged(&[
+            what,
+            &third,
+            "no longer trusted",
+            "the certificate has been revoked",
+        ])
+        .await;
     }
     write_without_the_third(&cluster, 3).await;
 }
@@ -336,8 +359,8 @@ async fn connections_end_when_the_authority_of_their_certificate_is_trusted_no_m
     }
     // The two end their connections to each other too, but which of them says so depends on who looks first.
     let third = cluster.address(3);
-    let why = ["no longer trusted", "not by an authority that is trusted here"];
-    for what in ["connection was closed", "not connected"] {
+    let why = ["no longer trusted", "not signed by a trusted CA"];
+    for what in ["closed incoming peer connection", "lost connection to peer"] {
         logged(&[what, &third, why[0], why[1]]).await;
     }
     // The two find each other again; the third is out until it has a certificate by the new authority.

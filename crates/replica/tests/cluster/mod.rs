@@ -255,7 +255,7 @@ async fn a_directory_of_another_or_in_use_is_refused_and_left_alone() {
     let other_node = refused(cluster.config(2).data_dir(cluster.data_dir(1)));
     assert_says(
         &other_node,
-        &["belongs to node 0000000000000001, this is node 0000000000000002"],
+        &["belongs to node 0000000000000001, but this process is configured for node 0000000000000002"],
     );
     assert_eq!(identity(), before);
 

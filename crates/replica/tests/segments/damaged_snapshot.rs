@@ -92,7 +92,10 @@ async fn a_repair_does_not_hide_that_the_log_has_lost_its_end() {
     }
     member.damage_snapshot(60);
     let error = member.try_start().await.unwrap_err();
-    assert!(error.contains("this node had entries up to"), "{error}");
+    assert!(
+        error.contains("this node previously stored entries up to"),
+        "{error}"
+    );
 }
 
 /// Only the leader remembers the acknowledged entries, and the follower is asked for a snapshot before it.

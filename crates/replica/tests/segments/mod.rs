@@ -215,7 +215,11 @@ async fn rot_and_lost_files_are_repaired_from_the_others() {
     // Nobody reads it, so the scrubber has to find it.
     let file = member.files_in("segments").remove(0);
     member.disk.flip(&file, 100, 1).unwrap();
-    logged(&[file.to_str().unwrap(), "fetched from another member"]).await;
+    logged(&[
+        file.to_str().unwrap(),
+        "fetched an intact copy of the record from another member",
+    ])
+    .await;
     member.stores(300).await;
     assert_eq!(member.usage().await.repaired_records, 1);
 
@@ -246,9 +250,9 @@ async fn a_record_that_nobody_has_is_an_error() {
             .unwrap()
             .unwrap_err()
             .to_string()
-            .contains(".segment is damaged")
+            .contains(".segment is corrupt")
     );
-    logged(&["no other member has sent it", "backup"]).await;
+    logged(&["no other member has provided an intact copy", "backup"]).await;
     write(members[0].node(), (11, 1)).await;
 }
 
@@ -285,7 +289,7 @@ async fn a_failed_step_stops_the_node() {
     member.disk.fail_nth(DiskOp::Remove, 1);
     // The node may stop before it answers.
     let _ = member.node().propose((1000, 1000)).await;
-    logged(&["the node stops", "cannot remove segments"]).await;
+    logged(&["stopping node", "cannot remove segments"]).await;
 }
 
 #[tokio::test]

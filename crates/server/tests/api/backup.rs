@@ -301,7 +301,7 @@ async fn what_cannot_be_restored_says_why_and_leaves_nothing() {
     let database = &bytes[..bytes.len() - 32];
     assert!(refused(database, HashCheck::Required).contains("--skip-hash-check"));
     let cut = &database[..database.len() - 4096];
-    assert!(refused(cut, HashCheck::Skipped).contains("cut off"));
+    assert!(refused(cut, HashCheck::Skipped).contains("the database file is truncated"));
     assert!(refused(b"no database", HashCheck::Skipped).contains("not a bbolt database"));
     assert!(refused(b"", HashCheck::Skipped).contains("not a bbolt database"));
 

@@ -309,7 +309,7 @@ async fn watchers_beyond_the_memory_are_refused_and_another_client_still_gets_on
         }
         assert!(open.len() < 100, "50 MB of watchers were accepted");
     };
-    assert!(refusal.contains("no memory for more streams"), "{refusal}");
+    assert!(refusal.contains("memory limit for streams"), "{refusal}");
     assert_eq!(watch(cluster.client(0), "a".to_owned()).await.unwrap().0, "");
     greedy.clone().put("a", "1").await;
 }

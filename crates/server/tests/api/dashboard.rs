@@ -111,7 +111,7 @@ async fn without_authentication_edits_need_the_flag() {
         "",
     ];
     let others = others.map(|name| (name, txn("b/new")));
-    check(&cluster, None, &others, 404, "no call").await;
+    check(&cluster, None, &others, 404, "unknown dashboard API method").await;
     assert!(cluster.client(0).get("b/new").await.is_none());
     cluster.set_dashboard(0, DashboardMode::Edit).await;
     check(&cluster, None, &edits(), 200, "").await;
@@ -269,7 +269,7 @@ async fn an_undo_is_refused_if_a_lease_has_ended_since_its_preview() {
     for detach in [false, true] {
         request["detach"] = detach.into();
         let write = [("undo/write", request.clone())];
-        check(&cluster, None, &write, 400, "a lease has ended").await;
+        check(&cluster, None, &write, 400, "a lease has expired or been revoked").await;
     }
     request["leases"] = json!([]);
     check(&cluster, None, &[("undo/write", request)], 200, r#""written":1"#).await;

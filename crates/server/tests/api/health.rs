@@ -31,7 +31,7 @@ async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
     until_page(&cluster, "/health?verbose", 200, r#"],"state":"well""#).await;
 
     cluster.stop(2).await;
-    let named = format!("[!]{} is down", names[1]);
+    let named = format!("[!]member \"{}\" is down", names[1]);
     until_page(&cluster, "/readyz?verbose", 200, &named).await;
     let plain = (200, r#"{"health":"true","reason":""}"#.to_owned());
     assert_eq!(get(&cluster, 0, "/health").await, plain);
@@ -46,9 +46,10 @@ async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
     cluster.client(0).kv.range(range("health", "")).await.unwrap();
 
     cluster.stop(1).await;
-    let page = until_page(&cluster, "/health", 503, &format!("{} is down", names[0])).await;
+    let named_in_json = format!(r#"member \"{}\" is down"#, names[0]);
+    let page = until_page(&cluster, "/health", 503, &named_in_json).await;
     let source = serde_json::from_str::<Value>(&page).unwrap()["source"].to_string();
-    assert!(source.contains("1 of 3 voters"), "{source}");
+    assert!(source.contains("1 of 3 voting members"), "{source}");
     assert_eq!(get(&cluster, 0, "/readyz").await.0, 503);
     assert_eq!(
         get(&cluster, 0, "/livez?verbose").await.1,
@@ -82,7 +83,7 @@ async fn a_certificate_that_has_ended_is_named_on_other_members_until_it_is_repl
     });
     cluster.restart(1).await;
     let named = format!(
-        "[!]{} has a certificate for clients that ended",
+        "[!]member \"{}\" has a server certificate for client connections that expired",
         cluster.config(1).name
     );
     until_page(&cluster, "/readyz?verbose", 200, &named).await;

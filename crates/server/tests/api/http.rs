@@ -143,8 +143,8 @@ async fn an_alarm_makes_a_member_unhealthy_unless_it_is_excluded() {
     for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
         client.raise_alarm(1, alarm).await;
     }
-    let short = "it is short of space, or somebody raised the alarm by hand";
-    let differs = "its data differ from those of the others";
+    let short = "out of space, or the alarm was raised manually";
+    let differs = "data is inconsistent between members";
     for (query, alarm, cause) in [
         ("", "NOSPACE", short),
         ("?exclude=NOSPACE", "CORRUPT", differs),

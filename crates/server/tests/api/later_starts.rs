@@ -98,7 +98,7 @@ async fn a_new_member_joins_whatever_its_settings_call_the_cluster() {
     std::fs::remove_dir_all(&config.data_dir).unwrap();
     check_says(
         refusal_of(config).await,
-        &["its data is lost", "member replace --dead m3"],
+        &["this member has lost its data", "member replace --dead m3"],
     );
 }
 
@@ -151,5 +151,5 @@ async fn the_data_of_another_program_is_refused() {
     (config.listen_client_urls, config.listen_peer_urls) = (vec![own_url()], vec![own_url()]);
     config.initial_advertise_peer_urls = config.listen_peer_urls.clone();
     name_only_itself(&mut config);
-    check_says(refusal_of(config).await, &["etcd's data"]);
+    check_says(refusal_of(config).await, &["an etcd data directory"]);
 }

@@ -175,7 +175,7 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
     fs::write(&segment, &whole).unwrap();
     flip(&segment, at);
     let refused = refusal(dir.path());
-    check_says(&refused, &["is damaged at byte", "--partial"]);
+    check_says(&refused, &["is corrupt at byte", "--partial"]);
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
     assert_eq!(state.revision(), revision - 1, "only the damaged entry is lost");
     assert_eq!(state.notes().len(), 2, "{:?}", state.notes());
@@ -193,7 +193,7 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
 
     let dir = copy(data_dir(&cluster));
     fs::remove_dir_all(dir.path().join("wal")).unwrap();
-    check_says(refusal(dir.path()), &["no log"]);
+    check_says(refusal(dir.path()), &["the WAL is missing"]);
     let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
     assert!(state.revision() >= 300, "{}", state.revision());
 }
@@ -227,7 +227,7 @@ async fn the_last_survivor_gives_what_may_have_been_acknowledged_or_only_what_wa
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_members_data_is_told_apart() {
     let dir = Scratch::new();
-    check_says(refusal(dir.path()), &["has no data of a node"]);
+    check_says(refusal(dir.path()), &["is not a data directory"]);
     check_says(refusal(&dir.path().join("missing")), &["missing"]);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 

@@ -226,7 +226,7 @@ async fn time_until_writes(client: &mut Client) -> Duration {
 async fn health_says_on_all_members_who_has_no_room_and_why() {
     let (cluster, _client) = one_without_room().await;
     let id = cluster.id(2);
-    let cause = format!("m3 ({id:016x}): its keys take up its quota");
+    let cause = format!("\"m3\" ({id:016x}): storage quota exceeded");
     for member in 0..3 {
         // A probe tells the alarms that this member has applied.
         cluster.client(member).alarms().await;
