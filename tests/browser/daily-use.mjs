@@ -186,7 +186,7 @@ await check("a continuous backup that cannot be written is not shown as current"
   await open("health");
   await see("continuous backup is unhealthy", LAST_BACKUP);
   await see("unknown", LAST_BACKUP);
-  assert.match(await quorate("ctl", "top"), /Last backup: unknown\.\nThe continuous backup has a problem: /);
+  assert.match(await quorate("ctl", "top"), /Last backup: unknown\.\nContinuous backup problem: /);
   await assertContrast("degraded");
 });
 

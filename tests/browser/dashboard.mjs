@@ -136,7 +136,7 @@ await check("a deleted folder comes back in one transaction, but not over a newe
   await see("2,000 to restore");
   const revision = await cluster.put("jobs/2999", "newer");
   await press("Apply 2,000 changes");
-  await see("nothing was written");
+  await see("this transaction was not applied");
   await has("jobs/1000", null);
   await press("Preview");
   await see("1,999 to restore, 1 to revert");
@@ -203,7 +203,7 @@ await check("an undo takes a time, and says why it cannot go back", async () => 
   });
   await cluster.call("kv/compaction", { revision: 20 });
   for (const [to, reason] of [
-    ["2", "was compacted"],
+    ["2", "has been compacted"],
     ["9999", "does not exist yet"],
     ["soon", "Enter a revision number"],
   ]) {
@@ -269,9 +269,9 @@ await check("a watch goes on when the leader that served the page is killed", as
   assert.equal(await page.getByText("config/before").count(), 1);
   await look("watch");
   await press("Health");
-  await see(`${leader.name} is down`);
+  await see(`Member "${leader.name}" is down`);
   await see("One more member failure would cause quorum loss");
-  await see(`${(await eventually(() => cluster.leader())).name} leads in term`, ".events");
+  await see(`member "${(await eventually(() => cluster.leader())).name}" became leader at term`, ".events");
   await look("degraded");
 });
 

@@ -77,7 +77,7 @@ await check("a quiet cluster is well, and shows the age of its last backup", asy
   await see("none", ".figure:has-text('Last backup')");
   await ctl("snapshot", "save", join(cluster.directory, "backup.db"));
   await see(/\d+ s ago/, ".figure:has-text('Last backup')");
-  await seeEvent("n1 sent a backup");
+  await seeEvent('member "n1" sent a snapshot backup');
   await look("well");
 });
 
@@ -91,9 +91,10 @@ await check("a client that floods another member is named, with its prefix", () 
         grpc(session, "KV/Put", field(1, `${MARKUP}/${sent % 50}/state`), field(2, "1")).end().resume();
     }, 50);
     session.on("close", () => clearInterval(timer));
-    await see(new RegExp(`load on n2: ${address} makes \\d+ writes a second.*under ${MARKUP}/`), ".verdict");
+    const notice = `load on member "n2": ${address} is sending \\d+ writes per second.*under the prefix ${MARKUP}/`;
+    await see(new RegExp(notice), ".verdict");
     await look("flood");
-    const busiest = new RegExp(`WRITES/S.*CALLER.*\\n.* n2 +${address} +${MARKUP}/`);
+    const busiest = new RegExp(`WRITES/S.*CLIENT.*\\n.* n2 +${address} +${MARKUP}/`);
     await eventually(async () => assert.match(await ctl("top"), busiest));
     await press("View client activity");
     await see(address, "[aria-label='Busiest writers']");
@@ -109,7 +110,7 @@ await check("a watcher that has stalled is named, with its keys", () =>
     await new Promise((resolve) => stream.once("readable", resolve));
     for (let n = 0; n < 10; n += 1) await cluster.put("/registry/pods/shop/web-1", "x".repeat(50_000));
     await press("Health");
-    await see(`A watcher of /registry/pods/* on n3 has stalled: ${address}`, ".verdict");
+    await see(`A watcher for /registry/pods/* on member "n3" has stalled: client ${address}`, ".verdict");
     await look("watcher");
     stream.resume();
     await see("none lagging", ".figures");
@@ -122,16 +123,19 @@ await check("the prefix that fills the quota is named once, with its history, an
   };
   await assert.rejects(fill, /space exceeded/);
   await see("An active alarm is blocking writes");
-  await see(/^\/registry\/events\/shop\/ takes \d\d % of all keys and history: 2.0 MB live in 10 keys, and [\d.]+ MB of history/, ".verdict");
+  await see(
+    /^\/registry\/events\/shop\/ accounts for \d\d% of the stored data: 2.0 MB of current data in 10 keys, and [\d.]+ MB of revision history/,
+    ".verdict",
+  );
   await see(/\d\d% of the database is revision history/, ".verdict");
   assert.equal(await page.locator(".verdict .finding", { hasText: /NOSPACE|storage limit/ }).count(), 1);
   await look("quota");
-  await seeEvent("has the alarm NOSPACE");
+  await seeEvent("has an active NOSPACE alarm");
   await press("View space usage");
   await see("shop/", ".treemap");
   await press("registry/", ".crumbs");
   await see(MARKUP, ".prefixes");
-  await see("index of keys", ".resources");
+  await see("key index", ".resources");
   await look("space");
   assert.equal(await page.locator("main img, marquee").count(), 0);
   await press("events/shop/", ".treemap");
@@ -150,7 +154,7 @@ await check("the prefix that fills the quota is named once, with its history, an
 await check("a frozen member is named, and the others still report", async () => {
   process.kill(n3.pid, "SIGSTOP");
   try {
-    await see(/^n3 .*frozen/, ".verdict");
+    await see(/^Member "n3" is unreachable/, ".verdict");
     await look("frozen");
     await eventually(async () => {
       const { members, missing } = JSON.parse(await ctl("top", "-w", "json"));
@@ -172,7 +176,7 @@ const isAttached = await new Promise((resolve) => {
 if (isAttached) {
   const writes = setInterval(() => cluster.put("tick", "1").catch(() => {}), 300);
   await check("a disk that hangs is named", async () => {
-    await see(/^n2 has a disk that hangs/, ".verdict");
+    await see(/^Member "n2" has a hung disk/, ".verdict");
     await look("disk");
   });
   clearInterval(writes);
@@ -189,7 +193,8 @@ await check("events and plots stay when all members are killed, and come back wi
   cluster.startAll();
   await see("Available voting members: 3 of 3");
   await page.reload();
-  for (const text of ["n2 ended without a clean stop", "has the alarm NOSPACE", "One client causes"]) await seeEvent(text);
+  const events = ["n2 exited without a clean shutdown", "has an active NOSPACE alarm", "One client accounts for"];
+  for (const text of events) await seeEvent(text);
   await see(/ ago/, ".figure:has-text('Last backup')");
   await press("1 day", ".choice:has-text('3 h')");
   await look("restarted");

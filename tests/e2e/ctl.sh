@@ -410,7 +410,7 @@ words() {
         "$(ETCDCTL_ENDPOINTS=$one ctl check datascale --auto-compact --command-timeout 30s)"
     check "its keys are gone" "" "$(ctl get --prefix /etcdctl-check-datascale/ --keys-only)"
     check "defrag --data-dir" "Finished defragmenting directory[$scratch/data-first/n1]" "$(ctl defrag --data-dir "$(dirname "$(find "$scratch/data-first" -name IDENTITY | sort | head -1)")" | sed "s,\[.*\],[$scratch/data-first/n1],")"
-    check "defrag of no data directory" $'Error: Failed to defragment etcd data[/nowhere] (it is no data directory)\nexit 1' "$(ctl defrag --data-dir /nowhere)"
+    check "defrag of no data directory" $'Error: Failed to defragment etcd data[/nowhere] (not a Quorate data directory)\nexit 1' "$(ctl defrag --data-dir /nowhere)"
 }
 
 snapshots() {
@@ -429,7 +429,7 @@ snapshots() {
     done
     check "snapshot status of no file" $'Error: snapshot status requires exactly one argument\nexit 128' "$(ctl snapshot status)"
     check_like "snapshot status of none" "^Error: .*nothing.db" "$(ctl snapshot status nothing.db)"
-    check_like "snapshot restore" "is member m of the new cluster" "$(ctl snapshot restore saved.db --name m --data-dir restored --wal-dir w \
+    check_like "snapshot restore" 'Restored member "m" of new cluster' "$(ctl snapshot restore saved.db --name m --data-dir restored --wal-dir w \
         --initial-cluster m=http://127.0.79.1:1 --initial-advertise-peer-urls http://127.0.79.1:1 --initial-cluster-token t)"
     check "what is restored is a node's" "restored/IDENTITY" "$(ls restored/IDENTITY)"
     check "snapshot save to nowhere" $'Error: could not open /nowhere/a.part (open /nowhere/a.part: no such file or directory)\nexit 5' \

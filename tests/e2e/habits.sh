@@ -57,7 +57,7 @@ overwritten() {
     cp -a 1.data older.data
     serves "a member to overwrite" ""
     cp -a older.data/. 1.data
-    prints "an overwritten member stops" "an older copy was written" grep -om1 "an older copy was written" n1.err
+    prints "an overwritten member stops" "overwritten with an older copy" grep -om1 "overwritten with an older copy" n1.err
     finish n1 KILL
     rm -rf ./*.data
 }
@@ -77,29 +77,29 @@ restores() {
         --initial-advertise-peer-urls "http://$net.1:2380" >/dev/null
 
     chmod 0 1.data/member
-    refuses "member cannot be read" "another user's" "$@"
+    refuses "member cannot be read" "unreadable files owned by another user" "$@"
     chmod 700 1.data/member
     check "a copy of the database fails" 1 "$(cp 1.data/member/snap/db copy.db 2>/dev/null; echo $?)"
     cp backup.db 1.data/member/snap/db
-    refuses "a backup is copied over the database" "has files of etcd's.*quorate snapshot restore" "$@"
+    refuses "a backup is copied over the database" "contains etcd data files.*quorate snapshot restore" "$@"
     for part in '/*' /wal '/wal/*.wal' /snap '/snap/*' /snap/db ''; do
         # shellcheck disable=SC2086 # The part is a pattern.
         rm -r 1.data && cp -r whole.data 1.data && rm -rf 1.data/member$part
-        refuses "member$part is deleted" "was deleted.*To wipe this member, move the whole directory away" "$@"
+        refuses "member$part is deleted" "was partly or completely deleted.*To wipe this member, move the entire data directory away" "$@"
     done
     tar -C 1.data -xf member.tar
     refuses "member comes from a tar" "was replaced.*quorate snapshot restore" "$@"
     rm -r 1.data/member && mkdir -p 1.data/member/{snap,wal} && cp backup.db 1.data/member/snap/db
-    refuses "member comes from etcdutl" "has files of etcd's" "$@"
+    refuses "member comes from etcdutl" "contains etcd data files" "$@"
     rm -rf 1.data/{member,GUARD}
     serves "the cure keeps the data" new "$@"
     cp -r restored.data/member 1.data
     finish n1 TERM
     refuses "member comes from a restore, before the stop" "was replaced" "$@"
     rm -r 1.data/* && tar -C 1.data -xf member.tar
-    refuses "member is alone" "was put here without GUARD" "$@"
+    refuses "member is alone" "exists without the matching GUARD" "$@"
     as_released
-    refuses "member of release 0.2.0 is alone" "was put here without GUARD" "$@"
+    refuses "member of release 0.2.0 is alone" "exists without the matching GUARD" "$@"
 
     rm -r 1.data && mv whole.data 1.data
     serves "a copy of the whole directory" new "$@"
@@ -153,12 +153,12 @@ members_files() {
     done
     echo "n1=$net.1:2380,n2=$net.2:2380,n3=$net.3:2380" >members
     start 1 --members-file members --election-timeout 50000
-    await 1 grep -c "opened its data" n1.err
+    await 1 grep -c "opened data directory" n1.err
     sleep 1
     check "a log of one member waits for the others in the list" 0 "$(leads 1)"
     finish n1 KILL
     echo "n1=https://$net.1:2380" >members
-    refuses "https:// without TLS" "has no TLS between peers" --members-file members
+    refuses "https:// without TLS" "peer TLS is not configured on this member" --members-file members
 }
 
 # issue NAME PURPOSE SAN: a certificate for one day.

@@ -138,21 +138,21 @@ after_a_crash() {
     for n in 1 2 3; do etcdctl put "k$n" v >/dev/null; done
     check_like "the file of a running etcd is refused" "in use by a running etcd" "$(restore "$db" none)"
     finish lone KILL
-    check_like "the file of a killed etcd is refused" "may lack the last 3 writes.*etcdctl snapshot save" "$(restore "$db" none)"
-    check_like "its status says so too" "may lack the last 3 writes" "$(quorate snapshot status "$db" 2>&1)"
+    check_like "the file of a killed etcd is refused" "may be missing the last 3 writes.*etcdctl snapshot save" "$(restore "$db" none)"
+    check_like "its status says so too" "may be missing the last 3 writes" "$(quorate snapshot status "$db" 2>&1)"
     check_like "its directory is no backup" "is a directory.*etcdctl snapshot save" "$(restore "$scratch/lone.etcd" none)"
-    check_like "no node starts in it" "etcd's data.*etcdctl snapshot save" \
+    check_like "no node starts in it" "appears to be an etcd data directory.*etcdctl snapshot save" \
         "$(quorate start --data-dir "$scratch/lone.etcd" --listen-{client,peer}-urls="http://${net}5:0" 2>&1)"
     check "nothing was made" "" "$(ls -d "$scratch"/none* 2>/dev/null)"
     cp "$db" "$scratch/copy.db"
-    check_like "a copy is restored with a warning" "lacks the last acknowledged writes.*0 keys" "$(restore "$scratch/copy.db" of-copy)"
+    check_like "a copy is restored with a warning" "most recent acknowledged writes are missing.*0 keys" "$(restore "$scratch/copy.db" of-copy)"
     lone_etcd
     etcdctl snapshot save "$scratch/lone.db" >/dev/null 2>&1
-    check_like "the advice brings all writes" "^[^ ]* is member.*3 keys at revision 4" "$(restore "$scratch/lone.db" of-backup)"
+    check_like "the advice brings all writes" "^Restored member.*3 keys at revision 4" "$(restore "$scratch/lone.db" of-backup)"
     etcdctl put k4 v >/dev/null
     etcdctl lease grant 3000 >/dev/null
     finish lone TERM
-    check_like "after an orderly stop the file has all" "has all writes.*4 keys at revision 5" "$(restore "$db" of-file)"
+    check_like "after an orderly stop the file has all" "contains all writes.*4 keys at revision 5" "$(restore "$db" of-file)"
 }
 
 there_and_back

@@ -15,7 +15,8 @@ program=$packages/quorate
 check_like "the program needs no libraries" "not a dynamic executable|statically linked" "$(ldd "$program" 2>&1)"
 image=$(tar -xOf "$packages"/quorate_*_image.tar manifest.json | python3 -c 'import json, sys; print(json.load(sys.stdin)[0]["RepoTags"][0])')
 check "the pages name the image as it is called" "$image" \
-    "$(grep -ho 'localhost/quorate/etcd:[0-9a-z.-]*' docs/3-run/kubernetes-control-plane.md packaging/{README.md,Containerfile} | sort -u)"
+    "$(grep -ho 'localhost/quorate/etcd:[0-9a-z.-]*' docs/1-start/installation.md docs/3-run/kubernetes-control-plane.md \
+        packaging/{README.md,Containerfile} | sort -u)"
 
 licenses=$packages/quorate_licenses.txt
 copyright=./usr/share/doc/quorate/copyright

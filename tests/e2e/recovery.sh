@@ -68,7 +68,7 @@ by_hand() {
     # The command takes the place of its shell, so that `cleanup` can end it.
     sed -i 's/quorate member/exec &/' "$scratch/one/2"
     launch replace on 3 "$scratch/one/2"
-    until grep -qs "waits for the new node" "$scratch/step.log"; do sleep 1; done
+    until grep -qs "waiting for the new member to start" "$scratch/step.log"; do sleep 1; done
     machine=3 && systemctl start quorate
     is_well "one member is lost"
     finish replace

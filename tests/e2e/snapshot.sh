@@ -149,7 +149,7 @@ from_etcd_to_quorate() {
     cp "$scratch/etcd/member/snap/db" "$scratch/raw.db"
     open_cluster "$quorate"
     for n in 1 2 3; do
-        check_like "quorate snapshot restore of etcd's file" "n$n of the new cluster" \
+        check_like "quorate snapshot restore of etcd's file" "member \"n$n\" of new cluster" \
             "$("$quorate" snapshot restore "$scratch/e.db" --name "n$n" --data-dir "$scratch/n$n" \
                 --initial-cluster "n1=$(peer_url 1),n2=$(peer_url 2),n3=$(peer_url 3)" \
                 --initial-advertise-peer-urls "$(peer_url "$n")" 2>&1)"
@@ -166,7 +166,7 @@ from_etcd_to_quorate() {
         done | sort -u | wc -l
     )"
     check_same "Quorate, from etcd's backup"
-    check_like "a file out of a data directory" "no hash at its end.*--skip-hash-check" \
+    check_like "a file out of a data directory" "has no integrity hash.*--skip-hash-check" \
         "$("$quorate" snapshot restore "$scratch/raw.db" --data-dir "$scratch/raw" 2>&1)"
     check_like "a file out of a data directory, that may be" "new cluster" \
         "$("$quorate" snapshot restore "$scratch/raw.db" --data-dir "$scratch/raw" --skip-hash-check 2>&1)"
@@ -178,12 +178,12 @@ damage() {
     cp "$scratch/q.db" "$scratch/flipped.db"
     printf '\x55' | dd of="$scratch/flipped.db" bs=1 seek=$((size / 2)) conv=notrunc 2>/dev/null
     error=$("$quorate" snapshot restore "$scratch/flipped.db" --data-dir "$scratch/damaged" 2>&1)
-    check_like "a flipped byte" "is damaged: its SHA-256 is" "$error"
+    check_like "a flipped byte" "is corrupt: SHA-256 mismatch" "$error"
     head -c $((size / 2 / 4096 * 4096)) "$scratch/q.db" >"$scratch/cut.db"
     error=$("$quorate" snapshot restore "$scratch/cut.db" --data-dir "$scratch/damaged" 2>&1)
-    check_like "a cut file" "no hash at its end" "$error"
+    check_like "a cut file" "has no integrity hash" "$error"
     error=$("$quorate" snapshot restore "$scratch/cut.db" --data-dir "$scratch/damaged" --skip-hash-check 2>&1)
-    check_like "a cut file, its hash not asked for" "cut off: it says that it has" "$error"
+    check_like "a cut file, its hash not asked for" "is truncated: expected [0-9]+ bytes" "$error"
     head -c 65536 /dev/urandom >"$scratch/noise.db"
     error=$("$quorate" snapshot restore "$scratch/noise.db" --data-dir "$scratch/damaged" --skip-hash-check 2>&1)
     check_like "noise" "not a bbolt database" "$error"

@@ -122,7 +122,7 @@ own_tools() {
     check_like "quorate bench" '"failed":0' "$("$quorate" bench put --total 500 --clients 10 --output json "${tls[@]}" 2>&1 | tr -d ' ')"
     check_like "any server is believed if told so" "https://$net.3:26380" \
         "$("$quorate" member list --endpoints "$net.1:26379" --insecure-skip-tls-verify --cert alice.pem --key alice-key.pem 2>&1)"
-    check_like "quorate member list by another authority" "not by an authority" \
+    check_like "quorate member list by another authority" "not signed by a trusted CA" \
         "$("$quorate" member list --endpoints "$net.1:26379" --cacert peers.pem 2>&1)"
 }
 
@@ -135,9 +135,9 @@ strangers() {
     check_like "plain text" "Error|context deadline" "$(at 3 --insecure-transport get a)"
     check_like "a server that is not believed" "Error|context deadline" \
         "$(at 1 --cacert peers.pem --cert alice.pem --key alice-key.pem get a)"
-    check "it is said: no certificate" yes "$(logged 1 'a client was refused.*(no certificate|not by an authority)')"
-    check "it is said: expired" yes "$(logged 2 'a client was refused.*it has expired')"
-    check "it is said: plain text" yes "$(logged 3 'a client was refused.*does not speak TLS')"
+    check "it is said: no certificate" yes "$(logged 1 'rejected client connection.*(did not present a TLS certificate|not signed by a trusted CA)')"
+    check "it is said: expired" yes "$(logged 2 'rejected client connection.*certificate has expired')"
+    check "it is said: plain text" yes "$(logged 3 'rejected client connection.*sent non-TLS data')"
 }
 
 stalled() {
@@ -148,8 +148,8 @@ stalled() {
     done
     check "clients come in beside handshakes that stall" "OK" \
         "$(timeout 20 etcdctl --endpoints "$net.1:26379" --cacert servers.pem --cert alice.pem --key alice-key.pem put a 2 2>&1)"
-    await yes logged 1 'a client was refused.*not finished in time'
-    check "a handshake that stalls is cut" yes "$(logged 1 'a client was refused.*not finished in time')"
+    await yes logged 1 'rejected client connection.*handshake timed out'
+    check "a handshake that stalls is cut" yes "$(logged 1 'rejected client connection.*handshake timed out')"
     for fd in "${fds[@]}"; do exec {fd}>&-; done
 }
 
@@ -159,20 +159,20 @@ peers() {
     cp peer3.pem peer3.good && cp peer3-key.pem peer3-key.good
     cp peer2.pem peer3.pem && cp peer2-key.pem peer3-key.pem
     start 3
-    await yes logged 1 "n3 .*not valid for name|n3 .*certificate is not accepted"
-    check "who is dialed must be who was meant" yes "$(logged 1 'not connected.*n3 .*certificate is not accepted')"
-    await yes logged 1 "was shown is not for $net.3"
-    check "who dials must be who it says" yes "$(logged 1 "closed.*was shown is not for $net.3")"
-    await yes logged 3 "refused: the certificate that was shown is not for $net.3"
-    check "and is told" yes "$(logged 3 "refused: the certificate that was shown is not for $net.3")"
+    await yes logged 1 "n3 .*not valid for name|n3 .*cannot verify the remote host.s TLS certificate"
+    check "who is dialed must be who was meant" yes "$(logged 1 'failed to connect to peer.*n3 .*cannot verify the remote host.s TLS certificate')"
+    await yes logged 1 "peer certificate is not valid for $net.3"
+    check "who dials must be who it says" yes "$(logged 1 "closed.*peer certificate is not valid for $net.3")"
+    await yes logged 3 "refused: peer certificate is not valid for $net.3"
+    check "and is told" yes "$(logged 3 "refused: peer certificate is not valid for $net.3")"
     mv peer3.good peer3.pem && mv peer3-key.good peer3-key.pem
     await 3 healthy
     check "with its own, it is let in without a restart" 3 "$(healthy)"
     # Plain text on a port for peers.
     exec {fd}<>"/dev/tcp/$net.1/26380"
     printf 'what is this, please?' >&"$fd"
-    await yes logged 1 "closed.*does not speak TLS"
-    check "plain text between peers is refused" yes "$(logged 1 'closed.*does not speak TLS')"
+    await yes logged 1 "closed.*sent non-TLS data"
+    check "plain text between peers is refused" yes "$(logged 1 'closed.*sent non-TLS data')"
     exec {fd}>&-
 }
 
@@ -182,11 +182,11 @@ reload() {
     check_like "not yet trusted" "Error|context deadline" "$(at 1 --cacert servers.pem --cert bob.pem --key bob-key.pem get a)"
     cp clients.pem clients.old
     echo broken >clients.pem
-    await yes logged 1 "stay in use"
-    check "a broken file is told of" yes "$(logged 1 'clients.pem: there is no certificate.*|stay in use.*clients.pem')"
+    await yes logged 1 "use the previous certificates"
+    check "a broken file is told of" yes "$(logged 1 'clients.pem: no PEM-encoded certificate.*|use the previous certificates.*clients.pem')"
     check "and changes nothing" $'a\n2' "$(at 1 --cacert servers.pem --cert alice.pem --key alice-key.pem get a)"
     cp next.pem clients.pem
-    await yes logged 1 "certificates were read again.*clients.pem"
+    await yes logged 1 "reloaded TLS certificates.*clients.pem"
     await $'a\n2' at 1 --cacert servers.pem --cert bob.pem --key bob-key.pem get a
     check "another authority is trusted" $'a\n2' "$(at 1 --cacert servers.pem --cert bob.pem --key bob-key.pem get a)"
     check_like "and the old one is not" "Error|context deadline" \
@@ -204,14 +204,14 @@ reload() {
 revoked() {
     check "not yet revoked" $'a\n2' "$(at 1 --cacert servers.pem --cert thief.pem --key thief-key.pem get a)"
     revoke thief
-    await yes logged 1 'a client was refused.*it was revoked' &
+    await yes logged 1 'rejected client connection.*certificate has been revoked' &
     local waiting=$!
     while kill -0 "$waiting" 2>/dev/null; do
         at 1 --cacert servers.pem --cert thief.pem --key thief-key.pem get a >thief.out
     done
     wait "$waiting"
     check_like "revoked" "Error|context deadline" "$(at 1 --cacert servers.pem --cert thief.pem --key thief-key.pem get a)"
-    check "it is said: revoked" yes "$(logged 1 'a client was refused.*it was revoked')"
+    check "it is said: revoked" yes "$(logged 1 'rejected client connection.*certificate has been revoked')"
     check "the others are not" $'a\n2' "$(at 1 --cacert servers.pem --cert alice.pem --key alice-key.pem get a)"
 }
 
@@ -245,15 +245,15 @@ crash() {
 }
 
 misused() {
-    check_like "files for nothing" "would not be secured" \
+    check_like "files for nothing" "would not be encrypted" \
         "$("$quorate" start --name x --data-dir x.data --peer-cert-file server1.pem --peer-key-file server1-key.pem \
             --peer-trusted-ca-file servers.pem 2>&1)"
-    check_like "nothing for https" "needs a certificate" \
+    check_like "nothing for https" "requires a TLS certificate" \
         "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:26379" 2>&1)"
     check_like "a missing file" "no-such.pem: No such file" \
         "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:26379" \
             --cert-file no-such.pem --key-file server1-key.pem 2>&1)"
-    check_like "another's key" "does not belong to the certificate in server1.pem" \
+    check_like "another's key" "does not match the certificate in server1.pem" \
         "$("$quorate" start --name x --data-dir x.data --listen-client-urls "https://$net.9:26379" \
             --cert-file server1.pem --key-file server2-key.pem 2>&1)"
     check "none of them has made a directory" "" "$(ls -d x.data 2>/dev/null)"

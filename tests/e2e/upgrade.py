@@ -6,6 +6,7 @@ are equal.
 """
 
 import argparse
+import re
 import signal
 import subprocess
 import sys
@@ -21,6 +22,11 @@ from writer import Writer
 
 WRITES_BETWEEN = 300
 WRITERS_PER_MEMBER = 2
+# The second alternative is the log message of release 0.2.1 and earlier.
+SNAPSHOT_EVENTS = {
+    "saved": re.compile("saved snapshot|a snapshot was saved"),
+    "delivered": re.compile("sent snapshot|a snapshot was delivered"),
+}
 
 
 @dataclass
@@ -62,7 +68,7 @@ class Upgrade:
         node, *others = self.cluster.listed
 
         def count(event: str) -> dict[Node, int]:
-            return {other: other.log().count(f"a snapshot was {event}") for other in others}
+            return {other: len(SNAPSHOT_EVENTS[event].findall(other.log())) for other in others}
 
         self.stop(node, program, signal.SIGKILL)
         saved, delivered = count("saved"), count("delivered")

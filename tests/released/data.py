@@ -65,7 +65,8 @@ def check_node(cluster: StoredCluster, name: str, expected: Json) -> None:
     with root.request("/metrics") as response:
         counters = r"^quorate_segments_(?:damaged|repaired)_records [1-9].*"
         check(f"{name}: no record is damaged", [], re.findall(counters, response.read().decode(), re.MULTILINE))
-    repairs = r".*(?:damaged|snapshot was replaced|flipped bit|was rebuilt).*"
+    # The word boundary excludes the routine "corruption check" messages.
+    repairs = r".*(?:corrupt\b|damaged|replaced the unusable snapshot|flipped bit|rebuilt the segment file).*"
     check(f"{name}: the log names no repair", [], re.findall(repairs, cluster.node(name).whole_log()))
 
 

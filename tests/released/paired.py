@@ -1,6 +1,7 @@
 """Writes and checks the directory `paired`: two clusters of one member each, after a cutover by `quorate ctl follow`."""
 
 import json
+import re
 
 from launcher import Failure, Json, encode
 from nodes import CLIENT_PORTS, HOST, Client, StoredCluster, peer_url, start_command
@@ -9,6 +10,8 @@ OLD = "a"
 NEW = "b"
 FLAGS = f"--old {HOST}:{CLIENT_PORTS[OLD]} --endpoints {HOST}:{CLIENT_PORTS[NEW]}"
 LEASE = 7001
+# make.py also runs release 0.2.1, which logs the second alternative.
+SNAPSHOT_SAVED = re.compile("saved snapshot|a snapshot was saved")
 
 
 def start_clusters(cluster: StoredCluster) -> tuple[Client, Client]:
@@ -30,7 +33,7 @@ def cut_over(cluster: StoredCluster, side: str) -> None:
 
 def expect_fenced(copy: Client) -> None:
     _, answer = copy.ask("kv/put", {"key": encode("refused")})
-    if "read-only copy" not in str(answer):
+    if "read-only because it is part of a live migration" not in str(answer):
         raise Failure(f'the copy "{copy.name}" must refuse writes, but has answered {answer}')
 
 
@@ -47,7 +50,7 @@ def write_paired(cluster: StoredCluster) -> None:
     for number in range(350):
         new.put(f"after/{number % 20}", str(number))
     wait_until_equal(cluster, old, new)
-    cluster.wait("snapshots", lambda: all("a snapshot was saved" in cluster.node(name).log() for name in (OLD, NEW)))
+    cluster.wait("snapshots", lambda: all(SNAPSHOT_SAVED.search(cluster.node(name).log()) for name in (OLD, NEW)))
     replicator.kill()
     for number in range(5):
         new.put(f"backlog/{number}", str(number), LEASE)

@@ -11,11 +11,12 @@ ctl() { quorate ctl --dial-timeout 60s --command-timeout 60s "$@" 2>&1; }
 value() { ctl get key --print-value-only "$@"; }
 property() { systemctl show --value --property "$1" quorate; }
 
+# installs PACKAGE STATUS: STATUS is a pattern for the status text that the package's release sends to systemd.
 installs() {
     dpkg --install "$1" >/dev/null
     check "$1 does not start by itself" inactive "$(property ActiveState)"
     systemctl --quiet enable --now quorate
-    check_like "systemd knows that $1 is ready" "^Serves clients" "$(property StatusText)"
+    check_like "systemd knows that $1 is ready" "$2" "$(property StatusText)"
     check "$1 takes a write" OK "$(ctl put key first)"
 }
 
@@ -107,9 +108,9 @@ follows() {
 }
 
 check "control groups have version 2" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
-installs old.deb
+installs old.deb "^(Serves|Serving) clients"
 upgrades
-installs new.deb
+installs new.deb "^Serving clients"
 restarts
 backs_up
 mounts_late

@@ -24,13 +24,13 @@ export async function checkUnits(page) {
       };
       return page.evaluate(async (status) => (await import("./health.js")).present(status, [status]), status);
     };
-    const hung = { member: 2, cause: "disk_hung", effect: "not_storing", text: "n2 hangs", advice: "Look." };
+    const hung = { member: 2, cause: "disk_hung", effect: "not_storing", text: 'member "n2" hangs', advice: "Look." };
     const degraded = await shown("degraded", ["well", "failing", "well"], [hung]);
     assert.equal(
       degraded.headline,
       "The cluster is degraded but accepts writes. One more member failure would cause quorum loss.",
     );
-    assert.deepEqual(degraded.findings, [{ text: "n2 hangs.", advice: "Look." }]);
+    assert.deepEqual(degraded.findings, [{ text: 'Member "n2" hangs.', advice: "Look." }]);
     assert.deepEqual(
       degraded.members.map(({ level }) => level),
       ["good", "bad", "good"],
