@@ -20,7 +20,7 @@ use crate::server::health::is_space_alarm;
 pub(crate) async fn run(node: Arc<Node>) {
     let (usage, id, mut stop) = (&node.usage, node.replica().node(), node.stop());
     let text = format!(
-        "{}{STARTED} (version {})",
+        "member \"{}\"{STARTED} (version {})",
         node.config().name,
         env!("CARGO_PKG_VERSION")
     );
@@ -87,12 +87,12 @@ impl<'a> Sampler<'a> {
         let (node, usage, now) = (self.node, &self.node.usage, Instant::now());
         let id = node.replica().node();
         let gap = now - std::mem::replace(&mut self.last, now);
-        let name = shown(node.label_of(id).as_bytes());
+        let name = shown(node.name_of(id).as_bytes());
         if gap >= LONGEST_GAP {
             let gap = span(gap.as_secs());
             let text = format!(
-                "{name} was paused for about {gap}: the process or its machine was suspended or starved of \
-                 resources"
+                "member \"{name}\" was paused for about {gap}: the process or its machine was suspended or \
+                 starved of resources"
             );
             usage.note(Event::new("pause", id, "", &text));
         }
