@@ -111,8 +111,8 @@ pub(crate) async fn start_as_told(cluster: &mut Cluster) -> anyhow::Result<bool>
     let Some(said) = start(cluster).await? else {
         return Ok(false);
     };
-    let line = between(&said, "go on from there: ", "; then start")
-        .or_else(|_| between(&said, "To go on without it: ", "; the member"))?;
+    let line = between(&said, "is still readable, run `", "`, then start")
+        .or_else(|_| between(&said, "To start without this file, run `", "`; the member"))?;
     run(&mut shell(line)).context(said.clone())?;
     match start(cluster).await? {
         Some(again) => bail!("after {line} it says: {again}"),

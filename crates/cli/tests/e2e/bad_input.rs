@@ -136,7 +136,10 @@ async fn a_directory_in_use() -> anyhow::Result<()> {
 fn a_directory_of_another_program() {
     let site = Site::new();
     std::fs::create_dir_all(site.path("data/member/snap")).unwrap();
-    assert_says(start_fails(&site, ""), &[&site.file("data"), "etcd's data"]);
+    assert_says(
+        start_fails(&site, ""),
+        &[&site.file("data"), "an etcd data directory"],
+    );
     std::fs::remove_dir_all(site.path("data/member")).unwrap();
     std::fs::write(site.path("data/ibdata1"), "a database").unwrap();
     assert_says(start_fails(&site, ""), &[&site.file("data"), "ibdata1"]);
@@ -153,7 +156,11 @@ fn a_directory_of_a_newer_version() {
     let text = restart_fails_untouched(&node);
     assert_says(
         &text,
-        &[node.data_dir(0).to_str().unwrap(), "format is 2", "version"],
+        &[
+            node.data_dir(0).to_str().unwrap(),
+            "format version 2",
+            "use the release that wrote",
+        ],
     );
 }
 
@@ -170,7 +177,7 @@ fn a_damaged_log() {
     std::fs::write(&segments[0], bytes).unwrap();
     let text = restart_fails_untouched(&node);
     let name = segments[0].file_name().unwrap().to_str().unwrap();
-    assert_says(&text, &[name, "damaged at byte"]);
+    assert_says(&text, &[name, "corrupt at byte"]);
 }
 
 /// Starts a stopped node again, checks that it fails and changes nothing, and returns the error.

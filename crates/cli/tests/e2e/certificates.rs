@@ -92,7 +92,7 @@ async fn a_client_that_is_refused_learns_the_reason() -> anyhow::Result<()> {
         let outcome = run(&mut node.command(words, ca)).map(drop);
         let text = format!("{:#}", outcome.err().context("it was not refused")?);
         ensure!(
-            !text.contains("transport error") && !text.contains("running there"),
+            !text.contains("transport error") && !text.contains("is running and that --endpoints"),
             "{text}"
         );
         anyhow::Ok(text)
@@ -101,7 +101,7 @@ async fn a_client_that_is_refused_learns_the_reason() -> anyhow::Result<()> {
         assert_says(told(words, "ca.pem")?, &["--cert and --key"]);
         assert_says(
             told(words, "other-ca.pem")?,
-            &["authority that is trusted", "--cacert"],
+            &["not signed by a trusted CA", "--cacert"],
         );
     }
     Ok(())

@@ -77,7 +77,7 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
         );
         // The leader may have raised the alarm before the member itself knows.
         let name = cluster.name(wrong);
-        let told = format!("the data of {name} ({member:016x}) differ from those of the majority");
+        let told = format!("the data on member {name:?} ({member:016x}) differs from the majority");
         cluster.until_logged(wrong, &told).await?;
         cluster.until_logged(wrong, "quorate member replace").await
     });
@@ -92,7 +92,10 @@ fn a_member_that_compares_at_its_start_does_not_serve_wrong_data() {
         cluster.terminate(wrong)?;
         edit_log(&cluster.data_dir(wrong))?;
         cluster.restart(wrong)?;
-        assert_says(cluster.until_ended(wrong).await?.1, &["does not serve"]);
+        assert_says(
+            cluster.until_ended(wrong).await?.1,
+            &["initial corruption check failed", "cannot serve clients"],
+        );
         let others = cluster.others(wrong);
         let other = cluster.client(others[0]);
         other.put_until_answered("key", "more").await?;

@@ -95,7 +95,11 @@ async fn one_member_gives_the_reports_of_all_and_a_frozen_one_is_named() -> Resu
 
     let both = Dashboard::start(&format!("{} {}", endpoint(frozen), endpoint(leader))).await?;
     cluster.freeze(frozen)?;
-    let named = format!("{} sends no report", cluster.name(frozen));
+    // The quotes are escaped in the JSON response.
+    let named = format!(
+        r#"failed to fetch the report from member \"{}\""#,
+        cluster.name(frozen)
+    );
     until("the frozen member is named", async || {
         let error = page.call("status", &json!({"member": ids[frozen]})).err();
         Ok(error.is_some_and(|error| error.to_string().contains(&named)))

@@ -32,7 +32,7 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
     on_cluster(3, TIMING, async |cluster| {
         let leader = cluster.leader().await?;
         let others = cluster.others(leader);
-        let frozen = |place: usize| format!("{} is frozen", cluster.name(others[place]));
+        let frozen = |place: usize| format!("member {:?} is unreachable", cluster.name(others[place]));
 
         cluster.freeze(others[0])?;
         let before = cluster.log(others[0])?.len();
@@ -44,9 +44,14 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         cluster.until_logged(leader, &frozen(0)).await?;
         let log = cluster.log(leader)?;
         // A member that was held up itself withdraws what it has said of others.
-        let warnings = log.lines().filter(|line| !line.contains("resolved: "));
+        let reports = log
+            .lines()
+            .filter(|line| line.contains(&frozen(0)) && !line.contains("resolved: "));
+        // A finding is logged once at the info level during startup, and once as a warning after startup.
+        let (startup, warnings): (Vec<&str>, Vec<&str>) =
+            reports.partition(|line| line.contains("cluster is not healthy yet: "));
         ensure!(
-            warnings.filter(|line| line.contains(&frozen(0))).count() == 1,
+            matches!((startup.len(), warnings.len()), (1, 0) | (0 | 1, 1)),
             "{log}"
         );
 
@@ -55,7 +60,7 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         }
         until_told(cluster, leader, true, str::is_empty).await?;
         let log = cluster.log(others[0])?;
-        let blame = format!("{} is frozen", cluster.name(leader));
+        let blame = format!("member {:?} is unreachable", cluster.name(leader));
         ensure!(
             !log[before..].contains(&blame),
             "a member that was frozen blames another: {log}"

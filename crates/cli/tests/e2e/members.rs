@@ -21,7 +21,12 @@ fn member(cluster: &Cluster, nodes: &[usize], words: &str) -> String {
 
 /// Runs a command. It is repeated while it has changed nothing because a member was slow to answer.
 async fn json(cluster: &Cluster, nodes: &[usize], words: &str) -> anyhow::Result<Value> {
-    let is_too_early = |text: &str| text.contains("does not serve yet") || text.contains("unhealthy cluster");
+    let transient = [
+        "not ready to serve client requests",
+        "not serving requests yet",
+        "unhealthy cluster",
+    ];
+    let is_too_early = |text: &str| transient.iter().any(|part| text.contains(*part));
     let line = member(cluster, nodes, words);
     let printed = eventually("members that answer", || {
         ready(match run(Command::new(binary()).args(line.split(' '))) {
@@ -106,7 +111,7 @@ fn a_new_member_that_was_never_started_is_named_and_removed_by_its_name() {
         json(cluster, &[0], &format!("add --name n4 --peer-url {url}")).await?;
         let refused = json(cluster, &[0, 1, 2], "remove n3").await;
         let refused = refused.err().context("n3 left")?.to_string();
-        let id = between(&refused, "n4 (", ", not started)")?;
+        let id = between(&refused, "\"n4\" (", ", not started)")?;
         assert_says(&refused, &[&format!("`quorate member remove {id}`")]);
         let listed = json(cluster, &[0], "remove n4").await?;
         ensure!(names(&listed) == ["n1", "n2", "n3"], "{listed}");
@@ -126,7 +131,10 @@ fn a_removed_node_ends_and_says_why() {
         last_words_of_removed(cluster, leader).await?;
         cluster.leader_among(&others).await?;
         cluster.client(others[0]).put_until_answered("a", "2").await?;
-        assert_refused(json(cluster, &others, &remove).await, &["there is no member"]);
+        assert_refused(
+            json(cluster, &others, &remove).await,
+            &["not found; current members"],
+        );
         Ok(())
     });
 }
@@ -145,13 +153,13 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
         cluster.restart(leader)?;
         assert_says(
             last_words_of_removed(cluster, leader).await?,
-            &["only as a new member", "an empty directory"],
+            &["add it as a new member", "an empty data directory"],
         );
         // Without a majority, the error names each endpoint that was asked.
         cluster.kill(others[0])?;
         let told = json(cluster, &others, "list").await;
         let [first, second] = [0, 1].map(|place| cluster.endpoint(others[place]).to_string());
-        assert_refused(told, &["majority of the voters", &first, &second]);
+        assert_refused(told, &["quorum", &first, &second]);
         Ok(())
     });
 }

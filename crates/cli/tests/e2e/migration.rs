@@ -98,6 +98,6 @@ fn no_empty_store_begins_beside_etcds_default_directory() {
     fs::create_dir_all(dir.path().join("a.etcd/member/wal")).unwrap();
     let urls = "--listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0";
     let outcome = run(quorate(&format!("start --name a {urls}")).current_dir(&dir));
-    assert_refused(outcome, &["there is data in a.etcd"]);
+    assert_refused(outcome, &["found data in a.etcd"]);
     assert!(!dir.path().join("a.quorate").exists());
 }

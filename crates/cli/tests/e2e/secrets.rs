@@ -423,7 +423,7 @@ fn a_running_node_neither_logs_nor_answers_secrets() {
         std::fs::copy(&damaged, secrets.site.path("served.key")).unwrap();
         block_on(until("the damage is noticed", async || {
             let news = &node.log()[told..];
-            Ok(position(news, b"changed certificates cannot be used").is_some())
+            Ok(position(news, b"failed to reload TLS certificates").is_some())
         }));
     }
     let log = node.log();

@@ -217,7 +217,7 @@ fn a_follower_that_needs_a_record_which_the_others_have_compacted_gets_a_snapsho
 
         cluster.restart(2)?;
         cluster
-            .until_logged(2, "a snapshot has replaced the damaged record")
+            .until_logged(2, "repaired corrupt record with a snapshot")
             .await?;
         for restarts in [true, false] {
             let client = cluster.client(2);
@@ -255,7 +255,7 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
         }
         // Once committed, a write that needs the value would stop every member.
         let refusal = ctl(&cluster, 0, &["put", "marked", "--ignore-value"]);
-        assert_refused(refusal, &["damaged"]);
+        assert_refused(refusal, &["is corrupt"]);
         // This key fails the comparison now, but might not when it is applied.
         eventually("a put", || client.put("m", "")).await?;
         let compare = Compare {
@@ -266,7 +266,7 @@ fn a_record_that_no_member_has_is_named_and_a_new_member_gets_the_rest() {
             target_union: Some(TargetUnion::Value("a".into())),
         };
         let refusal = client.txn(compare, vec![put_op("other", "")]).await;
-        assert_refused(refusal, &["damaged"]);
+        assert_refused(refusal, &["is corrupt"]);
         eventually("the advice is followed", || client.put("marked", "new")).await?;
         ensure!(client.get("marked", Consistency::Linearizable).await?.as_deref() == Some("new"));
         cluster.check_running()

@@ -93,10 +93,10 @@ fn mistakes_are_said_in_one_line_and_change_nothing() {
     fs::write(dir.path().join("text.db"), vec![b'x'; 8224]).unwrap();
     for (words, expected) in [
         ("status $dir/missing.db", "missing.db: No such file"),
-        ("status $dir/text.db", "is damaged: its SHA-256"),
+        ("status $dir/text.db", "is corrupt: SHA-256 mismatch"),
         (
             "restore $dir/text.db --data-dir $dir/data",
-            "is damaged: its SHA-256",
+            "is corrupt: SHA-256 mismatch",
         ),
         (
             "restore $dir/text.db --data-dir $dir/data --skip-hash-check",

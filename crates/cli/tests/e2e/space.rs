@@ -260,7 +260,7 @@ fn disk_filled_by_another_program_is_reported_early_without_blaming_the_keys() {
         until_findings(&cluster, 0, &["disk_low"]).await?;
         let health = health(&cluster, 0)?;
         assert_eq!(health["members"][0]["disk"]["totalBytes"], 400 << 20);
-        assert_says(&health, &["its data takes only", "Remove other files"]);
+        assert_says(&health, &["member data uses only", "Delete unrelated files"]);
         cluster.client(0).put_until_answered("key", "2").await?;
 
         std::fs::remove_file(file)?;

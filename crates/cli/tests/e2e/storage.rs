@@ -159,7 +159,7 @@ fn a_deletion_that_does_not_fit_into_memory_is_refused_and_its_parts_are_not() {
         }
         assert_refused(
             ctl(cluster, 0, &["del", "", "--from-key"]),
-            &["would delete 600 keys"],
+            &["enough memory to delete 600 keys"],
         );
         ensure!(ctl(cluster, 0, &["del", "--prefix", "more"])? == "400\n");
         Ok(())

@@ -68,7 +68,7 @@ pub(crate) async fn write_until_snapshots(
 }
 
 pub(crate) fn snapshots_saved(cluster: &Cluster, node: usize) -> anyhow::Result<usize> {
-    Ok(cluster.log(node)?.matches("a snapshot was saved").count())
+    Ok(cluster.log(node)?.matches("saved snapshot").count())
 }
 
 /// A directory and an address for a process whose command line a test writes itself.

@@ -83,12 +83,12 @@ fn the_status_says_whether_clients_are_served() {
     let start_other = || site.spawn(&start_line(&site, 1, 2)).unwrap();
     let other = start_other();
     let (node, socket) = start_supervised(&site, 2, None);
-    assert!(news(&socket).starts_with("STATUS=Waits"));
-    assert!(news(&socket).starts_with("READY=1\nSTATUS=Serves clients at http://"));
+    assert!(news(&socket).starts_with("STATUS=Waiting"));
+    assert!(news(&socket).starts_with("READY=1\nSTATUS=Serving clients at http://"));
     assert!(other.terminate().unwrap().success());
-    assert!(news(&socket).starts_with("STATUS=Waits for a leader"));
+    assert!(news(&socket).starts_with("STATUS=Waiting for a leader"));
     let _other = start_other();
-    assert!(news(&socket).starts_with("STATUS=Serves clients at http://"));
+    assert!(news(&socket).starts_with("STATUS=Serving clients at http://"));
     assert!(node.terminate().unwrap().success());
 }
 
@@ -129,7 +129,7 @@ async fn what_a_log_did_not_take_is_counted_in_it() -> anyhow::Result<()> {
     let reading = std::thread::spawn(move || {
         let mut last = String::new();
         for line in BufReader::new(log).lines().map_while(Result::ok) {
-            if line.contains("log lines were dropped") {
+            if line.contains("dropped log messages") {
                 let _ = found.send(line.clone());
             }
             last = line;

@@ -89,7 +89,7 @@ fn changed_in_selects_only_the_keys_of_one_transaction() {
         member.ok("put orders/1 later")?;
 
         let undo = "undo --prefix= --yes --changed-in";
-        member.refuses(&format!("{undo} 1 --to 5"), "revision 1 changed no keys")?;
+        member.refuses(&format!("{undo} 1 --to 5"), "revision 1 did not change any keys")?;
         member.refuses(&format!("{undo} 99 --to 5"), "revision 99 does not exist yet")?;
         member.ok(&format!("{undo} 6 --to 5"))?;
         let keys = member.ok("get --from-key a")?;
@@ -99,7 +99,7 @@ fn changed_in_selects_only_the_keys_of_one_transaction() {
         );
 
         member.ok("compaction 6")?;
-        member.refuses(&format!("{undo} 6 --to 8"), "revision 5 was compacted")
+        member.refuses(&format!("{undo} 6 --to 8"), "revision 5 has been compacted")
     });
 }
 
@@ -122,14 +122,14 @@ fn an_undo_restores_reverts_and_deletes_after_consent() {
             "undo --prefix k/ --to 4 --dry-run",
             "1 to restore, 1 to revert, 1 to delete, in one",
         )?;
-        member.refuses("undo --prefix k/ --to 4", "give --yes")?;
-        member.says("undo --prefix k/ --to 4 -y", "Undone at revision 10.")?;
+        member.refuses("undo --prefix k/ --to 4", "pass --yes")?;
+        member.says("undo --prefix k/ --to 4 -y", "Undo applied at revision 10.")?;
         member.says("get --prefix k", "k/a\n1\nk/b\n1\nk/c\n1\nk0\n2\n")?;
         member.says("undo --prefix k/ --to 4 -y", "Nothing to undo")?;
         member.says("undo k/b --to 9 -y", r#"revert  "k/b": "1" -> "2""#)?;
-        member.refuses("undo k/b --to 99", "the current one is 11")?;
+        member.refuses("undo k/b --to 99", "the current revision is 11")?;
         member.ok("compaction 7")?;
-        member.refuses("undo k/b --to 4", "the history begins at 7")
+        member.refuses("undo k/b --to 4", "the oldest available revision is 7")
     });
 }
 
@@ -137,7 +137,7 @@ fn an_undo_restores_reverts_and_deletes_after_consent() {
 fn many_keys_are_one_transaction_unless_they_do_not_fit() {
     check(async |member| {
         let listing = member.fill_and_delete()?;
-        member.says("undo --prefix k/ --to 21 -y", "Undone at revision 23.")?;
+        member.says("undo --prefix k/ --to 21 -y", "Undo applied at revision 23.")?;
         member.says("get --prefix k/", &listing)?;
         member.says("undo --prefix= --to 22 -y", "2000 to delete")?;
         member.refuses(
@@ -146,7 +146,7 @@ fn many_keys_are_one_transaction_unless_they_do_not_fit() {
         )?;
         member.says(
             "undo --prefix k/ --to 21 -y --max-txn-ops 30 --in-parts",
-            "Undone at revision 26.",
+            "Undo applied at revision 26.",
         )?;
         member.says("get --prefix k/", &listing)
     });
@@ -161,15 +161,15 @@ fn a_write_after_the_preview_is_kept_unless_forced() {
             ("--prefix k/", "changed since the preview", "theirs"),
             (
                 "--prefix k/ --max-txn-ops 30 --in-parts",
-                "1000 of 2000 changes were written",
+                "1000 of 2000 changes were applied",
                 "theirs",
             ),
-            ("--prefix k/ --force", "Undone", "\n99\n"),
+            ("--prefix k/ --force", "Undo applied", "\n99\n"),
         ] {
             let (has_succeeded, text) =
                 member.run(&format!("undo --to 21 {words}"), "y\n", Some("put k/1999 theirs"))?;
             ensure!(
-                text.contains(said) && !text.contains("--force") && has_succeeded == (said == "Undone"),
+                text.contains(said) && !text.contains("--force") && has_succeeded == (said == "Undo applied"),
                 "{words}: {text}"
             );
             member.says("get k/1999", value)?;
@@ -187,7 +187,7 @@ fn a_key_gets_its_lease_back_only_while_that_lives() {
         member.ok("del lock")?;
         member.says("undo lock --to 2 -y", "1 to restore")?;
         member.ok(&format!("lease revoke {lease}"))?;
-        member.says("undo lock --to 2 -y", "lease has ended: 1")?;
+        member.says("undo lock --to 2 -y", "lease has expired or been revoked: 1")?;
         ensure!(member.ok("get lock")?.is_empty());
         member.ok("undo lock --to 2 -y --ended-leases detach")?;
         member.says("get lock", "me")
@@ -245,15 +245,18 @@ fn delete_shop(member: &Member) -> Result<()> {
 fn a_namespace_comes_back_alone_with_one_object_in_a_revision() {
     check(async |member| {
         delete_shop(member)?;
-        member.refuses("undo -n shoop -y", "no namespace shoop was found")?;
+        member.refuses("undo -n shoop -y", "namespace \"shoop\" was not found")?;
         member.says("undo -n shop --to 7 --dry-run", "already deleting Namespace shop")?;
-        member.says("undo --prefix /registry/*/shop/ --to 6", "only in --pattern")?;
+        member.says(
+            "undo --prefix /registry/*/shop/ --to 6",
+            "use --pattern to treat it as a wildcard",
+        )?;
         let wide = member.ok("undo --prefix /registry/ --to 6 --dry-run")?;
         assert_says(
             wide,
             &[
-                "more than one namespace",
-                "on purpose: restore ClusterRoleBinding admin",
+                "spans multiple namespaces",
+                "deliberately revoked: restore ClusterRoleBinding admin",
                 "1 to delete",
             ],
         );
@@ -266,7 +269,7 @@ fn a_namespace_comes_back_alone_with_one_object_in_a_revision() {
             "back to revision 6:",
             "restore Pod shop/web",
             "every five minutes",
-            "Undone at revision 17.",
+            "Undo applied at revision 17.",
         ] {
             ensure!(text.contains(part) && !text.contains("hunter2"), "{text}");
         }
@@ -282,7 +285,7 @@ fn a_namespace_comes_back_alone_with_one_object_in_a_revision() {
             )?;
         }
         member.says("get --prefix /registry/ -w json", r#""count":5"#)?;
-        member.refuses("undo -n shop -y", "the namespace shop exists")?;
+        member.refuses("undo -n shop -y", "namespace \"shop\" exists")?;
         member.ok("compaction 17")?;
         member.refuses("undo -n shop --to 6", "Kubernetes compacts")
     });
@@ -295,7 +298,7 @@ fn an_object_that_is_written_after_the_preview_is_left_and_the_others_come_back(
         let meanwhile = Some("put /registry/secrets/shop/db theirs");
         let (has_succeeded, text) = member.run("undo -n shop", "y\n", meanwhile)?;
         ensure!(
-            !has_succeeded && text.contains("1 had changed") && !text.contains("force"),
+            !has_succeeded && text.contains("skipped 1 Kubernetes object") && !text.contains("force"),
             "{text}"
         );
         member.says("get /registry/secrets/shop/db", "theirs")?;

@@ -118,18 +118,18 @@ pub(crate) fn between<'a>(text: &'a str, start: &str, end: &str) -> anyhow::Resu
 
 /// Runs the commands that the node has printed, until it runs again.
 async fn follow(cluster: &mut Cluster, node: usize, said: &str) -> anyhow::Result<()> {
-    if said.contains("To go on without it: ") {
-        let line = between(said, "To go on without it: ", "; the member")?;
+    if said.contains("To start without this file, run `") {
+        let line = between(said, "To start without this file, run `", "`; the member")?;
         run(&mut shell(line))?;
         return cluster.restart(node);
     }
-    let line = between(said, "with an empty directory: ", ", which says")?;
+    let line = between(said, "a new, empty member by running `", "`")?;
     let mut replacing = shell(line).stderr(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     let lines = BufReader::new(replacing.stderr.take().context("its errors are read")?).lines();
     let mut told = String::new();
     for line in lines {
         let line = line?;
-        if let Some((_, start)) = line.split_once("start the new node with: ") {
+        if let Some((_, start)) = line.split_once("start the new member with: ") {
             cluster.restart_by(node, start)?;
         }
         told = format!("{told}{line}\n");
@@ -154,7 +154,7 @@ async fn is_whole(cluster: &mut Cluster, all: &[KeyValue]) -> anyhow::Result<()>
     eventually("three members that vote", async || {
         let listed = run(&mut shell(&format!("quorate member list --endpoints {endpoint}")))?;
         ensure!(
-            listed.lines().count() == 4 && !listed.contains("learns"),
+            listed.lines().count() == 4 && !listed.contains("learner"),
             "{listed}"
         );
         Ok(())
@@ -242,7 +242,10 @@ fn the_last_directory_is_enough_for_a_new_cluster() {
         cluster.kill(2)?;
         fs::remove_dir_all(directory)?;
         cluster.restart_by(2, &start)?;
-        assert_says(cluster.until_ended(2).await?.1, &["its data is lost"]);
+        assert_says(
+            cluster.until_ended(2).await?.1,
+            &["because this member has lost its data"],
+        );
         Ok(())
     });
 }
@@ -265,7 +268,7 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
         eventually("the third answers", async || third.status().await.map(drop)).await?;
         cluster.restart(0)?;
         let (_, said) = cluster.until_ended(0).await?;
-        assert_says(said, &["its data is lost", "member replace"]);
+        assert_says(said, &["because this member has lost its data", "member replace"]);
 
         // If it comes last, it says that it has the data.
         cluster.kill(2)?;
@@ -275,10 +278,10 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
         cluster.restart(2)?;
         eventually("the third says that it may be the last", async || {
             let said = cluster.log(2)?;
-            ensure!(said.contains("may be the last that has the data"), "{said}");
-            let line = between(&said, "save its state (`", "`)")?;
+            ensure!(said.contains("may hold the last copy of the data"), "{said}");
+            let line = between(&said, "stop all members, run `", "`")?;
             ensure!(line.contains("--data-dir"), "{line}");
-            ensure!(!said.contains("replace the member by a new one"), "{said}");
+            ensure!(!said.contains("replace the member"), "{said}");
             Ok(())
         })
         .await

@@ -108,7 +108,7 @@ fn an_older_copy_restored_over_newer_data_is_refused() {
         cluster.restart(0)?;
         assert_says(
             cluster.until_ended(0).await?.1,
-            &["mixture of two states", "into an empty one"],
+            &["mix of old and new files", "into an empty directory"],
         );
         copies.put_back(cluster, 0)?;
         cluster.restart(0)?;
