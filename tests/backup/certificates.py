@@ -47,7 +47,7 @@ def private_tls(trial: Trial) -> None:
     for kind, variable in cases:
         for issuer in (authority, None):
             cluster, trusted = behind_tls(trial, kind, issuer)
-            refused(cluster, cluster.command("list"), "unknown authority", "SSL_CERT_FILE")
+            refused(cluster, cluster.command("list"), "unknown CA", "SSL_CERT_FILE")
             cluster.store.environment[variable] = str(trusted)
             cluster.begin("a")
             last = cluster.put("key")
@@ -68,8 +68,8 @@ def wrong_tls(trial: Trial) -> None:
     for variable in ("AWS_CA_BUNDLE", "SSL_CERT_FILE"):
         for cluster, file, words in (
             (both, own, "CA:FALSE"),
-            (misnamed, authority, "the certificate of"),
-            (right, own, "unknown authority"),
+            (misnamed, authority, "the TLS certificate for"),
+            (right, own, "unknown CA"),
             (right, trial.folder / "missing.pem", variable),
             (right, authority.with_suffix(".key"), variable),
         ):

@@ -155,10 +155,10 @@ def true_causes(trial: Trial) -> None:
     cluster.kill_all()
     for answer, words in (
         (error(400, "ExpiredToken"), "credentials have expired"),
-        (error(400, "KMS.DisabledException"), "key in KMS"),
+        (error(400, "KMS.DisabledException"), "KMS key"),
         (error(403, "InvalidObjectState"), "cold storage"),
         (error(400, "AuthorizationHeaderMalformed"), "AWS_REGION"),
-        (error(400, "SomethingNew"), "(SomethingNew): look that code up"),
+        (error(400, "SomethingNew"), "(SomethingNew): look up the error code"),
         ((407, b""), "HTTPS_PROXY"),
     ):
         cloud.fault = lambda _, answer=answer: answer  # type: ignore[misc]
@@ -181,7 +181,7 @@ def overwriting(trial: Trial) -> None:
     (node,) = cluster.enlist("a")
     cluster.start(node)
     cluster.settle()
-    complains(cluster, node, "ignores the condition If-None-Match")
+    complains(cluster, node, "ignores the If-None-Match header")
     if any("lineage-" in name for name in written):
         raise Failure(f"these objects were written: {written}")
     cloud.fault = lambda _: None
@@ -202,7 +202,7 @@ def undeletable(trial: Trial) -> None:
     cloud.fault = denied
     (node,) = cluster.begin("a", "--backup-retention", "4s")
     cluster.wait("a deletion", lambda: cluster.put("next") and any(map(expires, requests)), every=0.3)
-    complains(cluster, node, "refuses to delete objects (AccessDenied)")
+    complains(cluster, node, "rejected a request to delete objects (AccessDenied)")
     cluster.wait_until_safe()
     cloud.fault = lambda _: None
     cluster.wait("old objects to go", lambda: cluster.put("next") and cluster.spans()[0].first > 1, every=0.5)
@@ -240,7 +240,7 @@ def backs_off(trial: Trial) -> None:
     trial.figures.append(f"in 40 s, {len(deletions)} deletions with the pauses {pauses}, and {len(reads)} downloads")
     if len(deletions) > 8 or len(reads) > len(set(reads)):
         raise Failure(trial.figures[-1])
-    complains(cluster, node, "refuses to delete objects")
+    complains(cluster, node, "rejected a request to delete objects")
     for number in range(20):
         last = cluster.put(f"last {number}")
     node.send(signal.SIGTERM)

@@ -38,12 +38,12 @@ def local_folders(trial: Trial) -> None:
     cluster.wait_until_safe()
     others = [node for node in nodes if node is not owner]
     for other in others:
-        cluster.wait(f"{other.name} to miss the backup", partial(reports, other, "cannot see the backup"))
+        cluster.wait(f"{other.name} to miss the backup", partial(reports, other, "cannot access the backup"))
     for other in others:
         cluster.move_leader(other)
-        cluster.wait(f"{other.name} to refuse its folder", partial(reports, other, "in it to begin anew"))
+        cluster.wait(f"{other.name} to refuse its folder", partial(reports, other, "to start a new backup"))
         for node in nodes:
-            complains(cluster, node, "is empty", "the same on all members")
+            complains(cluster, node, "is empty", "the same backup volume on all members")
         cluster.wait("a lag on all members", lambda: all(cluster.lag(node) for node in nodes))
         if folders[other].names():
             raise Failure(f"its folder has {folders[other].names()}")
@@ -60,7 +60,8 @@ def local_folders(trial: Trial) -> None:
 def reports(node: Node, words: str) -> bool:
     """True if the member has a finding about itself with these words."""
     verdict = json.loads(node.request(CLIENT_PORT, "/health?verbose", None, 30)[1])["verdict"]
-    return any(each["text"].startswith(f"{node.name} ") and words in each["text"] for each in verdict["findings"])
+    subject = f'member "{node.name}" '
+    return any(each["text"].startswith(subject) and words in each["text"] for each in verdict["findings"])
 
 
 def not_mounted(trial: Trial) -> None:
@@ -102,7 +103,7 @@ def no_hard_links(trial: Trial) -> None:
         each_leads(cluster, written_in_place=store.path)
         other = trial.cluster(store)
         other.enlist("a")
-        is_refused(other, "a folder of its own")
+        is_refused(other, "its own backup location")
 
 
 def mount(trial: Trial, cache: str) -> Path:

@@ -24,7 +24,7 @@ def unmounted(trial: Trial) -> None:
     folder.rename(away)
     folder.mkdir()
     for _ in range(2):
-        complains(cluster, node, "is empty", "mount it")
+        complains(cluster, node, "is empty", "mount the same backup volume")
         if not cluster.lag(node) or list(folder.iterdir()):
             raise Failure(f"the lag is {cluster.lag(node)}, and the mount point has {list(folder.iterdir())}")
         node.kill()
@@ -37,14 +37,14 @@ def unmounted(trial: Trial) -> None:
         raise Failure(f"the backup has a gap: {cluster.spans()}")
 
     shutil.rmtree(folder / "lineage-000001")
-    complains(cluster, node, "create the folder `lineage-000001`")
+    complains(cluster, node, "create the subdirectory `lineage-000001`")
     (folder / "lineage-000001").mkdir()
     cluster.wait_until_safe()
     cluster.wait_for_finding(node, "backup_gap")
     node.kill()
     cluster.url = None
     cluster.start(node)
-    check_text(cluster, cluster.wait_for_finding(node), "started without its URL")
+    check_text(cluster, cluster.wait_for_finding(node), "started without a backup URL")
 
 
 def deleted(trial: Trial) -> None:
@@ -81,7 +81,7 @@ def restarted(trial: Trial) -> None:
         cluster.pause(WATCH_SECONDS)
         moments[revision] = time.time()
     through_relay, cluster.environment = cluster.environment, {}
-    restore_refused(cluster, ["--time", utc(time.time())], "its latest state is revision 1 ")
+    restore_refused(cluster, ["--time", utc(time.time())], "the latest restore point is revision 1 ")
     refused(cluster, cluster.command("verify", "--max-age", "3s"), "older than --max-age")
     cluster.environment = through_relay
     before = cluster.lag(cluster.leader())

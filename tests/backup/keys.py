@@ -75,10 +75,10 @@ def key_files(trial: Trial) -> None:
     for name, content in forms.items():
         use(trial, cluster, name, content)
         cluster.backup("verify")
-    refused(cluster, cluster.command("restore", "--file", str(cluster.key)), "names the key file")
+    refused(cluster, cluster.command("restore", "--file", str(cluster.key)), "would overwrite the backup key file")
     for public in (TITLE, FRAME):
         use(trial, cluster, "public", public)
-        refused(cluster, cluster.command("verify"), "another key")
+        refused(cluster, cluster.command("verify"), "a different key")
 
 
 def raw_key_changed(trial: Trial) -> None:

@@ -51,7 +51,7 @@ def restore_by_itself(trial: Trial, names: str) -> None:
 
     cluster.flags.append("--backup-auto-restore")
     cluster.key = make_key(trial.folder / "wrong key")
-    waits(cluster, "another key")
+    waits(cluster, "a different key")
     cluster.key = key
     cluster.url = trial.missing_url()
     waits(cluster, "does not exist")
@@ -92,7 +92,7 @@ def restored_beside(trial: Trial) -> None:
     cluster.start(node)
     cluster.wait("the member to wait", lambda: "--backup-auto-restore" in node.probe("/readyz")[1])
     (node.data / "unfinished-restore").mkdir()
-    cluster.wait("it to see the restore", lambda: "waits for the restore" in node.probe("/readyz")[1])
+    cluster.wait("it to see the restore", lambda: "is waiting for a restore" in node.probe("/readyz")[1])
     cluster.backup("restore", *node.restore_flags())
     cluster.settle()
     if (found := current_revision(cluster, node)) != revision:

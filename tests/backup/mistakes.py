@@ -46,14 +46,15 @@ def no_access(trial: Trial) -> None:
     cluster.begin("a")
     stop_when_safe(cluster)
     cluster.url = trial.missing_url()
-    commands_refused(cluster, "does not exist", "create it")
-    is_refused(cluster, "does not exist", "create it")
+    advice = "create the bucket" if trial.service else "create the directory"
+    commands_refused(cluster, "does not exist", advice)
+    is_refused(cluster, "does not exist", advice)
     cluster.url = cluster.store.url
     if trial.service:
         name, secret = trial.service.credentials
         cluster.environment = {secret: secrets.token_hex(20)}
-        commands_refused(cluster, "refuses the credentials", f"check {name}")
-        is_refused(cluster, "refuses the credentials", f"check {name}")
+        commands_refused(cluster, "was denied", f"check {name}")
+        is_refused(cluster, "was denied", f"check {name}")
         cluster.environment = {}
     cluster.start_all()
     stop_when_safe(cluster)
@@ -86,10 +87,10 @@ def other_cluster(trial: Trial) -> None:
     stop_when_safe(cluster)
     other = trial.cluster(cluster.store)
     other.write_file([other.add("a")])
-    is_refused(other, "a folder of its own")
+    is_refused(other, "its own backup location")
     for node in cluster.listed:
         node.destroy()
-    is_refused(cluster, "a folder of its own")
+    is_refused(cluster, "its own backup location")
 
 
 def copied_cluster(trial: Trial) -> None:
@@ -109,7 +110,7 @@ def copied_cluster(trial: Trial) -> None:
             (node.folder / "swapped").rename(node.folder / "other")
 
     swap()
-    is_refused(cluster, "a folder of its own")
+    is_refused(cluster, "its own backup location")
     swap()
     cluster.start_all()
     stop_when_safe(cluster)

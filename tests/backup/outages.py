@@ -97,7 +97,8 @@ def overflow(trial: Trial) -> None:
     cluster.wait("a new lineage", lambda: any(span.lineage > 1 and span.last == last for span in cluster.spans()), 0.4)
     cluster.wait_for_no_finding()
     cluster.wait_for_finding(node, "backup_gap")
-    check_text(cluster, cluster.backup("verify"), "Gap: lineage 2")
+    resumed = next(span.first for span in cluster.spans() if span.lineage == 2)
+    check_text(cluster, cluster.backup("verify"), "Gap: the backup has no restore points", f"and revision {resumed} ")
     restores(cluster, last)
 
 

@@ -25,7 +25,7 @@ def staging(trial: Trial) -> None:
     copy.write_file([copy.add("a")])
     copy.start_all()
     copy.settle()
-    complains(copy, copy.listed[0], "a folder of its own")
+    complains(copy, copy.listed[0], "its own backup location")
     cluster.put("later")
     last = cluster.wait_until_safe()
     if [span.last for span in cluster.spans()] != [last] or before.items() - cluster.store.contents().items():
@@ -46,7 +46,7 @@ def staging_stays(trial: Trial) -> None:
     copy.enlist("a")
     copy.start_all()
     copy.put("staging")
-    complains(copy, copy.listed[0], "a folder of its own")
+    complains(copy, copy.listed[0], "its own backup location")
     node.destroy()
     # A successor would wait 12 seconds with this retention. A restart must not make the copy forget what it has seen.
     for _ in range(2):
@@ -61,7 +61,7 @@ def staging_stays(trial: Trial) -> None:
     cluster.put("later")
     cluster.wait_until_safe(lineage=2)
     cluster.wait_for_no_finding()
-    complains(copy, copy.listed[0], "a folder of its own")
+    complains(copy, copy.listed[0], "its own backup location")
     cluster.backup("verify")
 
 
@@ -145,8 +145,8 @@ def two_histories(trial: Trial) -> None:
     new.put("new again")
     for cluster in (old, new):
         check_text(cluster, cluster.wait_for_finding(cluster.listed[0], "backup_shared"), "another cluster")
-    restore_refused(old, [], "more than one history", "lineage 2", "lineage 3", "--lineage")
-    refused(old, old.command("verify"), "more than one cluster")
+    restore_refused(old, [], "more than one backup lineage", "lineage 2", "lineage 3", "--lineage")
+    refused(old, old.command("verify"), "multiple clusters are writing")
     for lineage, last in ((3, revision + 1), (2, revision + 2)):
         flags = ["--lineage", str(lineage), "--file", str(trial.folder / "state.db"), "--output", "json"]
         if (found := json.loads(old.backup("restore", *flags))["revision"]) != last:

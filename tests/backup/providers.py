@@ -15,7 +15,7 @@ from honesty import restored_revision
 from launcher import Failure
 from trial import Trial, check_text, complains, needs, refused
 
-CREDENTIALS = "refuses the credentials"
+CREDENTIALS = "was denied"
 
 
 class Azure(Cloud):
@@ -99,7 +99,7 @@ def azure_errors(trial: Trial) -> None:
         (error(409, "BlobArchived"), "cold storage"),
         (error(409, "ContainerBeingDeleted"), "ContainerBeingDeleted"),
         (error(400, "AccountRequiresHttps"), "AccountRequiresHttps"),
-        (error(503, "ServerBusy"), "check the service"),
+        (error(503, "ServerBusy"), "check the health of the storage service"),
         (detailed(error(403, "AuthenticationFailed"), "AuthenticationErrorDetail", skew), "clock"),
     )
 
@@ -114,7 +114,7 @@ def google_errors(trial: Trial) -> None:
         (error(403, "RequestTimeTooSkewed"), "clock"),
         (error(400, "ExpiredToken"), "credentials have expired"),
         (error(400, "UserProjectMissing"), "UserProjectMissing"),
-        (error(429, "TooManyRequests"), "check the service"),
+        (error(429, "TooManyRequests"), "check the health of the storage service"),
         (error(403, "AccountProblem"), "account"),
         (error(403, "UserProjectAccountProblem"), "account"),
         (error(403, "SecurityPolicyViolated"), "polic"),
@@ -150,14 +150,14 @@ def azure_deletions(trial: Trial) -> None:
     cluster, cloud = in_cloud(trial, Azure)
     status = "409 This operation is not permitted as the blob is immutable due to a policy."
     cloud.fault = lambda request: batch(request, status) if request.method == "POST" else None
-    locked_until_mended(cluster, cloud, "refuses to delete objects", "locks")
+    locked_until_mended(cluster, cloud, "rejected a request to delete objects", "locks")
 
 
 def google_locked(trial: Trial) -> None:
     """The same with a retention policy of Google."""
     cluster, cloud = in_cloud(trial, partial(Google, trial))
     cloud.fault = lambda request: error(403, "RetentionPolicyNotMet") if request.method == "DELETE" else None
-    locked_until_mended(cluster, cloud, "a policy locks its objects")
+    locked_until_mended(cluster, cloud, "a bucket retention policy locks the objects")
 
 
 def locked_until_mended(cluster: BackedCluster, cloud: Cloud, *words: str) -> None:
@@ -188,6 +188,6 @@ def federated(trial: Trial) -> None:
     (node,) = cluster.enlist("a")
     start = [str(trial.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
     for command in (cluster.command("list"), [*start, "--backup-url", cloud.url]):
-        refused(cluster, command, "external account", "use the key of a service account")
+        refused(cluster, command, "external account", "use a service account key")
     if requests:
         raise Failure(f"a refused account has made requests: {[request.name for request in requests]}")

@@ -138,7 +138,7 @@ def foreign_log(trial: Trial) -> None:
     for name in names_with(other, "/log/"):
         cluster.store.put(name, other.store.get(name))
     restore_refused(cluster, [])
-    refused(cluster, cluster.command("verify"), "another cluster")
+    refused(cluster, cluster.command("verify"), "written by a different cluster")
 
 
 def verified_once(trial: Trial) -> None:

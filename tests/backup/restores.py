@@ -64,7 +64,7 @@ def restore_moment(restorer: Restorer, history: History, way: Way, moment: float
         revision = restorer.start(way, "--time", utc(moment))
     except Failure as failure:
         # On a slow machine, an election leaves the writes of more than a second without their times.
-        if not (nearest := re.search(r"does not know when the writes after revision (\d+)", str(failure))):
+        if not (nearest := re.search(r"has no timestamps for the writes between revision (\d+)", str(failure))):
             raise
         restorer.check(way, int(nearest[1]), history.states[int(nearest[1])])
         return 0
@@ -111,9 +111,9 @@ def one_prefix(trial: Trial) -> None:
     cluster.wait_until_safe()
     quorate, endpoints = str(cluster.binary), ["--endpoints", node.client_url]
     undo = [quorate, "ctl", *endpoints, "undo", "--prefix", "app/"]
-    refused(cluster, [*undo, "--to", str(revision)], "was compacted", "--from")
+    refused(cluster, [*undo, "--to", str(revision)], "has been compacted", "--from")
     undo += ["--from", cluster.store.url]
-    refused(cluster, [*undo, "--to", "1d"], "its earliest state is revision 1 ")
+    refused(cluster, [*undo, "--to", "1d"], "the earliest restore point is revision 1 ")
     preview = succeed([*undo, "--to", utc(moment), "--dry-run"], cluster.store.environment)
     check_text(cluster, preview, f"revision {revision} of the backup", "1 to restore, 1 to revert, 1 to delete")
     succeed([*undo, "--to", str(revision), "--yes"], cluster.store.environment)

@@ -27,7 +27,7 @@ def retention_differs(trial: Trial) -> None:
     restart(cluster, first)
     cluster.move_leader(first)
     for node in cluster.listed:
-        complains(cluster, node, "retention of 2s", "7days")
+        complains(cluster, node, "retention is 2s", "7days")
     write_objects(cluster, 1)
 
     # The only member with the long retention is down, and the others have not heard from it since they started.
@@ -101,9 +101,9 @@ def key_removed(trial: Trial) -> None:
         cluster.put("rotated")
         last = cluster.wait_until_safe(lineage=2)
     node.kill()
-    check_text(cluster, cluster.backup("list"), "lineage-000001", "another key", f"to {last}")
+    check_text(cluster, cluster.backup("list"), "lineage-000001", "a different key", f"to {last}")
     refused(cluster, cluster.command("verify"), "add that key", f"to {last}")
-    restore_refused(cluster, ["--revision", "2"], "another key")
+    restore_refused(cluster, ["--revision", "2"], "a different key")
     if restored_revision(cluster) != last:
         raise Failure("the new key does not restore the latest state")
     cluster.key = both

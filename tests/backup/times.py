@@ -155,21 +155,22 @@ def time_forms(trial: Trial) -> None:
     ):
         if (found := restored_revision(cluster, "--time", text)) != revision:
             raise Failure(f"--time {text} gives the revision {found} instead of {revision}")
-    restore_refused(cluster, ["--time", "1d"], "its earliest state is revision 1 ")
+    restore_refused(cluster, ["--time", "1d"], "the earliest restore point is revision 1 ")
     file = ["--file", str(trial.folder / "state.db")]
     zoneless = run(cluster.command("restore", "--time", local(0, "%FT%T"), *file), cluster.store.environment)
-    if not zoneless.returncode or "with its zone" not in zoneless.stderr:
+    if not zoneless.returncode or "with a time zone" not in zoneless.stderr:
         raise Failure(f"a time without a zone must be refused, but: {zoneless}")
 
     members = []
     for node in nodes:
         node.destroy()
         members.append([*node.restore_flags(), *cluster.initial_cluster()])
-        refused(cluster, cluster.command("restore", "--time", "15s", *members[-1]), "give all of them --time 2")
+        refused(cluster, cluster.command("restore", "--time", "15s", *members[-1]), "use --time 2", "on every member")
         if list(node.data.iterdir()):
             raise Failure(f"a refused restore has left {list(node.data.iterdir())}")
     ago = f"{round((time.time() - second) * 1000)}ms"
-    advice = run(cluster.command("restore", "--time", ago, *members[0]), cluster.store.environment).stderr.split()[-1]
+    refusal = run(cluster.command("restore", "--time", ago, *members[0]), cluster.store.environment).stderr
+    advice = refusal.partition("use --time ")[2].split()[0]
     if abs(datetime.fromisoformat(advice).astimezone(UTC).timestamp() - second) > 2:
         raise Failure(f"the advice for {utc(second)} is {advice}")
     for member in members:

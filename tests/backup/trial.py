@@ -15,6 +15,7 @@ from writer import Writer
 # How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
 WATCH_SECONDS = 1.5
 SECRET_VARIABLES = "AWS_SECRET_ACCESS_KEY", "AZURE_STORAGE_ACCOUNT_KEY"
+PROGRESS_LINE = re.compile(r"quorate: read .+ of about .+ from the backup")
 
 
 @dataclass
@@ -99,7 +100,8 @@ def refused(cluster: BackedCluster, command: list[str], *words: str) -> None:
     """Fails unless the command, with the members' variables, fails with one line that has the words."""
     result = run(command, cluster.variables())
     # A slow machine adds lines about the progress.
-    if result.returncode != 1 or len([line for line in result.stderr.splitlines() if not line.endswith("are read")]) != 1:
+    errors = [line for line in result.stderr.splitlines() if not PROGRESS_LINE.fullmatch(line)]
+    if result.returncode != 1 or len(errors) != 1:
         raise Failure(f"{' '.join(command)} must fail with one line, but: {result}")
     check_text(cluster, result.stdout + result.stderr, *words)
 

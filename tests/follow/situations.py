@@ -10,6 +10,8 @@ from pathlib import Path
 from launcher import Failure, Json, Node, encode
 from pairs import OTHER, Pair
 
+READ_ONLY = "read-only because it is part of a live migration"
+
 
 def expect(what: str, is_true: object) -> None:
     if not is_true:
@@ -63,7 +65,7 @@ def shapes(pair: Pair) -> None:
         pair.ctl(source, "lease", "revoke", f"{lease - 14:x}")
         same(pair)
         expect("a lease keeps its time", "TTL(702s)" in pair.ctl(target, "lease", "timetolive", f"{lease + 2:x}"))
-        reason = "user name is empty" if pair.is_etcd and target == "old" else "read-only copy"
+        reason = "user name is empty" if pair.is_etcd and target == "old" else READ_ONLY
         for write in (["put", "a", "b"], ["del", "a"], ["lease", "revoke", f"{lease + 1:x}"], ["role", "add", "r"]):
             pair.refused(reason, *pair.at(target), *write)
         compacted = pair.revision(source) - 2
@@ -75,14 +77,14 @@ def shapes(pair: Pair) -> None:
         pair.switch()
     expect("the old cluster has no users or roles", pair.ctl("old", "user", "list") + pair.ctl("old", "role", "list") == "")
     member, revision = pair.new.listed[0], pair.revision("new")
-    expect("health shows the lag", "lags by 0 revisions" in pair.ctl("new", "endpoint", "health"))
+    expect("health shows the lag", "replication lag is 0 revisions" in pair.ctl("new", "endpoint", "health"))
     expect("the metrics show a copy", "\nquorate_follow_closed 1\n" in member.probe("/metrics")[1])
     member.kill()
     pair.succeed("snapshot", "save", backup := str(pair.folder / "offline.db"), "--data-dir", str(member.data))
     status = json.loads(pair.succeed("ctl", "snapshot", "status", backup, "-w", "json"))
     expect("a stopped member's backup has what it followed", status["revision"] == revision)
     pair.start("new")
-    pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+    pair.refused(READ_ONLY, *pair.at("new"), "put", "a", "b")
 
 
 def leases(pair: Pair) -> None:
@@ -150,7 +152,7 @@ def users(pair: Pair) -> None:
     pair.switch()
     pair.succeed(*write("new", "app:two", "extra"))
     pair.refused("authentication failed", *write("new", "gone:one"))
-    pair.refused("permission denied" if pair.is_etcd else "read-only copy", *write("old", "app:two"))
+    pair.refused("permission denied" if pair.is_etcd else READ_ONLY, *write("old", "app:two"))
     change("user add last:three, user grant-role last app, role revoke-permission app extra, user revoke-role late app")
     output = pair.switch()
     pair.succeed(*write("old", "app:two"))
@@ -256,7 +258,7 @@ def mistakes(pair: Pair) -> None:
     pair.follow()
     stops(pair, "compacted up to revision 4")
     expect("the copy is unchanged", pair.revision("new") == 2)
-    expect("health knows", "has a problem" in pair.ctl("new", "endpoint", "health"))
+    expect("health knows", "replication is failing" in pair.ctl("new", "endpoint", "health"))
 
 
 def replace_partner(pair: Pair, *closing_words: str) -> None:
@@ -274,7 +276,7 @@ def replace_partner(pair: Pair, *closing_words: str) -> None:
 def opens_only_alone(pair: Pair, etcd_refusal: str) -> None:
     force, put = pair.words("end", "--keep", "old", "--force"), [*pair.at("old"), "put", "a", "b"]
     pair.refused("belongs to another migration", *force)
-    pair.refused(etcd_refusal if pair.is_etcd else "read-only copy", *put)
+    pair.refused(etcd_refusal if pair.is_etcd else READ_ONLY, *put)
     pair.new.kill_all()
     pair.succeed(*force)
     pair.succeed(*put)
@@ -308,7 +310,7 @@ def forced_return(pair: Pair) -> None:
     for _ in range(2):
         pair.succeed(*pair.words("end", "--keep", "old", "--force"))
         pair.succeed(*pair.at("old"), "put", "a", "b")
-        pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+        pair.refused(READ_ONLY, *pair.at("new"), "put", "a", "b")
     expect("no role is left", "quorate" not in pair.succeed(*pair.at("old"), "role", "list"))
 
 
@@ -319,7 +321,7 @@ def early_force(pair: Pair) -> None:
     pair.refused("stop its members", *pair.words("end", "--keep", "new", "--force"))
     pair.ctl("old", "put", "a", "b")
     pair.refused("has unreplicated writes", *pair.words("end", "--keep", "new", "--force"))
-    pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+    pair.refused(READ_ONLY, *pair.at("new"), "put", "a", "b")
 
 
 def taken_copy(pair: Pair) -> None:
@@ -416,7 +418,7 @@ def lost_new(pair: Pair) -> None:
     expect("a relay that starts lets its clients wait", "forwarding client connections to" not in pair.relay.log())
     pair.refused("forcibly made writable", *pair.words("end", "--keep", "new"))
     pair.succeed(*pair.words("end", "--keep", "old", "--force"))
-    pair.refused("read-only copy", *pair.at("new"), "put", "a", "b")
+    pair.refused(READ_ONLY, *pair.at("new"), "put", "a", "b")
     expect("clients go on with their data", "kvs" not in pair.tools.call(pair.relay, "kv/range", {"key": encode("before")}))
 
 
@@ -431,7 +433,7 @@ def both_written(pair: Pair) -> None:
     pair.succeed(*pair.words("end", "--keep", "new", "--force"))
     pair.start("old")
     pair.succeed(*pair.words("end", "--keep", "new", "--force"))
-    pair.refused("corrupt cluster" if pair.is_etcd else "read-only copy", *pair.at("old"), "put", "a", "b")
+    pair.refused("corrupt cluster" if pair.is_etcd else READ_ONLY, *pair.at("old"), "put", "a", "b")
 
 
 def restarted_relay(pair: Pair) -> None:

@@ -27,11 +27,11 @@ def wrong_port(trial: Trial) -> None:
     nodes, ids = trial.begin()
     for node in nodes:
         node.write_file(trial.cluster.text.replace(f":{PEER_PORT}", f":{CLIENT_PORT}"))
-    wait_for_log(trial, trial.cluster.leader(), "the list of members has changed")
+    wait_for_log(trial, trial.cluster.leader(), "loaded updated member list")
     trial.cluster.pause(WATCH_SECONDS)
     restart_all(trial, nodes)
     trial.writer.progress()
-    wait_for_log(trial, nodes[0], "has a list of members that differs")
+    wait_for_log(trial, nodes[0], "has a members file that differs")
     trial.cluster.write_file(nodes)
     trial.healed(ids, [])
 
@@ -44,7 +44,7 @@ def cut_off_file(trial: Trial) -> None:
     leader.write_file(f"{leader.name}={leader.host}:{PEER_PORT}")
     follower.kill()
     # This takes longer than the silence after which an unlisted member is removed.
-    wait_for_log(trial, leader, "has a list of members that differs")
+    wait_for_log(trial, leader, "has a members file that differs")
     trial.cluster.write_file(nodes)
     trial.cluster.start(follower)
     trial.healed(ids, [])
@@ -56,7 +56,7 @@ def empty_and_alone(trial: Trial) -> None:
     victim.destroy()
     victim.write_file(f"{victim.name}={victim.host}:{PEER_PORT}")
     trial.cluster.start(victim)
-    wait_for_log(trial, victim, "expects a member at its address")
+    wait_for_log(trial, victim, "expects a member at this peer address")
     trial.waits(victim)
     victim.write_file(trial.cluster.text)
     trial.healed(ids, [victim])
@@ -77,7 +77,7 @@ def copies_elsewhere(trial: Trial) -> None:
     for _ in range(2):
         restart_all(trial, copies)
         for copy in copies:
-            wait_for_log(trial, copy, "runs on a copy")
+            wait_for_log(trial, copy, "must be using a copy of the member's data directory")
     for node in nodes:
         restart_all(trial, [node])
         trial.healed(ids, [])
@@ -136,7 +136,7 @@ def two_put_back(trial: Trial) -> None:
     put(leader, "second history", 300)
     cluster.start(keeper)
     cluster.pause(2 * WATCH_SECONDS)
-    wait_for_log(trial, keeper, "that a leader has lacked")
+    wait_for_log(trial, keeper, "that were missing from a leader's log")
     if "cause=behind" in keeper.log():
         raise Failure("health says that a member which refuses its leader catches up by itself")
     keeper.kill()
@@ -178,7 +178,7 @@ def on_anothers_copy(trial: Trial) -> None:
         trial.cluster.start(victim)
         # A member logs one cause only once a minute.
         if victim is nodes[0]:
-            wait_for_log(trial, source, f"lists {victim.name}, which runs on the directory of {source.name}")
+            wait_for_log(trial, source, f'member "{victim.name}" is using the data directory of member "{source.name}"')
         trial.cluster.pause(3)
         trial.cluster.wait("a write", partial(trial.writer.put, source, f"small/beside {victim.name}", b"copy"))
         victim.kill()
@@ -224,7 +224,7 @@ def mistyped_update(trial: Trial) -> None:
     # A member that also answers at its new address is dialed there without a restart.
     trial.relays.serve(nodes[2])
     update(nodes[2], RELAY_PORT)
-    wait_for_log(trial, nodes[0], "answers at its new address")
+    wait_for_log(trial, nodes[0], "the peer moved to a new address")
     # A true move is announced in the same way, while the member still answers at its old address.
     mover = nodes[1]
     mover.host = f"{trial.cluster.network}.100"
@@ -259,7 +259,7 @@ def wrong_name_or_kind(trial: Trial) -> None:
     name, first.name = first.name, third.name
     restart_all(trial, [first])
     second.write_file(trial.cluster.text.replace(f"{second.host}:{PEER_PORT}", f"{second.host}:{PEER_PORT} witness"))
-    wait_for_log(trial, first, "started under another name")
+    wait_for_log(trial, first, "started with a different name")
     wait_for_log(trial, second, "is listed as a witness")
     first.name = name
     second.write_file(trial.cluster.text)
@@ -288,7 +288,7 @@ def half_full(trial: Trial) -> None:
     assert process
 
     def has_healed() -> bool:
-        if any("alarm NOSPACE" in node.log() for node in trial.cluster.nodes):
+        if any("NOSPACE alarm" in node.log() for node in trial.cluster.nodes):
             raise Failure("the repair of one member has stopped the writes of all")
         return victim.is_ready() and not Path(f"/proc/{process.pid}/root{victim.data}/set-aside").exists()
 
@@ -345,7 +345,7 @@ def old_majority(trial: Trial) -> None:
     if trial.writer.revisions[old_cluster] != old_revision:
         raise Failure("the old cluster has acknowledged writes that the new one lacks")
     if is_survivor_down:
-        wait_for_log(trial, lost[0], "may have begun a new cluster")
+        wait_for_log(trial, lost[0], "may have bootstrapped a new cluster")
         trial.cluster.start(survivor)
     trial.cluster.settle()
 
@@ -369,7 +369,7 @@ def old_majority_without_line(trial: Trial) -> None:
         raise Failure("the old cluster has acknowledged writes that the new one lacks")
     trial.cluster.start(survivor)
     for node in lost:
-        wait_for_log(trial, node, "was named as the survivor of the cluster")
+        wait_for_log(trial, node, "was recovered as a new cluster from the surviving member")
     # One gets the line, and the other follows the advice in its log.
     lost[0].write_file(trial.cluster.text)
     take_volume(lost[1])

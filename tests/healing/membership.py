@@ -12,6 +12,7 @@ from steps import WATCH_SECONDS, Trial
 MEGABYTE = 1_000_000
 # Well beyond the time after which a leader considers an unreachable member gone.
 GONE_SECONDS = 16
+NEW_ID_ASSIGNED = "with a new member ID; this member will vote after catching up"
 
 
 def members(trial: Trial, node: Node) -> list[Json]:
@@ -44,7 +45,7 @@ def download(trial: Trial, size: int) -> None:
 
 def has_caught_up(trial: Trial, node: Node) -> bool:
     other = next(other for other in trial.cluster.listed if other is not node)
-    return "a new id" in node.log() and not any(member.get("isLearner") for member in members(trial, other))
+    return "a new member ID" in node.log() and not any(member.get("isLearner") for member in members(trial, other))
 
 
 def leader_among(trial: Trial, nodes: list[Node], ids: dict[str, str]) -> Node:
@@ -56,7 +57,7 @@ def leader_among(trial: Trial, nodes: list[Node], ids: dict[str, str]) -> Node:
 
 def check_single_attempt(trial: Trial, victim: Node, ids: dict[str, str]) -> None:
     trial.healed(ids, [victim])
-    attempts = victim.log().count("has given this member a new id")
+    attempts = victim.log().count(NEW_ID_ASSIGNED)
     if attempts != 1:
         raise Failure(f"the replacement used {attempts} ids")
 
@@ -126,7 +127,7 @@ def repeated_attempts(trial: Trial) -> None:
         victim.kill()
         (victim.data / "PROGRESS").write_text("corrupted")
         trial.cluster.start(victim)
-        wait_for_log(trial, victim, "has given this member a new id")
+        wait_for_log(trial, victim, NEW_ID_ASSIGNED)
         download(trial, MEGABYTE)
     # Once it has caught up, all old data is deleted in any case.
     trial.relays.cut(victim)
@@ -154,16 +155,16 @@ def manual_changes(trial: Trial, names: str = "abc") -> None:
         if result.returncode == 0 or advice not in result.stderr or members(trial, node) != before:
             raise Failure(f"`member {' '.join(words)}` was not refused with {advice!r}: {result}")
 
-    expect_refusal("To add a voter", "add", "d", unlisted)
-    expect_refusal("Change them in that file", "update", listed, unlisted)
+    expect_refusal("Add NAME=", "add", "d", unlisted)
+    expect_refusal("Change them in the file", "update", listed, unlisted)
     if len(nodes) > 1:
-        expect_refusal("delete it from that file", "remove", listed)
+        expect_refusal("delete it from the file", "remove", listed)
     ctl_member(trial, node, "add", "d", "--learner", unlisted).check_returncode()
     trial.cluster.pause(WATCH_SECONDS)
     learners = [f"{int(member['ID']):x}" for member in members(trial, node) if member.get("isLearner")]
     if len(learners) != 1:
         raise Failure("the learner was removed after it had been added")
-    expect_refusal("To add a voter", "promote", learners[0])
+    expect_refusal("Add NAME=", "promote", learners[0])
     ctl_member(trial, node, "remove", learners[0]).check_returncode()
     trial.healed(ids, [])
 

@@ -128,7 +128,7 @@ def old_copy(trial: Trial) -> None:
     # Only a member that remembers more notices an old copy (ADR 0022), so the two must not meet before the third.
     if trial.chance.random() < 0.5:
         trial.cluster.start(victim)
-        trial.cluster.wait("the copy to be noticed", lambda: "older copy" in victim.log())
+        trial.cluster.wait("the copy to be noticed", lambda: "is a stale copy" in victim.log())
         trial.cluster.start(bystander)
     else:
         trial.cluster.start(bystander)
@@ -181,7 +181,8 @@ def witness_crashes(trial: Trial) -> None:
     witness.destroy()
     trial.relays.slow = witness
     trial.cluster.start(witness)
-    trial.cluster.wait("the witness to know members", lambda: "uses the configuration" in witness.log(), every=0.01)
+    message = "switched to the membership configuration"
+    trial.cluster.wait("the witness to know members", lambda: message in witness.log(), every=0.01)
     trial.cluster.pause(0.1)
     witness.kill()
     trial.relays.slow = None

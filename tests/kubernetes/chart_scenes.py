@@ -182,7 +182,7 @@ def client_certificates() -> None:
         print(release.kubectl("get", "secret", "quorate-tls-client-tls", "--template", template), file=authority, flush=True)
         route = f"localhost:2379:{release.ready(3)[2].address}"
         done = attempt("curl", "-sS", "--cacert", authority.name, "--resolve", route, "https://localhost:2379/version")
-    wait_for("the member logs the refusal", lambda: "no certificate" in release.kubectl("logs", "quorate-tls-2"))
+    wait_for("the member logs the refusal", lambda: "did not present a TLS certificate" in release.kubectl("logs", "quorate-tls-2"))
     expect("a client without one is refused", done.returncode != 0, done)
     release.uninstall()
     left = release.kubectl("get", "configmaps,secrets", "--selector", "app.kubernetes.io/instance=quorate-tls", "-o", "name")

@@ -112,7 +112,7 @@ def back_in_time(release: Release) -> None:
             before = revision()
             backups.has_revision(release, before)
             release.destroy(0, 1, 2)
-            backups.waits(release, "because there is a backup")
+            backups.waits(release, "because a backup exists")
             follow("Point-in-time recovery with Helm", f"TIME={moment}")
             release.ready(3)
             expect("the revision rises", revision() > before + 10**8, before)
