@@ -193,7 +193,7 @@ await check("events and plots stay when all members are killed, and come back wi
   cluster.startAll();
   await see("Available voting members: 3 of 3");
   await page.reload();
-  const events = ["n2 exited without a clean shutdown", "has an active NOSPACE alarm", "One client accounts for"];
+  const events = ['"n2" exited without a clean shutdown', "has an active NOSPACE alarm", "One client accounts for"];
   for (const text of events) await seeEvent(text);
   await see(/ ago/, ".figure:has-text('Last backup')");
   await press("1 day", ".choice:has-text('3 h')");

@@ -149,6 +149,7 @@ mod candidate;
 mod core;
 pub mod entry;
 pub mod event;
+mod event_text;
 mod follower;
 pub mod invariants;
 pub mod io;

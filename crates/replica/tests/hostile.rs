@@ -309,12 +309,12 @@ async fn a_follower_that_lost_what_its_leader_counts_on_ends_for_good() {
     let stopped = stopped_by(&cluster, cluster.node(leader).incarnation(), counted_on).await;
     assert_says(
         stopped,
-        &["has lost entries: its Raft log ends at", "`Replica::replace`"],
+        &["has lost Raft log entries: its log ends at", "`Replica::replace`"],
     );
 
     cluster.stop_node(follower).await;
     let again = cluster.config(follower).start::<Journal>().unwrap_err();
-    assert!(again.to_string().contains("has lost entries"), "{again}");
+    assert!(again.to_string().contains("has lost Raft log entries"), "{again}");
     cluster.write(leader, 2).await;
 }
 

@@ -33,7 +33,7 @@ impl Managed {
             return Ok(next);
         }
         let (shared, begun) = (&self.shared, Instant::now());
-        tracing::info!(name = ?shared.name, "waiting to join the cluster");
+        tracing::info!(name = shared.name.as_str(), "waiting to join the cluster");
         let backup = follow_backup(&config, shared)?;
         let port = Arc::new(Waiting {
             process_status: None.into(),

@@ -22,7 +22,6 @@
 mod batching;
 mod commit_delay;
 mod connection;
-mod event_text;
 mod health;
 mod inbox;
 mod log;

@@ -10,7 +10,6 @@ use quorate_raft::{
 use tokio::sync::oneshot;
 
 use super::commit_delay::CommitDelay;
-use super::event_text;
 use super::queues::Queues;
 use super::requests::{Operator, Proposer, Read, Reader, Request, refuse};
 use crate::apply::ApplyTask;
@@ -150,12 +149,12 @@ impl<M: Machine> ThreadPorts<M> {
 
     /// Returns the log message for an event, with member names where they are known.
     fn describe(&self, event: &Event) -> String {
-        event_text::describe(event, |node| {
-            match self.observer.as_ref().and_then(|observer| observer.name_of(node)) {
+        event.log_message(
+            |node| match self.observer.as_ref().and_then(|observer| observer.name_of(node)) {
                 Some(name) => format!("{name:?}"),
                 None => node.to_string(),
-            }
-        })
+            },
+        )
     }
 }
 

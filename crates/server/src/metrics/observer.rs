@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Delivery, Event, IncompleteLeader, NodeId, Observer, SnapshotDirection, Term};
+use quorate::{Delivery, Event, IncompleteLeader, NodeId, Observer, SnapshotDirection};
 
 use super::Metrics;
 use super::peers::{from_label, pair_labels, to_label};
@@ -37,7 +37,7 @@ impl ReplicaObserver {
 
     /// The text of an event, with members by name and by the hexadecimal id that clients show.
     fn tell(&self, event: &Event) -> String {
-        self.announced.names.describe_in(&log_message(event))
+        event.log_message(|member| self.announced.names.describe(member.0))
     }
 }
 
@@ -142,64 +142,10 @@ impl Observer for ReplicaObserver {
     }
 }
 
-/// The log message for a Raft event. `Event`'s own `Display` is the compact syntax of Raft traces.
-fn log_message(event: &Event) -> String {
-    match event {
-        Event::BecameFollower { term, leader } => match leader {
-            Some(leader) => format!("became follower of leader {leader} at term {term}"),
-            None if *term == Term(0) => "started as follower; no leader is known yet".to_owned(),
-            None => format!("became follower at term {term}; no leader is known yet"),
-        },
-        Event::BecamePreCandidate { term } => format!("became pre-candidate at term {term}"),
-        Event::BecameCandidate { term } => format!("became candidate at term {term}"),
-        Event::BecameLeader { term } => format!("became leader at term {term}"),
-        Event::LeaderGone { leader } => format!("leader {leader} has exited; starting failover"),
-        Event::LeaderSilent { leader, ticks } => {
-            format!("received no message from leader {leader} for {ticks} Raft ticks; starting failover")
-        }
-        Event::SteppedDown { term, reason } => {
-            format!("stepped down as leader at term {term} (reason: {reason})")
-        }
-        Event::VoteGranted { term, to } => format!("voted for candidate {to} at term {term}"),
-        Event::LogTruncated { from } => format!("truncated conflicting Raft log entries from index {from}"),
-        Event::LogFetched { from, last } => format!(
-            "fetched missing Raft log entries up to index {} (term {}) from member {from}",
-            last.index, last.term
-        ),
-        Event::Committed { index } => format!("commit index advanced to {index}"),
-        Event::ConfigurationChanged { index } => {
-            format!("switched to the membership configuration at Raft index {index}")
-        }
-        Event::Removed { index } => format!("this member was removed from the cluster at Raft index {index}"),
-        Event::CaughtUp { node } => format!("learner {node} has caught up with the leader's log"),
-        Event::TransferStarted { to } => format!("started leadership transfer to member {to}"),
-        Event::TransferAborted { to } => format!("aborted leadership transfer to member {to}"),
-        Event::SnapshotNeeded { by } => {
-            format!("sending a snapshot to member {by}, which needs Raft log entries that were compacted")
-        }
-        Event::SnapshotInstalled { id } => {
-            format!("installing snapshot at index {} (term {})", id.index, id.term)
-        }
-        Event::LeaderLacksCommitted(IncompleteLeader { leader, from, to }) => {
-            format!("rejected leader {leader}, whose Raft log is missing committed entries {from} to {to}")
-        }
-        Event::SecondLeader { term, other } => format!("detected a second leader, {other}, at term {term}"),
-        Event::EntriesLost {
-            leader,
-            acknowledged,
-            last,
-        } => format!(
-            "this member has lost Raft log entries: its log ends at index {last}, but it previously \
-             acknowledged index {acknowledged} to leader {leader}"
-        ),
-        Event::Ignored { from, what } => format!("ignored Raft message from peer {from}: {what}"),
-        _ => format!("Raft event: {event}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use prometheus_client::registry::Registry;
+    use quorate::Term;
 
     use super::*;
     use crate::config::ServerConfig;

@@ -293,8 +293,8 @@ fn report(outcome: &Outcome, new_preview: &str) -> Result<(), Failure> {
     match outcome.left.len() {
         0 => Ok(()),
         left => Err(Failure::error(format!(
-            "undo incomplete: skipped {left} Kubernetes objects that changed after the preview, and \
-             applied {} changes; run {new_preview} to see the remaining changes",
+            "undo incomplete: skipped {left} Kubernetes object(s) that changed after the preview, and \
+             applied {} change(s); run {new_preview} to see the remaining changes",
             outcome.written
         ))),
     }
