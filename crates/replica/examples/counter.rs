@@ -1,4 +1,7 @@
-//! A counter on three durable nodes: `cargo run --release -p quorate --example counter [DIR]`
+//! Replicates a durable counter across three nodes in one process, then stops one node to show that the
+//! cluster stays available. The data is kept between runs in `DIR` (default: `./quorate-counter`).
+//!
+//! Usage: `cargo run --release -p quorate --example counter [DIR]`
 #![allow(clippy::print_stdout)]
 use quorate::{Config, StateMachine};
 
@@ -30,11 +33,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let mut nodes = vec![start(1)?, start(2)?, start(3)?];
     for node in &nodes {
-        println!("{} increments to {}", node.node(), node.propose(1).await?);
+        let value = node.propose(1).await?;
+        println!("{} incremented the counter to {value}", node.node());
     }
-    println!("{} is gone", nodes.remove(0).node()); // Its last handle is dropped: it ends.
+    println!("stopping {}", nodes.remove(0).node()); // Dropping the last handle stops the node.
     for node in &nodes {
-        println!("{} goes on from {}", node.node(), node.read(()).await?);
+        println!("{} read counter value {}", node.node(), node.read(()).await?);
         node.propose(1).await?;
     }
     Ok(())

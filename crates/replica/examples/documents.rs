@@ -1,6 +1,9 @@
-//! More documents than fit in memory, on three nodes. Only their names stay in memory.
+//! Replicates a document store that can grow larger than memory across three nodes in one process. The
+//! `LargeStateMachine` keeps document names in memory and document contents on disk.
 //!
-//! `cargo run --release -p quorate --features zstd --example documents [DIR] [COUNT]`
+//! Usage: `cargo run --release -p quorate --features zstd --example documents [DIR] [COUNT]`
+//!
+//! The example writes `COUNT` documents (default: 1,000) to `DIR` (default: `./quorate-documents`).
 #![allow(clippy::print_stdout)]
 use std::collections::BTreeMap;
 use std::io;
@@ -51,12 +54,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let text = format!("This is a line of report {number}.\n").repeat(10_000);
         let stored = nodes[0].propose((format!("report-{number}"), Some(text))).await?;
         if number % 250 == 0 {
-            println!("{stored} documents are stored");
+            println!("stored {stored} documents");
         }
     }
     for node in &nodes {
         let text = node.read("report-1".into()).await??.unwrap_or_default();
-        println!("{} reads {} bytes of report-1", node.node(), text.len());
+        println!("{} read document report-1 ({} bytes)", node.node(), text.len());
     }
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! A dead node is replaced by a new one: `cargo run --release -p quorate --example members`
+//! Replaces a failed node in a three-node cluster, then stops a second node to show that the replacement
+//! counts toward the quorum.
+//!
+//! Usage: `cargo run --release -p quorate --example members`
 #![allow(clippy::print_stdout)]
 use quorate::{Config, MemberContext, NodeId, ReconfigureError, StateMachine, Target};
 
@@ -29,8 +32,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for id in [1, 2, 3] {
         nodes.push(config(id).peers(founders.clone()).start::<Counter>()?);
     }
-    println!("n1 increments to {}", nodes[0].propose(1).await?);
-    println!("{} is gone", nodes.remove(2).node()); // Its last handle is dropped: it ends.
+    println!("n1 incremented the counter to {}", nodes[0].propose(1).await?);
+    println!("stopping {}", nodes.remove(2).node()); // Dropping the last handle stops the node.
 
     // This returns once the change is committed. It then continues by itself, whichever node leads.
     let info = MemberContext::at("the new one", address(4)).into_info();
@@ -47,10 +50,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .start::<Counter>()?,
     );
     change.done().await?; // The new node has caught up, and votes.
-    println!("the members are {}", nodes[0].status().await?.configuration);
+    println!(
+        "replaced n3 with n4; new membership: {}",
+        nodes[0].status().await?.configuration
+    );
 
-    println!("{} is gone too", nodes.remove(0).node());
-    println!("n4 goes on from {}", nodes[1].read(()).await?);
+    println!("stopping {}", nodes.remove(0).node());
+    println!("n4 read counter value {}", nodes[1].read(()).await?);
     for node in nodes {
         node.shutdown().await;
     }

@@ -1,6 +1,9 @@
-//! Three nodes go from version 1 to version 2 under load: `cargo run --release -p quorate --example upgrade`
+//! Performs a rolling upgrade of a three-node cluster from state machine version 1 to 2 under load.
 //!
-//! Both versions are in this file only so that one program can show the upgrade. Yours would be two builds.
+//! Usage: `cargo run --release -p quorate --example upgrade`
+//!
+//! This file contains both versions so that the example can run in one process. In a real deployment, each
+//! version is a separate build of your application.
 #![allow(clippy::print_stdout)]
 use std::time::Duration;
 
@@ -71,7 +74,7 @@ mod v2 {
         fn apply_with(&mut self, command: Command, context: &mut Context<'_, Self>) -> u64 {
             self.sales += u64::from(matches!(command, Command::Sell));
             let amount = match command {
-                // The old rule stays, for the entries before the upgrade.
+                // Keep the old price for entries that precede the upgrade.
                 Command::Sell if context.version() < 2 => return 10,
                 Command::Sell => 12,
                 Command::Donate(amount) => amount,
@@ -146,16 +149,17 @@ async fn main() -> Result<(), Failure> {
         node.shutdown().await;
         paid += amount;
         new.push(Process::<v2::Shop>::start(config(id), || v2::Command::Sell)?);
-        println!("n{id} runs version 2");
+        println!("restarted n{id} with state machine version 2");
         if id == 1 {
             let session = new[0].node.open_session().await?;
             let refusal = session.propose(v2::Command::Donate(5)).await.err();
-            println!("{}", refusal.ok_or("a donation came too early")?);
+            let refusal = refusal.ok_or("`Donate` was accepted before all nodes were upgraded")?;
+            println!("the new command `Donate` was rejected as expected:\n{refusal}");
         }
     }
 
     new[0].node.wait_for_version(2).await?;
-    println!("version 2 is in effect");
+    println!("state machine version 2 is active");
     paid += new[0]
         .node
         .open_session()
@@ -170,8 +174,9 @@ async fn main() -> Result<(), Failure> {
     }
     for node in &nodes {
         assert_eq!(node.read(()).await?, paid);
-        println!("{} has booked all that was paid", node.node());
+        println!("revenue on {} matches the total paid by clients", node.node());
     }
+    println!("{}", nodes[0].overview());
     for node in nodes {
         node.shutdown().await;
     }

@@ -1,4 +1,7 @@
-//! Notes in SQLite on three nodes of one process, without tokio. The data stays in `./quorate-notes`.
+//! Replicates a SQLite database of notes across three nodes in one process, using the blocking API instead of
+//! a Tokio runtime. The data is kept between runs in `./quorate-notes`.
+//!
+//! Usage: `cargo run --release -p quorate --example notes`
 
 mod sqlite;
 
@@ -50,7 +53,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     nodes[0].shutdown();
     Ok(writeln!(
         stdout(),
-        "n1 is gone, and n2 has note {id}: {}",
+        "stopped n1; n2 still has note {id}: {}",
         nodes[1].read(id)??
     )?)
 }

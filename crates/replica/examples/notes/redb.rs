@@ -1,4 +1,5 @@
-//! redb as the store of a state machine. Copy this file into your program: it works for any tables of bytes.
+//! A `Store` implementation that keeps a state machine's data in redb. Copy this file into your application.
+//! It supports any table whose keys and values are byte slices.
 
 use std::io::{self, Error};
 use std::path::Path;
