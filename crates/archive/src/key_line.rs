@@ -22,7 +22,7 @@ impl KeyLine {
             .chars()
             .all(|it| it.is_ascii_hexdigit() || it.is_whitespace());
         let has_text = has_spaces && (has_key || is_grouped_hex || line.contains(" #"));
-        if is_reference(line) || after_label(line).is_some_and(is_reference) {
+        if is_reference(line) || is_labelled_reference(line) {
             Self::Reference
         } else if has_text {
             Self::KeyWithText
@@ -44,15 +44,19 @@ pub(crate) fn embedded_keys(line: &str) -> impl Iterator<Item = &str> {
     candidates.filter(|word| word.len() >= SHORTEST && is_random(word) && !has_telling_word(word))
 }
 
-/// The value in a line of the form `NAME=VALUE` or `key: VALUE`. Other labels, such as `Docs:`, begin a title.
-fn after_label(line: &str) -> Option<&str> {
-    let line = line.trim_start_matches("export ");
-    let (label, value) = line.split_once(['=', ':'])?;
-    let is_assignment = line[label.len()..].starts_with('=');
+/// True for a line of the form `LABEL=REFERENCE` or `LABEL: REFERENCE`, but not for a title such as
+/// `Docs: https://...`.
+fn is_labelled_reference(line: &str) -> bool {
+    let Some((label, value)) = line.trim_start_matches("export ").split_once(['=', ':']) else {
+        return false;
+    };
     let label = label.trim().to_ascii_lowercase();
-    let names_key = label.contains("key") || label.contains("secret");
+    let value = value.trim();
     let is_one_word = !label.contains(char::is_whitespace);
-    (is_one_word && (is_assignment || names_key)).then(|| value.trim())
+    // Some secret managers use web addresses, such as `https://NAME.vault.azure.net/secrets/NAME`.
+    let names_secret = SECRET_LABELS.iter().any(|word| label.contains(word)) || value.contains("/secret");
+    let is_ordinary_link = !names_secret && LINK_PREFIXES.iter().any(|prefix| value.starts_with(prefix));
+    is_one_word && is_reference(value) && !is_ordinary_link
 }
 
 fn is_reference(text: &str) -> bool {
@@ -98,6 +102,8 @@ pub(crate) fn is_random(line: &str) -> bool {
 
 /// The minimum length of a key.
 pub(crate) const SHORTEST: usize = 32;
+const SECRET_LABELS: [&str; 3] = ["key", "pass", "secret"];
+const LINK_PREFIXES: [&str; 5] = ["http://", "https://", "s3://", "gs://", "az://"];
 const LOCATOR_PREFIXES: [&str; 10] = [
     "arn:",
     "vault:",
