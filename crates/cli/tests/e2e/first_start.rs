@@ -6,7 +6,7 @@
 use crate::harness::process::Process;
 use crate::support::{Site, in_turn, until};
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[test]
 fn single_member_logs_no_warnings() {
@@ -41,53 +41,48 @@ fn staggered_managed_bootstrap_logs_no_warnings() {
 
 /// Starts one process and checks its log until `ready` appears.
 async fn check_process(site: &Site, line: &str, ready: &str) -> anyhow::Result<()> {
-    let started = Instant::now();
     let _process = spawn(site, line)?;
-    check_until(site, started, ready, may_be_caused_by_load).await
+    check_until(site, ready, may_be_caused_by_load).await
 }
 
 /// Starts three members, the last two only after the first has logged `waiting`.
 async fn check_staggered(line: fn(&[Site], usize) -> String, waiting: &str) -> anyhow::Result<()> {
     let sites = [Site::new(), Site::new(), Site::new()];
-    let started = Instant::now();
     let _first = spawn(&sites[0], &line(&sites, 0))?;
     // No peer is running yet, so load cannot explain a warning about peers or the leader.
-    check_until(&sites[0], started, waiting, is_about_machine).await?;
+    check_until(&sites[0], waiting, is_about_machine).await?;
 
     let _second = spawn(&sites[1], &line(&sites, 1))?;
-    check_until(&sites[1], started, NAMES[2], may_be_caused_by_load).await?;
+    check_until(&sites[1], NAMES[2], may_be_caused_by_load).await?;
 
     let _third = spawn(&sites[2], &line(&sites, 2))?;
     for site in &sites {
-        check_until(site, started, READY, may_be_caused_by_load).await?;
+        check_until(site, READY, may_be_caused_by_load).await?;
     }
     Ok(())
 }
 
 /// Waits until the log contains `text`, and asserts that every warning or error until then is tolerated.
-async fn check_until(
-    site: &Site,
-    started: Instant,
-    text: &str,
-    is_tolerated: fn(&Value) -> bool,
-) -> anyhow::Result<()> {
-    until(text, async || {
-        let log = site.log()?;
-        // The clock is read after the log, so every checked line was written within the period.
-        if started.elapsed() < CHECKED_PERIOD {
-            let lines = log
-                .lines()
-                .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            for line in lines {
-                assert!(
-                    line["level"] == "info" || is_tolerated(&line),
-                    "unexpected log line: {line}\nfull log:\n{log}"
-                );
-            }
+async fn check_until(site: &Site, text: &str, is_tolerated: fn(&Value) -> bool) -> anyhow::Result<()> {
+    until(text, async || Ok(site.log()?.contains(text))).await?;
+    let log = site.log()?;
+    // `dev` also prints plain text, and the last line may be incomplete.
+    let records = log
+        .split_inclusive('\n')
+        .filter(|line| line.starts_with('{') && line.ends_with('\n'));
+    let mut started = None;
+    for record in records {
+        let record: Value = serde_json::from_str(record)?;
+        let time = humantime::parse_rfc3339(record["ts"].as_str().unwrap())?;
+        if time < *started.get_or_insert(time) + CHECKED_PERIOD {
+            assert!(
+                record["level"] == "info" || is_tolerated(&record),
+                "unexpected log line: {record}\nfull log:\n{log}"
+            );
         }
-        Ok(log.contains(text))
-    })
-    .await
+    }
+    assert!(started.is_some(), "the log has no records: {log}");
+    Ok(())
 }
 
 /// Returns true for a warning about low disk space or a slow disk or CPU.
@@ -98,7 +93,7 @@ fn is_about_machine(line: &Value) -> bool {
 
 /// Also returns true for a warning that a running but stalled member can cause.
 fn may_be_caused_by_load(line: &Value) -> bool {
-    // A refused connection means that the peer has not started, not that it is slow.
+    // A refused connection means that the peer has not not that it is slow.
     let is_refused = line.to_string().contains("Connection refused");
     let is_about_connection = line.get("peer").is_some() || line.get("not_connected").is_some();
     let is_stall = STALL_CAUSES.iter().any(|cause| line["cause"] == *cause);

@@ -2,7 +2,8 @@
 
 use crate::harness::cluster::Cluster;
 use crate::harness::eventually;
-use crate::support::{TIMING, binary, on_cluster};
+use crate::space::health;
+use crate::support::{TIMING, binary, on_cluster, until};
 use anyhow::ensure;
 use std::process::Command;
 
@@ -34,6 +35,11 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         let others = cluster.others(leader);
         let frozen = |place: usize| format!("member {:?} is unreachable", cluster.name(others[place]));
 
+        // Until a starting cluster has been healthy once, absent members are not logged as warnings.
+        until("the cluster is healthy", async || {
+            Ok(health(cluster, leader)?["state"] == "well")
+        })
+        .await?;
         cluster.freeze(others[0])?;
         let before = cluster.log(others[0])?.len();
         let warning = format!("Warning: {}", frozen(0));
@@ -41,19 +47,13 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
         cluster.freeze(others[1])?;
         let names_both = |told: &str| told.contains(&frozen(0)) && told.contains(&frozen(1));
         until_told(cluster, leader, false, names_both).await?;
-        cluster.until_logged(leader, &frozen(0)).await?;
+        let is_warning = |line: &&str| line.contains(" WARN ") && line.contains(&frozen(0));
+        until("the warning is logged", async || {
+            Ok(cluster.log(leader)?.lines().any(|line| is_warning(&line)))
+        })
+        .await?;
         let log = cluster.log(leader)?;
-        // A member that was held up itself withdraws what it has said of others.
-        let reports = log
-            .lines()
-            .filter(|line| line.contains(&frozen(0)) && !line.contains("resolved: "));
-        // A finding is logged once at the info level during startup, and once as a warning after startup.
-        let (startup, warnings): (Vec<&str>, Vec<&str>) =
-            reports.partition(|line| line.contains("cluster is not healthy yet: "));
-        ensure!(
-            matches!((startup.len(), warnings.len()), (1, 0) | (0 | 1, 1)),
-            "{log}"
-        );
+        ensure!(log.lines().filter(is_warning).count() == 1, "{log}");
 
         for node in &others {
             cluster.thaw(*node)?;

@@ -148,7 +148,7 @@ fn full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted() {
 }
 
 /// The health verdict of a node, as the dashboard gets it.
-fn health(cluster: &Cluster, node: usize) -> anyhow::Result<serde_json::Value> {
+pub(crate) fn health(cluster: &Cluster, node: usize) -> anyhow::Result<serde_json::Value> {
     let head = "POST /dashboard/api/status HTTP/1.0\r\nContent-Type: application/json\r\nHost: localhost\r\n";
     let (_, response) = http(cluster.endpoint(node), head, "{}")?;
     let (_, body) = response.split_once("\r\n\r\n").context("no body")?;

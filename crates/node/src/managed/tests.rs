@@ -1,6 +1,7 @@
 //! The list of members, the directory, and the encoding of process statuses. The simulator's profile `healing` tests the rest.
 
 mod membership;
+mod space;
 
 use std::path::Path;
 use std::sync::Arc;
