@@ -27,7 +27,7 @@ def wrong_port(trial: Trial) -> None:
     nodes, ids = trial.begin()
     for node in nodes:
         node.write_file(trial.cluster.text.replace(f":{PEER_PORT}", f":{CLIENT_PORT}"))
-    wait_for_log(trial, trial.cluster.leader(), "loaded updated member list")
+    wait_for_log(trial, trial.cluster.leader(), "reloaded the members file")
     trial.cluster.pause(WATCH_SECONDS)
     restart_all(trial, nodes)
     trial.writer.progress()

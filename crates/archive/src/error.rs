@@ -95,7 +95,7 @@ pub enum ArchiveError {
     /// Log replay cannot reach the restore target because a log chunk is unusable.
     #[error(
         "backup object {damage}, so revisions between {reached} and the next full backup cannot be \
-         restored: restore that revision, or run `quorate backup verify` to list the restorable revisions"
+         restored: restore {reached}, or run `quorate backup verify` to list the restorable revisions"
     )]
     Broken {
         /// The unusable log chunk.

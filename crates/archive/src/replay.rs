@@ -268,7 +268,7 @@ impl Archive {
         if end.kind != machine.kind() {
             let kind = end
                 .kind
-                .map(|kind| format!("data for state machine {}", kind.escape_debug()));
+                .map(|kind| format!("the data of {}", kind.escape_debug()));
             return Err(ArchiveError::OtherKind(
                 kind.unwrap_or_else(|| WITHOUT_KIND.to_owned()),
             ));

@@ -85,7 +85,7 @@ pub enum OfflineStateError {
     Witness(PathBuf),
     /// The directory belongs to a program that embeds the library.
     #[error(
-        "{} is not a Quorate server data directory; it contains data for state machine {kind} of an \
+        "{} is not a Quorate server data directory; it contains the data of {kind} from an \
          application that embeds the Quorate library: back it up from that application with \
          `Setup::backup`",
         directory.display()

@@ -223,7 +223,7 @@ async fn reachable(endpoints: &[Target]) -> anyhow::Result<(Vec<Target>, Channel
         return Err(reason.context("no endpoints specified; set --endpoints")?);
     };
     for error in failures {
-        output::print_error(&format!("skipping unreachable endpoint: {error}"));
+        output::print_error(&format!("skipping unavailable endpoint: {error}"));
     }
     Ok((living, first))
 }

@@ -109,7 +109,7 @@ pub(crate) async fn run(
         threads: threads(load),
         counters: Counters::default(),
     });
-    let mut interrupts = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
+    let mut interrupts = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     let start = watch::Sender::new(Instant::now());
     let parts = tokio::select! {
         parts = spawn_threads(&run, &start) => parts?,

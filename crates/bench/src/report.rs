@@ -29,17 +29,22 @@ pub(crate) fn to_text(name: &str, load: &Load, outcome: &Outcome) -> String {
         millis(outcome.longest_gap)
     );
     for (error, count) in &outcome.errors {
-        text += &format!("{count} requests failed: {error}\n");
+        text += &format!("{} failed: {error}\n", counted(*count, "request"));
     }
     text
 }
 
+/// A count with its noun in the singular or plural.
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 fn summary(name: &str, load: &Load, outcome: &Outcome) -> String {
     let mut text = format!(
-        "{name}: {} requests from {} clients over {} connections in {:.2} s: {:.0} requests/s, {} failed\n",
-        outcome.requests(),
-        load.clients,
-        load.conns,
+        "{name}: {} from {} over {} in {:.2} s: {:.0} requests/s, {} failed\n",
+        counted(outcome.requests(), "request"),
+        counted(load.clients.get(), "client"),
+        counted(load.conns.get(), "connection"),
         outcome.elapsed.as_secs_f64(),
         outcome.throughput(),
         outcome.failed(),

@@ -162,16 +162,16 @@ fn of_failure(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
              readable PEM file containing the CA certificate"
         )),
         _ if text.contains("invalid peer certificate") => lasting(format!(
-            "the TLS certificate for {location} does not match the host name, has expired or is not yet \
-             valid: check the certificate, the system clock, and {endpoint}"
+            "the TLS certificate for {location} is for another host, expired or not yet valid: check it, \
+             the clock, and {endpoint}"
         )),
         (None, _) if text.contains("(code: ") => lasting(format!(
             "{location} rejected a request to delete objects{said}: grant delete permission to the \
              credentials, and check the bucket's object locks and policies"
         )),
         (Some(401 | 403), _) => lasting(format!(
-            "access to {location} was denied{said}: check {credentials}; the credentials need permission \
-             to list, read, create and delete objects"
+            "access to {location} was denied{said}: check {credentials}, and grant list, read, create \
+             and delete permissions"
         )),
         (Some(404), _) => lasting(format!(
             "the bucket for {location} does not exist{said}: create the bucket or correct the backup URL"

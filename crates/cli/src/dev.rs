@@ -22,17 +22,19 @@ Examples:
   quorate dev
   quorate dev --nodes 5 --data-dir /tmp/try --listen-client 127.0.0.1:4001
 
-The first member serves clients on the --listen-client address. The second member adds 20000 to that
-port, the third adds 30000, and so on. If a port would exceed 65535, the client ports are spaced 10
-apart instead. Each member's peer port is its client port plus 1. If the client address is 0.0.0.0,
-the peer ports are bound to the loopback interface only.
+The first member serves clients on the --listen-client address. The second
+member adds 20000 to that port, the third adds 30000, and so on. If a port
+would exceed 65535, the client ports are spaced 10 apart instead. Each member's
+peer port is its client port plus 1. If the client address is 0.0.0.0, the peer
+ports are bound to the loopback interface only.
 
-Data is kept in --data-dir until you delete it. To restart the cluster, use the same --listen-client
-and --nodes values as for the first start.
+Data is kept in --data-dir until you delete it. To restart the cluster, use the
+same --listen-client and --nodes values as for the first start.
 
-When the cluster listens on a loopback address, the Host header of HTTP requests must be localhost or
-a loopback address. This prevents websites from reaching the cluster through DNS rebinding. To use
-another host name, listen on 0.0.0.0.";
+When the cluster listens on a loopback address, the Host header of HTTP
+requests must be localhost or a loopback address. This prevents websites from
+reaching the cluster through DNS rebinding. To use another host name, listen on
+0.0.0.0.";
 
 /// The arguments of `quorate dev`.
 #[derive(Args)]
@@ -158,7 +160,7 @@ async fn stop_all(servers: Vec<Server>) {
 async fn first_failure(servers: &[Server]) -> anyhow::Result<()> {
     let failures = servers.iter().map(|server| Box::pin(server.failed()));
     let (reason, place, _) = select_all(failures).await;
-    bail!("member {:?} stopped: {reason}", member(place))
+    bail!("member {:?}: {reason}", member(place))
 }
 
 /// The configurations of all nodes, first to last.

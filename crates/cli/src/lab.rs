@@ -91,7 +91,11 @@ fn respond(method: &Method, path: &str) -> hyper::http::Result<Response<Full<&'s
         .unwrap_or("index.html");
     let (status, media_type, body) = match (method, page::file(name)) {
         (&Method::GET | &Method::HEAD, Some(file)) => (StatusCode::OK, file.media_type, file.bytes),
-        (_, Some(_)) => (StatusCode::METHOD_NOT_ALLOWED, "text/plain", &b"Use GET.\n"[..]),
+        (_, Some(_)) => (
+            StatusCode::METHOD_NOT_ALLOWED,
+            "text/plain",
+            &b"Method not allowed. Use GET.\n"[..],
+        ),
         (_, None) => (
             StatusCode::NOT_FOUND,
             "text/plain",

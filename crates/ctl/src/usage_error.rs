@@ -13,7 +13,7 @@ pub fn reason(error: &clap::Error) -> String {
         .map_or(message, |(message, _)| message);
     one_line(message.trim_start_matches("error:"))
         .replace(" tip: ", "; ")
-        .replace("invalid digit found in string", "it must be a whole number")
+        .replace("invalid digit found in string", "must be an integer")
 }
 
 /// Clap's message. A value is left out if its flag takes a secret.

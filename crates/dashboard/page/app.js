@@ -57,7 +57,7 @@ function App() {
     <main class="stack" hidden=${needsLogin}>
       ${status && error && html`<p class="problem" role="alert">
         The dashboard cannot reach any member and is retrying. Last error: ${error.message} The cluster may still be
-        available at other endpoints. To try them, run <code>quorate dashboard</code> with <code>--endpoints</code>.
+        available at other endpoints. To try them, add them to <code>quorate dashboard --endpoints</code>.
       </p>`}
       ${view !== "health" && health?.level === "bad" && html`<a class="problem" href=${link("health")}>
         ${health.headline} ${health.detail}

@@ -40,7 +40,7 @@ impl Api {
             ("motion", Some(run)) => Ok(view::motion(run)),
             ("state", Some(run)) => Ok(view::state(run)),
             ("url", Some(run)) => Ok(run.script().to_string().into()),
-            _ => refuse!("API call {verb:?} is unknown or requires an open run"),
+            _ => refuse!("API call {verb:?} is unknown, or was made before a simulation was started"),
         }
     }
 

@@ -217,7 +217,7 @@ impl Follower {
         if core.config.kind == MemberKind::Full && msg.slice.is_stripped() {
             core.event(Event::Ignored {
                 from,
-                what: "it treats this node as a witness and sends entries without data",
+                what: "the entries have no data, but this node is not a witness",
             });
             return Next::Stay;
         }
@@ -445,7 +445,7 @@ impl Follower {
             Splice::ContradictsCommitted => {
                 core.event(Event::Ignored {
                     from,
-                    what: "its entries contradict committed ones",
+                    what: "the entries conflict with committed entries",
                 });
             }
             Splice::Done {

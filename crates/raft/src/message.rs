@@ -327,11 +327,11 @@ impl Envelope {
             | Message::ReconfigureResponse(_) => (self.term, Index::ZERO),
         };
         if self.names_no_voter() {
-            Some("its configuration has no voter")
+            Some("the membership configuration has no voters")
         } else if term > self.term {
-            Some("its entries have a later term than its message")
+            Some("an entry has a higher term than the message")
         } else if self.term.0 > LARGEST_NUMBER || last.0 > LARGEST_NUMBER {
-            Some("its term or index is impossibly large")
+            Some("the term or index is out of range")
         } else {
             None
         }

@@ -85,7 +85,5 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         .worker_threads(1)
         .thread_name("quorate-timers")
         .enable_all();
-    builder
-        .build()
-        .expect("the system has a thread and an event queue to spare")
+    builder.build().expect("failed to start the async runtime")
 });

@@ -275,7 +275,8 @@ pub struct SessionProfile {
 
 impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} nodes", self.nodes)?;
+        let plural = |count: u64| if count == 1 { "" } else { "s" };
+        write!(f, "{} node{}", self.nodes, plural(self.nodes))?;
         if self.witnesses != Chance::NEVER {
             write!(f, ", witnesses enabled")?;
         }
@@ -287,7 +288,9 @@ impl fmt::Display for Profile {
         let leases = self.node.leases.map_or("", |_| " leader leases enabled,");
         write!(
             f,
-            ", {clients} clients{sessions}, {readers} read-only clients,{leases} enabled faults:"
+            ", {clients} client{}{sessions}, {readers} read-only client{},{leases} enabled faults:",
+            plural(clients),
+            plural(readers)
         )?;
         if self.faults.is_empty() {
             write!(f, " none")?;

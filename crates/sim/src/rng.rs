@@ -99,7 +99,7 @@ impl Rng {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         assert!(
             bound > 0,
-            "nothing is below 0: the caller must have something to choose from"
+            "cannot choose a random number below 0: the bound must be positive"
         );
         self.number() % bound
     }
@@ -113,7 +113,7 @@ impl Rng {
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         assert!(
             low <= high,
-            "an empty range {low}..={high} has nothing to choose from"
+            "cannot choose a random number from the empty range {low}..={high}"
         );
         low + self.below(high - low + 1)
     }

@@ -65,7 +65,7 @@ fn a_switch_can_be_set_by_its_variable() {
             assert_eq!(parsed.err(), None, "{line}");
         }
         let refused = parse_with(line, &[("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "perhaps")]);
-        assert!(refused.err().unwrap().contains("it must be true or false"));
+        assert!(refused.err().unwrap().contains("must be true or false"));
     }
 }
 
@@ -239,7 +239,7 @@ fn a_size_with_an_unknown_unit_is_refused_with_the_right_form() {
         assert_refused(outcome, &[flag, "2147483648"]);
     }
     let outcome = parse_with("quorate start --max-learners many", &[]);
-    assert_refused(outcome, &["it must be a whole number"]);
+    assert_refused(outcome, &["must be an integer"]);
 }
 
 #[test]

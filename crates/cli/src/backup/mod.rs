@@ -29,9 +29,10 @@ Examples:
   quorate backup verify /mnt/backups/quorate --key-file backup.key
   quorate backup restore s3://bucket/prefix --data-dir /var/lib/quorate
 
-To enable continuous backup, start the members with `quorate start --backup-url URL`. Object storage
-credentials are read from environment variables such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
-For details, see `quorate docs backups`.")]
+To enable continuous backup, start the members with
+`quorate start --backup-url URL`. Object storage credentials are read from
+environment variables such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. For
+details, see `quorate docs backups`.")]
 pub(crate) struct Options {
     #[command(subcommand)]
     action: Action,

@@ -69,8 +69,8 @@ Examples:
   quorate member replace --dead c --name d --peer-url http://10.0.0.4:2380
   quorate member replace --dead c --name c --peer-url http://10.0.0.3:2380
 
-The second example replaces a member whose data is lost or corrupt. The member rejoins the cluster at
-its previous address with an empty data directory.")]
+The second example replaces a member whose data is lost or corrupt. The member
+rejoins the cluster at its previous address with an empty data directory.")]
     Replace {
         #[command(flatten)]
         common: Common,

@@ -35,7 +35,7 @@ enum Action {
         #[arg(long, value_name = "N", default_value = "100", value_parser = positive)]
         seeds: NonZeroU64,
         /// First seed to run; later runs use consecutive seeds
-        #[arg(long, value_name = "S", default_value_t = 1)]
+        #[arg(long, value_name = "SEED", default_value_t = 1)]
         seed: u64,
         /// Output format
         #[arg(long, value_enum, default_value_t = Output::Text)]

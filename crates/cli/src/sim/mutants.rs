@@ -10,13 +10,13 @@ use crate::args::positive;
 #[derive(Args)]
 pub(crate) struct Options {
     /// Comma-separated IDs of the bugs to inject, such as M17 [default: all]
-    #[arg(long, value_name = "M", value_delimiter = ',')]
+    #[arg(long, value_name = "BUG_IDS", value_delimiter = ',')]
     only: Vec<String>,
     /// Maximum number of seeds to run for each injected bug
     #[arg(long, value_name = "N", default_value = "3000", value_parser = positive)]
     seeds: NonZeroU64,
     /// First seed to run; later runs use consecutive seeds
-    #[arg(long, value_name = "S", default_value_t = 1)]
+    #[arg(long, value_name = "SEED", default_value_t = 1)]
     seed: u64,
     /// Output format
     #[arg(long, value_enum, default_value_t = Output::Text)]

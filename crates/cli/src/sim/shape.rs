@@ -20,14 +20,14 @@ pub(super) struct RunFlags {
     /// disk, clock, performance, forgetting and limping. The profiles fetch, keyspace, filling, healing and backup
     /// run only when selected by name.
     /// For descriptions, see `quorate docs simulator profiles`
-    #[arg(long, value_name = "P", default_value = "all")]
+    #[arg(long, value_name = "PROFILE", default_value = "all")]
     profile: Profile,
     /// Comma-separated fault types to disable, such as drop,power-loss
-    #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
+    #[arg(long, value_name = "FAULT_TYPES", value_delimiter = ',')]
     without: Vec<Fault>,
     /// Inject only the faults with these comma-separated IDs, as printed by `quorate sim shrink`, or "none" for an
     /// empty list
-    #[arg(long, value_name = "INCIDENTS")]
+    #[arg(long, value_name = "FAULT_IDS")]
     only: Option<Only>,
     /// Maximum number of simulated clients; the limit applies separately to read-write and read-only clients
     #[arg(long, value_name = "N")]

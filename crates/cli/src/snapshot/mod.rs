@@ -68,11 +68,12 @@ Examples:
 Examples:
   quorate snapshot downgrade --data-dir /var/lib/quorate
 
-Quorate 0.1.0 cannot read the segment files in which later releases store values. It also needs enough
-memory to hold all values and their history.
+Quorate 0.1.0 cannot read the segment files in which later releases store
+values. It also needs enough memory to hold all values and their history.
 
-You do not need this command to roll back to 0.1.1. Release 0.1.1 also reports its version as 0.1.0;
-to distinguish the two releases, check for the `quorate lab` command, which 0.1.0 does not have.")]
+You do not need this command to roll back to 0.1.1. Release 0.1.1 also reports
+its version as 0.1.0; to distinguish the two releases, check for the
+`quorate lab` command, which 0.1.0 does not have.")]
     Downgrade {
         /// Data directory of the stopped member
         #[arg(long, value_name = "DIR")]

@@ -19,12 +19,14 @@ Examples:
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-Restore each member on its own machine from the same snapshot file. All flags must be identical on
-every member, except for --name, --initial-advertise-peer-urls and --data-dir. A restore creates a
-new cluster, which members of the old cluster cannot join.
+Restore each member on its own machine from the same snapshot file. All flags
+must be identical on every member, except for --name,
+--initial-advertise-peer-urls and --data-dir. A restore creates a new cluster,
+which members of the old cluster cannot join.
 
-In a managed cluster (one that uses --members-file), restore only one member and omit
---initial-cluster. The other members join the restored member automatically.";
+In a managed cluster (one that uses --members-file), restore only one member
+and omit --initial-cluster. The other members join the restored member
+automatically.";
 
 /// The arguments of `quorate snapshot restore`.
 #[derive(Args)]
@@ -217,7 +219,8 @@ pub(crate) fn shown(restored: &Restored, member: &ServerConfig, output: Output) 
         }
     };
     format!(
-        "Restored member {:?} of new cluster {:016x} to {directory}: {} keys at revision {}.\n{orphans}\n{}",
+        "Restored member {:?} of new cluster {:016x} to data directory {directory}: {} keys at \
+         revision {}.\n{orphans}\n{}",
         member.name,
         identity.cluster_id,
         restored.keys,

@@ -33,10 +33,11 @@ Examples:
   quorate snapshot save backup.db --endpoints 10.0.0.1:2379
   quorate snapshot save backup.db --data-dir /var/lib/quorate
 
-With --data-dir, the snapshot is read from a stopped member's data directory, which is not modified.
-This requires neither a running cluster nor credentials, so you can use it to recover from quorum loss.
-If several members survive, use the member with the most up-to-date Raft log. To compare their last log
-terms and indexes, run `quorate snapshot status --data-dir DIR` on each member.";
+With --data-dir, the snapshot is read from a stopped member's data directory,
+which is not modified. This requires neither a running cluster nor credentials,
+so you can use it to recover from quorum loss. If several members survive, use
+the member with the most up-to-date Raft log. To compare their last log terms
+and indexes, run `quorate snapshot status --data-dir DIR` on each member.";
 
 /// The arguments of `quorate snapshot save`.
 #[derive(Args)]

@@ -50,12 +50,14 @@ Examples:
 
   quorate start --config-file /etc/quorate.yml
 
-Every flag can also be set with an environment variable. For example, --data-dir corresponds to
-QUORATE_DATA_DIR and ETCD_DATA_DIR. Flags take precedence over QUORATE_ variables, which take
-precedence over ETCD_ variables. With --config-file, settings are read only from the file.
+Every flag can also be set with an environment variable. For example,
+--data-dir corresponds to QUORATE_DATA_DIR and ETCD_DATA_DIR. Flags take
+precedence over QUORATE_ variables, which take precedence over ETCD_ variables.
+With --config-file, settings are read only from the file.
 
-etcd flags that do not apply to Quorate are ignored with a warning, or rejected if ignoring them would
-be unsafe. For the complete list, see `quorate docs configuration`.";
+etcd flags that do not apply to Quorate are ignored with a warning, or rejected
+if ignoring them would be unsafe. For the complete list, see
+`quorate docs configuration`.";
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
@@ -166,11 +168,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                     Some(_) => {
                         tracing::warn!("member {name:?} left the cluster: it is not in --members-file")
                     }
-                    None => tracing::warn!("member {name:?} stopped: {reason}"),
+                    None => tracing::warn!("member {name:?}: {reason}"),
                 }
                 Ok(())
             }
-            false => Err(anyhow!("member {name:?} stopped: {reason}")),
+            false => Err(anyhow!("member {name:?}: {reason}")),
         });
         tracing::info!(%name, "stopping member");
         supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;

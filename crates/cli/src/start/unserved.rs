@@ -57,7 +57,7 @@ pub(super) const GROUPS: &[Group] = &[
         ]),
     noted("Quorate's gRPC gateway does not connect back to the server, so it needs no client certificate")
         .values(&["client-cert-file", "client-key-file"]),
-    noted("etcd also ignores these obsolete flags").switches(&[
+    noted("obsolete, and also ignored by etcd").switches(&[
         "cluster-active-size",
         "cluster-remove-delay",
         "cluster-sync-interval",

@@ -39,7 +39,7 @@ pub(crate) struct Perf {
     /// Workload size: s (150 writes/s), m (1,000 writes/s), l (8,000 writes/s) or xl (15,000 writes/s)
     #[arg(long, value_name = "LOAD", default_value = "s")]
     load: String,
-    /// Unused key prefix for the test data, which is deleted after the test
+    /// Key prefix for the test data; it must contain no keys, and all keys under it are deleted after the test
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-perf/")]
     prefix: String,
     #[command(flatten)]

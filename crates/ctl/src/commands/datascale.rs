@@ -26,7 +26,7 @@ pub(crate) struct Datascale {
     /// Workload size: s (10,000 keys), m (100,000 keys), l (1,000,000 keys) or xl (3,000,000 keys)
     #[arg(long, value_name = "LOAD", default_value = "s")]
     load: String,
-    /// Unused key prefix for the test data, which is deleted after the test
+    /// Key prefix for the test data; it must contain no keys, and all keys under it are deleted after the test
     #[arg(long, value_name = "PREFIX", default_value = "/etcdctl-check-datascale/")]
     prefix: String,
     #[command(flatten)]

@@ -331,14 +331,15 @@ impl fmt::Display for Wait {
             ),
             Self::Lost(with_past) => write!(
                 f,
-                "no member has usable data; refusing to bootstrap an empty cluster because data from a \
-                 previous cluster exists on {}. Restore a backup",
+                "no member has usable data; refusing to bootstrap an empty cluster because corrupt or \
+                 outdated data exists on {}. Restore a backup",
                 join_quoted(with_past, ", ")
             ),
             Self::Declared(declared) => write!(
                 f,
                 "no member has data; refusing to bootstrap an empty cluster because \
-                 `--initial-cluster-state existing`, `Config::join` or a backup is configured on {}. \
+                 `--initial-cluster-state existing`, `Config::join` or the backup location on {} \
+                 indicates that a cluster may already exist. \
                  Check the data directory path and mount, restore a backup, or remove that setting to \
                  start an empty cluster",
                 join_quoted(declared, ", ")

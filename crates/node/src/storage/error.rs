@@ -65,7 +65,7 @@ pub enum StorageError {
     },
     /// The node's files were overwritten with an older copy while the node was running.
     #[error(
-        "this member stopped because its data files were overwritten with an older copy while it was \
+        "this member's data files were overwritten with an older copy while it was \
          running. Replace the member, or restore the copy into an empty directory"
     )]
     Overwritten,

@@ -78,8 +78,8 @@ pub(super) fn take<M: Machine>(
         WITH_COPY => {}
         WITHOUT_COPY => Err(io::Error::other(format!(
             "the embedded store in `{FOLDER}` is missing or outdated: it ends at entry {}, but was \
-             previously synced up to entry {}. Restore this member's up-to-date store directory, or \
-             replace the member",
+             previously synced up to entry {}. Replace that directory with this member's up-to-date \
+             store, or replace the member",
             old.applied.index, id.index
         )))?,
         _ => {

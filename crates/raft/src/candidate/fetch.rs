@@ -163,7 +163,7 @@ impl PreCandidate {
         }
         match core.log.splice(slice) {
             Splice::ContradictsCommitted => {
-                let what = "its entries contradict committed ones";
+                let what = "the entries conflict with committed entries";
                 core.event(Event::Ignored { from, what });
                 false
             }

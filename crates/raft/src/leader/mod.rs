@@ -204,7 +204,7 @@ impl Leader {
         if msg.round > self.round {
             core.event(Event::Ignored {
                 from,
-                what: "it answers a heartbeat that was never sent",
+                what: "response to a heartbeat that was never sent",
             });
             return;
         }
@@ -393,7 +393,7 @@ impl Leader {
             return Next::Stay;
         };
         if match_index > core.log.last().index {
-            let what = "it acknowledges entries that were never sent";
+            let what = "acknowledgment of entries that were never sent";
             if progress.on_contradiction() {
                 core.event(Event::Ignored { from, what });
             }
@@ -417,7 +417,7 @@ impl Leader {
         if prev.index <= progress.match_index() {
             // A late answer, or a follower whose disk has lost what it acknowledged. `match_index` never goes
             // back.
-            let what = "it rejects entries that it acknowledged";
+            let what = "the sender rejected entries that it previously acknowledged";
             if progress.on_contradiction() {
                 core.event(Event::Ignored { from, what });
             }
@@ -490,7 +490,7 @@ impl Leader {
     /// copy of its message may have been accepted while it was one, so a refusal could be wrong.
     pub(crate) fn take_forward(&mut self, core: &mut Core, from: NodeId, session: Session, seq: u64) -> bool {
         if !self.progress.contains_key(&from) {
-            let what = "it forwards a request but is not a member";
+            let what = "request forwarded by a node that is not a member";
             core.event(Event::Ignored { from, what });
             return false;
         }

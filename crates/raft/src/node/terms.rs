@@ -30,11 +30,11 @@ impl Node {
     fn wrong_with(&self, envelope: &Envelope) -> Option<&'static str> {
         let config = &self.core.config;
         if envelope.group != config.group {
-            Some("its message is for another group")
+            Some("the message is addressed to another Raft group")
         } else if envelope.to != config.id {
-            Some("its message is for another node")
+            Some("the message is addressed to another node")
         } else if envelope.from == config.id {
-            Some("it uses the id of this node")
+            Some("the sender has the same ID as this node")
         } else {
             envelope.fault()
         }

@@ -52,7 +52,7 @@ impl List {
 
     fn complain(&self, problem: &str) {
         if self.complaints.is_due(problem.to_owned(), Instant::now()) {
-            tracing::warn!("failed to update the member list; keeping the previous list: {problem}");
+            tracing::warn!("failed to reload the members file; keeping the previous list: {problem}");
         }
     }
 
@@ -66,7 +66,7 @@ impl List {
                 .members()
                 .iter()
                 .map(|member| format!("{}={}", member.name, member.address));
-            tracing::info!(members = %Vec::from_iter(members).join(","), "loaded updated member list");
+            tracing::info!(members = %Vec::from_iter(members).join(","), "reloaded the members file");
             *present = Arc::new(wanted);
         }
     }

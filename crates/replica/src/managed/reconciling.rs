@@ -210,7 +210,7 @@ impl<M: Machine> Keeping<M> {
             tracing::info!(
                 %joining,
                 %leaving,
-                "changing cluster membership to match the declared member list"
+                "changing cluster membership to match the members file"
             );
         }
         self.inbox.submit(DriverInput::Reconfigure {

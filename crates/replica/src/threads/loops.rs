@@ -117,7 +117,7 @@ impl<M: Machine> ApplyLoop<M> {
                     tracing::warn!(
                         old = %damaged,
                         %new,
-                        "latest snapshot is corrupt and cannot be sent; creating a new snapshot"
+                        "latest snapshot cannot be sent; creating a new snapshot"
                     );
                 }
                 self.save(step);

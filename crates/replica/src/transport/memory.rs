@@ -215,11 +215,11 @@ impl TransportContext {
             Err(error) => error.to_string(),
             Ok(Err(error @ StorageError::TooManyPeers { .. })) => error.to_string(),
             Ok(Err(error)) if error.is_full() => {
-                "not enough disk space to record the peer's data directory ID".to_owned()
+                "the receiving member has no disk space to record a data directory ID".to_owned()
             }
             Ok(Err(error)) => {
                 self.deliver.fail(&error);
-                "a disk error prevented recording the peer's data directory ID".to_owned()
+                "the receiving member's disk has failed".to_owned()
             }
         }))
     }

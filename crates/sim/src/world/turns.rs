@@ -90,7 +90,7 @@ impl World {
         let pause = self.pause_of(node);
         assert!(
             pause.is_zero(),
-            "{node} takes a turn, and stands still for {pause:?} yet"
+            "{node} was scheduled to run although it is paused for another {pause:?}"
         );
         let reading = self
             .profile

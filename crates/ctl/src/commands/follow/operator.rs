@@ -329,6 +329,6 @@ fn active(pairing: Pairing) -> Result<Pairing> {
 }
 
 const HAS_LATER_WRITES: &str = "is still running and has unreplicated writes or accepts writes \
-     independently; use `quorate ctl follow switch` if replication is working, or stop its members and \
-     retry to discard those writes";
+     independently; use `quorate ctl follow switch` if replication is working, or, to discard those \
+     writes, stop its members and run this command again";
 const NO_FOLLOWER: &str = "no replicator is running; start one with `quorate ctl follow run`";
