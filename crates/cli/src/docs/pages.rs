@@ -80,6 +80,13 @@ pub(super) static PAGES: &[Page] = &[
     page!("clients", "docs/", "6-reference/clients.md"),
     page!("performance", "docs/", "6-reference/performance.md"),
     page!("glossary", "docs/", "6-reference/glossary.md"),
+    page!("corner-cases", "docs/", "internals/corner-cases.md"),
+    page!("backup-corner-cases", "docs/", "internals/backup-corner-cases.md"),
+    page!(
+        "library-corner-cases",
+        "docs/",
+        "internals/library-corner-cases.md"
+    ),
     page!("changelog", "", "CHANGELOG.md"),
 ];
 

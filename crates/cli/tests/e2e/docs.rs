@@ -32,6 +32,10 @@ fn every_user_page_is_embedded_and_listed() {
         }
     }
     pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
+    let internals = fs::read_dir(root.join("docs/internals"))
+        .unwrap()
+        .map(|page| page.unwrap().path());
+    pages.extend(internals.filter(|page| page.to_string_lossy().ends_with("corner-cases.md")));
     let list = docs(&[]);
     assert_eq!(
         list.lines().take_while(|line| !line.is_empty()).count(),
@@ -102,8 +106,25 @@ fn search_prints_runnable_commands_with_heading_matches_first() {
 }
 
 #[test]
+fn an_unknown_page_suggests_a_page_or_a_search() {
+    assert_fails(
+        &["bakups"],
+        1,
+        &[
+            "\"bakups\"",
+            "did you mean `quorate docs backups`?",
+            "`quorate docs`",
+            "--search TEXT",
+        ],
+    );
+    assert_fails(&["quorum", "loss"], 1, &["`quorate docs --search 'quorum loss'`"]);
+    assert_fails(&["search", "lease"], 1, &["`quorate docs --search 'lease'`"]);
+    assert_fails(&["search"], 1, &["--search TEXT"]);
+    assert_fails(&["won't", "start"], 1, &["--search TEXT"]);
+}
+
+#[test]
 fn errors_list_the_choices() {
-    assert_fails(&["bakups"], 1, &["\"bakups\"", "backups", "library-testing"]);
     assert_fails(&["disaster-recovery", "nope"], 1, &["\"nope\"", "quorum-loss"]);
     assert_fails(&["upgrading.md"], 1, &["upgrading, library-upgrading"]);
     assert_fails(&["../internals/security.md"], 1, &[env!("CARGO_PKG_REPOSITORY")]);
