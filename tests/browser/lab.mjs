@@ -321,6 +321,19 @@ await visit("a bad command and a bad link are explained", LED, {}, async () => {
   await see("dialog", 'command 1: unknown command "fly"');
 });
 
+for (const [lesson, listed, omitted] of [
+  ["state-machine", "NODE apply", "stop NODE"],
+  ["election", "stop NODE", "NODE apply"],
+]) {
+  await visit(`help lists only the commands of the lesson ${lesson}`, `#lesson=${lesson}`, {}, async () => {
+    await press("Help");
+    await see("dialog", "Console commands");
+    for (const text of [await page.innerText("dialog"), quorate(["learn", lesson], "help\n").stdout]) {
+      assert.ok(text.includes(listed) && !text.includes(omitted), text);
+    }
+  });
+}
+
 await check("quorate learn plays every lesson, and takes moves back", () => {
   for (let number = 0; number <= 12; number++) {
     assert.match(quorate(["learn", `${number}`, "--play"]).stdout, /code +crates\/.*\.rs:\d+/);

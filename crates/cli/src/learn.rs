@@ -3,8 +3,8 @@
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::output;
-use quorate_lab::{Bugs, Choice, Guidance, HELP, Lesson, Run, Script, Step, StepKind, Tracing, page};
-use std::io;
+use quorate_lab::{Bugs, Choice, Guidance, Help, Lesson, Run, Script, Step, StepKind, Tracing, page};
+use std::{io, mem};
 
 /// The arguments of `quorate learn`.
 #[derive(Args)]
@@ -187,7 +187,7 @@ impl Player {
         let is_task = self.repeats(line, step);
         let is_early = is_task || ["", "wait"].contains(&line) || line.parse::<u64>().is_ok();
         match (line, chosen(line, &guidance.choices)) {
-            ("help", _) => help()?,
+            ("help", _) => output::print(&help(self.lesson))?,
             ("url", _) => say(&before.to_string())?,
             ("why", _) => self.explain()?,
             ("messages", _) => list("Messages in flight:", &self.run.messages())?,
@@ -360,11 +360,30 @@ fn quiz(lesson: &Lesson) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn help() -> anyhow::Result<()> {
-    for (form, effect) in OWN_HELP.iter().chain(HELP) {
-        output::print(&format!("  {form:<27} {effect}\n"))?;
+fn help(lesson: &Lesson) -> String {
+    let help = Help::of(Some(lesson));
+    format!(
+        "\nCluster commands:\n{}\nLesson controls:\n{}\n{}\n",
+        help_table(&help.commands),
+        help_table(OWN_HELP),
+        wrap(help.phrases, WIDTH).join("\n")
+    )
+}
+
+/// Formats two columns. A command that is too wide for the first column gets its own line.
+fn help_table(rows: &[(&str, &str)]) -> String {
+    let mut lines = Vec::new();
+    for (form, effect) in rows {
+        let mut label = format!("  {form}");
+        if label.len() + 2 > HELP_INDENT {
+            lines.push(mem::take(&mut label));
+        }
+        for line in wrap(effect, WIDTH - HELP_INDENT) {
+            lines.push(format!("{label:HELP_INDENT$}{line}"));
+            label.clear();
+        }
     }
-    say("Simple English phrases also work, such as `stop the leader` or `isolate n3 and write x`.")
+    lines.join("\n") + "\n"
 }
 
 fn list(heading: &str, lines: &[String]) -> anyhow::Result<()> {
@@ -381,10 +400,9 @@ fn say_all(paragraphs: &[String]) -> anyhow::Result<()> {
 fn further_reading(lesson: &Lesson) -> anyhow::Result<()> {
     let file = page::file("sources.json").context("sources.json is missing from the embedded laboratory")?;
     let sources: serde_json::Value = serde_json::from_slice(file.bytes)?;
-    output::print("\n")?;
-    for kind in ["thesis", "code", "scenario"] {
-        let label = sources[lesson.name][kind]["label"].as_str().unwrap_or_default();
-        output::print(&format!("  {kind:<9} {label}\n"))?;
+    let references = references(&sources[lesson.name]);
+    if !references.is_empty() {
+        list("Further reading:", &references)?;
     }
     output::print(MANUAL)?;
     match lessons()
@@ -397,6 +415,20 @@ fn further_reading(lesson: &Lesson) -> anyhow::Result<()> {
              and select Break Raft.",
         ),
     }
+}
+
+/// One line for each reference in a lesson's entry in `sources.json`.
+fn references(sources: &serde_json::Value) -> Vec<String> {
+    let line = |kind: &str| {
+        let label = sources[kind]["label"]
+            .as_str()
+            .filter(|label| !label.is_empty())?;
+        Some(format!("{kind:<9} {label}"))
+    };
+    ["thesis", "code", "scenario"]
+        .into_iter()
+        .filter_map(line)
+        .collect()
 }
 
 /// Reads a line; `None` at the end of the input.
@@ -412,17 +444,27 @@ fn ask(prompt: &str) -> anyhow::Result<Option<String>> {
 
 /// Prints a paragraph after an empty line, wrapped and without its marks for bold text.
 fn say(paragraph: &str) -> anyhow::Result<()> {
-    let (mut text, mut column) = (String::new(), WIDTH);
-    for word in paragraph.replace("**", "").split(' ') {
-        let fits = column + word.len() < WIDTH;
-        column = word.len() + if fits { column + 1 } else { 0 };
-        text.push(if fits { ' ' } else { '\n' });
-        text.push_str(word);
+    let lines = wrap(&paragraph.replace("**", ""), WIDTH);
+    output::print(&format!("\n{}\n", lines.join("\n")))
+}
+
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < width => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(word.to_owned()),
+        }
     }
-    output::print(&(text + "\n"))
+    lines
 }
 
 const WIDTH: usize = 80;
+/// The column at which `help` starts each description.
+const HELP_INDENT: usize = 26;
 const MANUAL: &str = "\nFor an overview of the algorithm, run `quorate docs how-raft-works`.\n";
 /// Examples of each kind of move that a lesson offers.
 const MOVES: &[(&str, &str)] = &[
@@ -454,11 +496,35 @@ const OWN_HELP: &[(&str, &str)] = &[
         "url",
         "Print a URL fragment that opens the current state in `quorate lab`.",
     ),
+    ("quit", "Exit the lesson."),
 ];
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn help_is_aligned_and_fits_the_terminal() {
+        for (number, lesson) in lessons() {
+            let text = help(lesson);
+            assert!(text.lines().all(|line| line.len() <= WIDTH), "{text}");
+            assert_eq!(text.contains("propose"), number == 0, "{text}");
+            assert_eq!(text.contains("stop"), number != 0, "{text}");
+        }
+        for row in quorate_lab::HELP.iter().chain(OWN_HELP) {
+            let table = help_table(&[*row]);
+            let described = table.lines().filter(|line| line.trim() != row.0);
+            let column: Vec<&str> = described.map(|line| &line[HELP_INDENT..]).collect();
+            assert_eq!(column.join(" "), row.1);
+        }
+    }
+
+    #[test]
+    fn missing_references_are_omitted() {
+        assert!(references(&serde_json::Value::Null).is_empty());
+        let sources = serde_json::json!({ "thesis": { "label": "" }, "code": { "label": "a.rs:1" } });
+        assert_eq!(references(&sources), ["code      a.rs:1"]);
+    }
 
     #[test]
     fn every_move_and_solution_that_is_printed_is_understood() {

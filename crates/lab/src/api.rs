@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::command::number;
 use crate::view::{self, list};
-use crate::{Bugs, Choice, Error, HELP, Lesson, MAX_TIME, Run, Script, StepKind, Tracing, refuse};
+use crate::{Bugs, Choice, Error, Help, Lesson, MAX_TIME, Run, Script, StepKind, Tracing, refuse};
 
 /// The state behind one page.
 pub struct Api {
@@ -31,7 +31,7 @@ impl Api {
     fn answer(&mut self, verb: &str, argument: &str) -> Result<Value, Error> {
         match (verb, &mut self.run) {
             ("catalog", _) => {
-                Ok(json!({ "lessons": list(Lesson::all(), lesson), "help": HELP, "maxTime": MAX_TIME }))
+                Ok(json!({ "lessons": list(Lesson::all(), lesson), "help": help(None), "maxTime": MAX_TIME }))
             }
             ("open", _) => self.open(&argument.parse()?),
             ("command", Some(run)) => run.command(argument).map(|()| Value::Null),
@@ -85,6 +85,7 @@ fn lesson(lesson: &Lesson) -> Value {
         "rule": lesson.rule,
         "breaks": lesson.breaks,
         "conclusion": lesson.conclusion,
+        "help": help(Some(lesson)),
         "question": lesson.question,
         "choices": choices(&lesson.choices),
         "steps": list(lesson.steps.iter().zip(lesson.guidance()), |(step, guidance)| json!({
@@ -102,6 +103,11 @@ fn lesson(lesson: &Lesson) -> Value {
             "ending": guidance.ending.as_ref().map(|ending| json!({ "title": ending.title, "text": ending.text })),
         })),
     })
+}
+
+fn help(lesson: Option<&Lesson>) -> Value {
+    let help = Help::of(lesson);
+    json!({ "commands": help.commands, "phrases": help.phrases })
 }
 
 fn choices(choices: &[Choice]) -> Value {

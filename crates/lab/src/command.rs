@@ -6,7 +6,7 @@ use quorate_raft::NodeId;
 
 use crate::counter::Update;
 use crate::request::Request;
-use crate::{Error, Millis, refuse};
+use crate::{Error, Lesson, Millis, refuse};
 
 /// The form and the effect of each command.
 pub const HELP: &[(&str, &str)] = &[
@@ -82,17 +82,46 @@ pub const HELP: &[(&str, &str)] = &[
     ),
     (
         "NODE apply increment|double",
-        "Lesson 0 only: apply a command on one replica, bypassing the log.",
+        "Apply a command on one replica, bypassing the log.",
     ),
     (
         "propose increment|double|random|set N",
-        "Lesson 0 only: submit a command through the replicated log.",
+        "Submit a command through the replicated log. `n2 propose double` sends the command to n2.",
     ),
     (
         "roll",
-        "Lesson 0 only: generate a random number N on the client and propose `set N`.",
+        "Generate a random number N on the client and propose `set N`.",
     ),
 ];
+
+/// The help for the commands that one lesson accepts.
+pub struct Help {
+    /// The applicable rows of [`HELP`].
+    pub commands: Vec<(&'static str, &'static str)>,
+    /// A sentence with examples of English phrases, each in backticks.
+    pub phrases: &'static str,
+}
+
+impl Help {
+    /// The help for a lesson or a level, or for a run without either.
+    #[must_use]
+    pub fn of(lesson: Option<&Lesson>) -> Self {
+        let has_counter = lesson.is_some_and(Lesson::has_counter);
+        let is_for_counter = |form: &str| matches!(verb_of(form), Some("apply" | "propose" | "roll"));
+        Self {
+            commands: HELP
+                .iter()
+                .copied()
+                .filter(|(form, _)| is_for_counter(form) == has_counter)
+                .collect(),
+            phrases: if has_counter {
+                "Simple English phrases also work, such as `apply double on n2`."
+            } else {
+                "Simple English phrases also work, such as `stop the leader` or `isolate n3 and write x`."
+            },
+        }
+    }
+}
 
 pub(crate) enum Command {
     /// A client's request, at a node or at the leader.
@@ -190,15 +219,16 @@ impl Command {
 
 /// The error for a command that begins with `verb` and has no valid form.
 pub(crate) fn usage(verb: &str) -> Error {
-    match HELP
-        .iter()
-        .find(|(form, _)| form.split(' ').find(|word| *word != "NODE") == Some(verb))
-    {
+    match HELP.iter().find(|(form, _)| verb_of(form) == Some(verb)) {
         Some((form, _)) => Error::new(format!("invalid arguments; usage: {form}")),
         None => Error::new(format!(
             "unknown command \"{verb}\"; type `help` for a list of commands"
         )),
     }
+}
+
+fn verb_of(form: &str) -> Option<&str> {
+    form.split(' ').find(|word| *word != "NODE")
 }
 
 pub(crate) fn number(word: &str, range: RangeInclusive<u64>) -> Result<u64, Error> {

@@ -42,7 +42,7 @@ mod server;
 mod tally;
 mod view;
 
-pub use command::HELP;
+pub use command::{HELP, Help};
 pub use guidance::{Ending, Guidance};
 pub use journal::Note;
 pub use lesson::{Choice, Lesson, Step, StepKind};

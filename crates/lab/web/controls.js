@@ -112,6 +112,7 @@ function manualLink() {
 }
 
 export function showHelp(player) {
+  const { help } = player.lesson ?? player.catalog;
   const table = (rows) =>
     h(
       "dl",
@@ -124,8 +125,8 @@ export function showHelp(player) {
     h("h3", {}, "Keyboard shortcuts"),
     table(KEYS),
     h("h3", {}, "Console commands"),
-    h("p", {}, "Simple English phrases also work, such as “stop the leader” or “restore all links”."),
-    table(player.catalog.help),
+    h("p", {}, prose(help.phrases)),
+    table(help.commands),
   );
 }
 

@@ -83,6 +83,17 @@ fn length_does_not_reveal_the_correct_answer() {
     }
 }
 
+/// The terminal prints each answer directly after its number.
+#[test]
+fn no_answer_begins_with_a_digit() {
+    for lesson in lessons() {
+        let predictions = lesson.guidance().iter().flat_map(|step| &step.choices);
+        for choice in predictions.chain(&lesson.choices) {
+            assert!(!choice.text.starts_with(char::is_numeric), "{}", choice.text);
+        }
+    }
+}
+
 /// The percentage of all questions that a guessing strategy answers correctly.
 fn success_rate(guess: impl Fn(&[Choice]) -> Option<&Choice>) -> usize {
     let predictions = lessons().flat_map(Lesson::guidance).map(|step| &step.choices);

@@ -1,6 +1,6 @@
 //! The lesson on state machine replication computes each replica's state from the reader's commands.
 
-use quorate_lab::{Lesson, Run};
+use quorate_lab::{HELP, Help, Lesson, Run};
 
 use super::lessons::{attempt, begin, challenges, solve};
 use super::replay;
@@ -82,4 +82,45 @@ fn invalid_commands_are_rejected_without_effect() {
         assert!(error.contains(reason), "{line}: {error}");
     }
     assert_eq!(run.hash(), hash);
+}
+
+#[test]
+fn help_lists_only_the_commands_of_the_lesson() {
+    let own = Help::of(Lesson::named("state-machine").ok());
+    let forms: Vec<&str> = own.commands.iter().map(|(form, _)| *form).collect();
+    assert_eq!(
+        forms,
+        [
+            "NODE apply increment|double",
+            "propose increment|double|random|set N",
+            "roll"
+        ]
+    );
+    let mut run = begin("state-machine");
+    for command in run.understand(own.phrases.split('`').nth(1).unwrap()).unwrap() {
+        run.command(&command).unwrap();
+    }
+    for lesson in [None, Lesson::named("election").ok()] {
+        let other = Help::of(lesson);
+        for row in HELP {
+            assert_ne!(
+                own.commands.contains(row),
+                other.commands.contains(row),
+                "{row:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_step_that_introduces_the_log_defines_its_labels() {
+    let lesson = Lesson::named("state-machine").unwrap();
+    let first = lesson
+        .guidance()
+        .iter()
+        .position(|step| step.panels.contains(&"logs"));
+    let text = lesson.steps[first.unwrap()].text.join(" ");
+    for label in ["term", "not synced", "voters", "committed", "commit index"] {
+        assert!(text.contains(&format!("**{label}**")), "{label}");
+    }
 }
