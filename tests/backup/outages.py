@@ -1,5 +1,6 @@
 """Trials with a relay between the members and the bucket."""
 
+import json
 import signal
 import time
 from functools import partial
@@ -70,7 +71,8 @@ def outage(trial: Trial, fault: Fault, names: str) -> None:
 
 
 def restores(cluster: BackedCluster, *revisions: int) -> None:
-    cluster.backup("verify")
+    check_text(cluster, cluster.backup("verify"), "Verification succeeded")
+    json.loads(cluster.backup("verify", "--output", "json"))
     restorer = Restorer(cluster)
     for revision in revisions:
         restorer.check(Way.DIRECTORY, revision, read_state(cluster, cluster.leader(), revision))

@@ -132,13 +132,13 @@ served=$(apart '
     PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdctl --endpoints=http://control-plane:2379 get a --print-value-only
     PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdctl snapshot save /tmp/backup.db
     mkdir "$root/volume" && mount -t tmpfs tmpfs "$root/volume"
-    PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdutl snapshot restore /tmp/backup.db --data-dir /volume | grep -o "1 keys"
+    PATH=/usr/local/bin /usr/sbin/chroot "$root" etcdutl snapshot restore /tmp/backup.db --data-dir /volume | grep -o "1 key at revision"
     grep -om1 "BEGIN CERTIFICATE" "$root/etc/ssl/certs/ca-certificates.crt"
 ' "$scratch" "$packages"/quorate_*_image.tar 2>"$scratch/served.err")
 check "the image runs as etcd where kubeadm would start it" "ok
 OK
 b
 Snapshot saved at /tmp/backup.db
-1 keys
+1 key at revision
 BEGIN CERTIFICATE" "$served" || cat "$scratch/served.err" "$scratch/image.err" >&2
 summary

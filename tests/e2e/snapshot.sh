@@ -186,7 +186,7 @@ damage() {
     check_like "a cut file, its hash not asked for" "is truncated: expected [0-9]+ bytes" "$error"
     head -c 65536 /dev/urandom >"$scratch/noise.db"
     error=$("$quorate" snapshot restore "$scratch/noise.db" --data-dir "$scratch/damaged" --skip-hash-check 2>&1)
-    check_like "noise" "not a bbolt database" "$error"
+    check_like "noise" "not a valid snapshot file: .*not a bbolt database" "$error"
     check "nothing was made of them" "" "$(ls -d "$scratch"/damaged* 2>/dev/null)"
     mkdir "$scratch/taken" && touch "$scratch/taken/IDENTITY"
     error=$("$quorate" snapshot restore "$scratch/q.db" --data-dir "$scratch/taken" 2>&1)

@@ -159,8 +159,8 @@ peers() {
     cp peer3.pem peer3.good && cp peer3-key.pem peer3-key.good
     cp peer2.pem peer3.pem && cp peer2-key.pem peer3-key.pem
     start 3
-    await yes logged 1 "n3 .*not valid for name|n3 .*cannot verify the remote host.s TLS certificate"
-    check "who is dialed must be who was meant" yes "$(logged 1 'failed to connect to peer.*n3 .*cannot verify the remote host.s TLS certificate')"
+    await yes logged 1 '"n3" .*not valid for name|"n3" .*cannot verify the remote host.s TLS certificate'
+    check "who is dialed must be who was meant" yes "$(logged 1 'failed to connect to peer.*"n3" .*cannot verify the remote host.s TLS certificate')"
     await yes logged 1 "peer certificate is not valid for $net.3"
     check "who dials must be who it says" yes "$(logged 1 "closed.*peer certificate is not valid for $net.3")"
     await yes logged 3 "refused: peer certificate is not valid for $net.3"

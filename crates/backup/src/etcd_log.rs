@@ -48,6 +48,7 @@ pub(crate) fn check(backup: &Backup, file: &Path) -> Result<String, BackupError>
                 file.display()
             ));
         }
+        Ok(1) => "may be missing the last write in the etcd WAL".to_owned(),
         Ok(count) => format!("may be missing the last {count} writes in the etcd WAL"),
         Err(error) => format!("cannot be checked against the etcd WAL ({error})"),
     };

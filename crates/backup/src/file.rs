@@ -71,7 +71,7 @@ pub enum BackupError {
         found: String,
     },
     /// The database is damaged.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {}", path.display(), database_problem(source))]
     Database {
         /// The path of the file.
         path: PathBuf,
@@ -104,6 +104,14 @@ pub enum BackupError {
         /// The contradiction.
         what: String,
     },
+}
+
+fn database_problem(error: &ReadError) -> String {
+    if matches!(error, ReadError::NotADatabase) {
+        format!("not a valid snapshot file: {error}")
+    } else {
+        error.to_string()
+    }
 }
 
 /// The rule for the hash at the end of a backup.

@@ -53,8 +53,8 @@ pub(crate) fn of_folder(location: &Location, error: &io::Error) -> BucketError {
     let kind = error.kind();
     if kind == NotFound {
         lasting(format!(
-            "the backup directory {location} does not exist or no longer contains the backup: create the \
-             directory or mount its volume"
+            "the backup directory {location} does not exist or no longer contains the backup: check the \
+             path, then create the directory or mount its volume"
         ))
     } else if kind == NotADirectory {
         lasting(format!(

@@ -8,6 +8,8 @@ import { Command, Form, Pending, go, html, link, notify, useLoad, useMemo, useSt
 import { Difference } from "./value.js";
 
 const TONES = { restore: "good", revert: "warn", delete: "bad" };
+/** Headings for the warning topics that are not displayed verbatim. Keep in sync with `Warning::label` in Rust. */
+const LABELS = { "Other changes": "Scope", Rights: "Permissions" };
 const PAGE = 50;
 /** The page offers no command with more unticked keys than this. */
 const MAX_EXCEPTIONS = 200;
@@ -42,7 +44,8 @@ export function Plan({ plan, asked, request, status, except, onExcept, onWrite, 
   return html`<${Form} class="card stack plan" action=${apply}>
       <h2>${tooLarge && "At least "}${counts.join(", ")}</h2>
       <p class=${obstacle ? "note" : "muted"}>${obstacle || `${manner} This operation can also be undone.`}</p>
-      ${warnings.map(({ topic, text }) => html`<p class="note"><b>${topic}.</b> ${printable(fromText(text))}</p>`)}
+      ${warnings.map(({ topic, text }) =>
+        html`<p class="note"><b>${LABELS[topic] ?? topic}.</b> ${printable(fromText(text))}</p>`)}
       ${!obstacle && ticked.length > 0 && html`<div class="row">
         <button class="primary">Apply ${count(ticked.length, "change")}</button>
       </div>`}

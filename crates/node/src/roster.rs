@@ -29,7 +29,7 @@ impl Contact {
         let (Self { name, address }, id) = (self, node.0);
         match new_name.as_ref().unwrap_or(name).as_str() {
             "" => format!("{id:016x} at {address}"),
-            name => format!("{name} ({id:016x}) at {address}"),
+            name => format!("{name:?} ({id:016x}) at {address}"),
         }
     }
 }
@@ -194,7 +194,7 @@ impl Roster {
         match self.contacts.get(&node).or(former) {
             Some(contact) => contact.describe(node, name),
             None => match name {
-                Some(name) => format!("{name} ({:016x})", node.0),
+                Some(name) => format!("{name:?} ({:016x})", node.0),
                 None => format!("{:016x}", node.0),
             },
         }
@@ -264,10 +264,10 @@ mod tests {
         assert_eq!(address(&roster, 4), Some("log:4"));
         let describe =
             |id, name: Option<&str>, former| roster.describe(NodeId(id), name.map(str::to_owned), former);
-        assert_eq!(describe(2, None, None), "s2 (0000000000000002) at log:2");
+        assert_eq!(describe(2, None, None), "\"s2\" (0000000000000002) at log:2");
         assert_eq!(
             describe(4, Some("d"), None),
-            "d (0000000000000004) at log:4",
+            "\"d\" (0000000000000004) at log:4",
             "it has a name since it was started"
         );
         assert!(roster.admits(NodeId(4)) && !roster.admits(NodeId(5)));
@@ -277,10 +277,13 @@ mod tests {
         };
         assert_eq!(
             describe(5, None, Some(&left)),
-            "e (0000000000000005) at log:5",
+            "\"e\" (0000000000000005) at log:5",
             "it was left out"
         );
-        assert_eq!(describe(2, None, Some(&left)), "s2 (0000000000000002) at log:2");
+        assert_eq!(
+            describe(2, None, Some(&left)),
+            "\"s2\" (0000000000000002) at log:2"
+        );
     }
 
     #[test]

@@ -201,7 +201,7 @@ pub enum ReconfigureError {
 #[non_exhaustive]
 pub enum StartError {
     /// A configuration setting is invalid.
-    #[error("{setting}: {problem}")]
+    #[error("{}: {problem}", setting_label(setting))]
     Config {
         /// The name of the invalid setting.
         setting: &'static str,
@@ -249,7 +249,7 @@ impl StartError {
 
     /// The error for settings of the continuous backup that cannot be used.
     pub(crate) fn of_archive(problem: impl ToString) -> Self {
-        Self::config("the backup", problem)
+        Self::config(BACKUP_SETTING, problem)
     }
 
     /// True for the errors whose message starts with the path of the data directory.
@@ -280,5 +280,34 @@ impl StartError {
                 None
             }
         }
+    }
+}
+
+/// Returns the name under which error messages display a setting.
+fn setting_label(setting: &str) -> &str {
+    match setting {
+        MEMBERS_SETTING => "member list",
+        RECOVERY_SETTING => "quorum loss recovery",
+        BACKUP_SETTING => "continuous backup",
+        other => other,
+    }
+}
+
+// Applications can match on these values of `StartError::Config::setting`, so they must not change.
+pub(crate) const MEMBERS_SETTING: &str = "the list of members";
+pub(crate) const RECOVERY_SETTING: &str = "the survivor";
+const BACKUP_SETTING: &str = "the backup";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_setting_values_are_displayed_with_labels() {
+        let shown = |setting| StartError::config(setting, "invalid").to_string();
+        assert_eq!(shown("the list of members"), "member list: invalid");
+        assert_eq!(shown("the survivor"), "quorum loss recovery: invalid");
+        assert_eq!(shown("the backup"), "continuous backup: invalid");
+        assert_eq!(shown("peers"), "peers: invalid");
     }
 }

@@ -245,9 +245,10 @@ impl Store {
                 .is_some_and(|state| is_damaged(&state.lock(), damage.position))
             {
                 repairer.notice(format!(
-                    "{damage}, and no other member has provided an intact copy; requests that read this \
-                     record will fail while the repair is retried; start any members that are down, and \
-                     if no member has the record, write the value again, using a backup if necessary"
+                    "{damage}, and no other member has provided an intact copy. Requests that read this \
+                     record will fail until it is repaired. Start any members that are down; the repair \
+                     is retried automatically. If no member has the record, write the value again, \
+                     using a backup if necessary"
                 ));
             }
         }

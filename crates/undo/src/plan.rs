@@ -41,11 +41,27 @@ pub struct Counts {
 /// Something that the user should know before the changes are written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// The subject, in a word or two.
+    /// The stable identifier of the subject, as sent in the dashboard's JSON. Use [`Self::label`] for display.
     pub topic: &'static str,
     /// Whole sentences. They can have names that users have stored.
     pub text: String,
 }
+
+impl Warning {
+    /// Returns the heading to display for this warning.
+    #[must_use]
+    pub fn label(&self) -> &'static str {
+        match self.topic {
+            SCOPE_TOPIC => "Scope",
+            PERMISSIONS_TOPIC => "Permissions",
+            other => other,
+        }
+    }
+}
+
+// The dashboard's `undo-plan.js` maps these topics to the same labels.
+const SCOPE_TOPIC: &str = "Other changes";
+const PERMISSIONS_TOPIC: &str = "Rights";
 
 impl Undo {
     /// Finds the changes, and passes each to `show`, in key order. It writes nothing.
@@ -85,9 +101,9 @@ impl Plan {
     /// The warnings about Kubernetes' objects. Ordinary keys need none.
     pub fn warnings(&self) -> Vec<Warning> {
         let warnings = [
-            ("Scope", self.about_breadth()),
+            (SCOPE_TOPIC, self.about_breadth()),
             ("Deletion", self.about_deletion()),
-            ("Permissions", self.about_rights()),
+            (PERMISSIONS_TOPIC, self.about_rights()),
             ("Volumes", self.about_volumes()),
             (
                 "Compaction",

@@ -117,6 +117,9 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                  cluster is running and healthy",
                 rfc3339(until)
             );
+            if source.output == Output::Text {
+                output::print("Verification succeeded: no corruption was found.\n")?;
+            }
             Ok(())
         }
         Action::Restore(options) => restore::run(*options).await,

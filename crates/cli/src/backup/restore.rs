@@ -20,16 +20,20 @@ Examples:
     --initial-advertise-peer-urls http://10.0.0.1:2380 \\
     --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
-Stop the old cluster first. Then restore each member on its own machine before
-you start any member. All flags, including --revision, must be identical on
-every member, except for --name, --initial-advertise-peer-urls and --data-dir.
+If the new cluster will replace the old cluster, stop the old cluster first.
+The old cluster can keep running if you only write a snapshot file or restore
+a separate copy of the data.
+
+Restore each member on its own machine before you start any member. All flags,
+including --revision, must be identical on every member, except for --name,
+--initial-advertise-peer-urls and --data-dir.
 
 In a managed cluster (one that uses --members-file), restore only one member
 and omit --initial-cluster. The other members join the restored member
 automatically.
 
-The new cluster can reuse the same --backup-url. If clients such as Kubernetes
-have seen revisions newer than the restored revision, add
+A replacement cluster can reuse the same --backup-url. If clients such as
+Kubernetes have seen revisions newer than the restored revision, add
 --bump-revision 1000000000 --mark-compacted.";
 
 /// The arguments of `quorate backup restore`.

@@ -47,8 +47,9 @@ fn text(survey: &Survey) -> String {
         true => "This backup location contains no restorable revisions.\n".to_owned(),
         false => table.draw(),
     };
+    let noun = if survey.objects == 1 { "object" } else { "objects" };
     text += &format!(
-        "The backup contains {} objects ({} in total).\n",
+        "The backup contains {} {noun} ({} in total).\n",
         survey.objects,
         size(survey.bytes)
     );

@@ -440,8 +440,8 @@ impl fmt::Display for EndpointErrors {
                 } else if self.is_late {
                     f.write_str(
                         "the request timed out; either the cluster has lost quorum, or a membership change \
-                         is waiting for a new member to start (check `quorate member list`); endpoint \
-                         errors: ",
+                         is waiting for a new member to start (check `quorate ctl endpoint health`); \
+                         endpoint errors: ",
                     )?;
                 }
                 f.write_str(&answers)?;

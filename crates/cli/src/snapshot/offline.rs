@@ -96,6 +96,10 @@ fn uncommitted_note(state: &OfflineState) -> String {
     let (last, _) = state.last_entry();
     match state.uncommitted() {
         0 => String::new(),
+        1 => format!(
+            "The last Raft log entry (index {last}) is not known to be committed. The snapshot includes \
+             this entry because it may contain acknowledged writes. Use --committed-only to exclude it.\n"
+        ),
         count => format!(
             "The last {count} of {last} Raft log entries are not known to be committed. The snapshot \
              includes them because they may contain acknowledged writes. Use --committed-only to exclude \

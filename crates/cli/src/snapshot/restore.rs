@@ -36,8 +36,8 @@ pub(crate) struct Options {
     file: PathBuf,
     #[command(flatten)]
     member: NewMember,
-    /// Restore as a read-only target cluster for live migration. Use `quorate ctl follow run` to replicate changes
-    /// from the source cluster
+    /// Make the new cluster read-only for a live migration. Use `quorate ctl follow run` to replicate changes from
+    /// the old cluster
     #[arg(long, conflicts_with = "bump_revision")]
     follow: bool,
     /// Accept a snapshot whose integrity hash is missing or incorrect, such as the member/snap/db file of an etcd
@@ -211,6 +211,7 @@ pub(crate) fn shown(restored: &Restored, member: &ServerConfig, output: Output) 
     }
     let orphans = match restored.orphans {
         0 => String::new(),
+        1 => "1 key was restored without a lease because its lease is missing from the backup.\n".to_owned(),
         count => {
             format!(
                 "{count} keys were restored without a lease because their leases are missing from the \
@@ -218,8 +219,9 @@ pub(crate) fn shown(restored: &Restored, member: &ServerConfig, output: Output) 
             )
         }
     };
+    let noun = if restored.keys == 1 { "key" } else { "keys" };
     format!(
-        "Restored member {:?} of new cluster {:016x} to data directory {directory}: {} keys at \
+        "Restored member {:?} of new cluster {:016x} to data directory {directory}: {} {noun} at \
          revision {}.\n{orphans}\n{}",
         member.name,
         identity.cluster_id,

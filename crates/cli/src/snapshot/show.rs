@@ -33,7 +33,8 @@ pub(super) fn status(status: &BackupStatus, output: StatusOutput) -> String {
 /// The end of the line about a backup that was saved.
 pub(crate) fn verified(status: &BackupStatus) -> String {
     let (entries, size) = (status.total_key, size(status.total_size));
-    format!("{entries} entries, {size}, SHA-256 verified")
+    let noun = if entries == 1 { "entry" } else { "entries" };
+    format!("{entries} {noun}, {size}, SHA-256 verified")
 }
 
 #[cfg(test)]

@@ -153,7 +153,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 true => tracing::warn!("restarting member {name:?}: its data directory was replaced"),
                 false => {
                     tracing::warn!(
-                        "restarting member {name:?} to rejoin the cluster, with a new member ID if needed"
+                        "restarting member {name:?} to either recover from quorum loss or rejoin the \
+                         cluster, with a new member ID if needed"
                     )
                 }
             }

@@ -113,8 +113,9 @@ impl Reports<'_> {
         }
         let voters: Vec<NodeId> = members.voters().union(members.outgoing()).copied().collect();
         let storing = voters.iter().filter(|node| stores(**node)).count();
+        let only = if storing == 0 { "" } else { "only " };
         let detail = format!(
-            "has lost quorum: {storing} of {} voting members can persist writes",
+            "has lost quorum: {only}{storing} of {} voting members can persist writes",
             voters.len()
         );
         Some(Finding::new(None, Cause::NoMajority, Effect::WritesStop, detail))

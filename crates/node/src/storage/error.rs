@@ -42,15 +42,15 @@ pub enum StorageError {
         /// The API to use to start the correct type of state machine.
         start: &'static str,
     },
-    /// The directory contains another data store.
+    /// The directory contains a nested data directory or the files of another data store.
     #[error(
-        "{directory} is not a Quorate data directory: it contains {found}, which belongs to another data \
-         store; correct the path, or move that data elsewhere"
+        "{directory} is not a Quorate data directory: it contains {found}, which is a nested data \
+         directory or belongs to another data store; correct the path, or move that data elsewhere"
     )]
     NotEmpty {
         /// The data directory path.
         directory: String,
-        /// The name of a file that belongs to the other data store.
+        /// The name of the nested data directory, or of a file that belongs to the other data store.
         found: String,
     },
     /// A restore into the data directory was interrupted or is still running.
@@ -73,7 +73,7 @@ pub enum StorageError {
     #[error(
         "{directory}: not enough disk space to move the old data to the set-aside subdirectory, because \
          some files must be copied from another file system. Nothing was moved. Free another {} MiB on \
-         this disk",
+         this disk, and restart the member if it has exited",
         missing_bytes.div_ceil(1 << 20)
     )]
     NoSpaceToSetAside {

@@ -280,7 +280,7 @@ impl<W> Watcher<W> {
                 }
                 Change::Ended(finding) => {
                     let (text, cause) = (finding.describe(name), finding.cause.name());
-                    tracing::info!(name = %by, %health, %cause, "resolved: {text}");
+                    tracing::info!(name = %by, %health, %cause, "health finding cleared: {text}");
                 }
             }
         }

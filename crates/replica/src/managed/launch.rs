@@ -17,7 +17,7 @@ use crate::archive::ArchiveConfig;
 use crate::backup::{Succession, read_stopped};
 use crate::codec::MemberContext;
 use crate::config::{Config, Start};
-use crate::error::StartError;
+use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::predecessor::Predecessor;
@@ -196,7 +196,7 @@ impl<F> Library<'_, F> {
         let (mut config, name) = (self.config.clone(), &self.managed.shared.name);
         config.listen = config.listen.or(self.address());
         if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
-            let setting = "the list of members";
+            let setting = MEMBERS_SETTING;
             let problem =
                 format!("member {name:?} is not listed; add it to the list or set `Config::listen`");
             return Err(StartError::Config { setting, problem });
@@ -283,7 +283,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
     fn recovery_failed(problem: String) -> StartError {
         let problem = format!("failed to bootstrap a new cluster from this member's data: {problem}");
-        StartError::config("the survivor", problem)
+        StartError::config(RECOVERY_SETTING, problem)
     }
 }
 

@@ -41,7 +41,7 @@ pub use quorate_node::managed::Assignment;
 pub use quorate_node::managed::{ListConflict, Recovery, Wanted, WantedError, WantedMember};
 
 use crate::config::Config;
-use crate::error::{StartError, Stopped};
+use crate::error::{MEMBERS_SETTING, StartError, Stopped};
 use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::replica::Replica;
@@ -85,7 +85,8 @@ impl Managed {
     /// # Errors
     /// Returns an error if the members file cannot be read or parsed.
     pub fn from_file(name: impl Into<String>, file: impl Into<PathBuf>) -> Result<Self, StartError> {
-        let (file, setting) = (file.into(), "the list of members");
+        let file = file.into();
+        let setting = MEMBERS_SETTING;
         let wanted = list::read(&file).map_err(|problem| StartError::Config { setting, problem })?;
         Ok(Self::with(name.into(), List::new(wanted, Some(file))))
     }
@@ -137,7 +138,7 @@ impl Managed {
     /// Notes that this process has no TLS between peers. Fails if the list has `https://`.
     #[doc(hidden)]
     pub fn refuse_https(&self) -> Result<(), StartError> {
-        let setting = "the list of members";
+        let setting = MEMBERS_SETTING;
         (self.shared.list.refuse_https()).map_err(|problem| StartError::Config { setting, problem })
     }
 

@@ -275,7 +275,7 @@ impl TransportContext {
             .is_due((None, LAST_COPY.to_owned()), Instant::now())
         {
             tracing::error!(
-                lost_directories = names.join(", "),
+                lost_directories = %names.join(", "),
                 "{LAST_COPY}: {}",
                 self.host.restore_from(&directory)
             );

@@ -194,8 +194,9 @@ impl Closing {
                  elsewhere; check whether the client is hung"
             }
             Closing::TooLarge => {
-                "the client's memory usage far exceeds the request memory budget; check the client's \
-                 request and response sizes, or give this member more memory"
+                "this member is far over its request memory budget, and this connection is among the \
+                 largest consumers; check the client's request and response sizes, or give this member \
+                 more memory"
             }
         }
     }

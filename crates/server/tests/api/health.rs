@@ -49,7 +49,7 @@ async fn a_minority_is_named_and_a_majority_fails_every_probe_but_liveness() {
     let named_in_json = format!(r#"member \"{}\" is down"#, names[0]);
     let page = until_page(&cluster, "/health", 503, &named_in_json).await;
     let source = serde_json::from_str::<Value>(&page).unwrap()["source"].to_string();
-    assert!(source.contains("1 of 3 voting members"), "{source}");
+    assert!(source.contains("only 1 of 3 voting members"), "{source}");
     assert_eq!(get(&cluster, 0, "/readyz").await.0, 503);
     assert_eq!(
         get(&cluster, 0, "/livez?verbose").await.1,

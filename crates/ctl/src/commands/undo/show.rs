@@ -33,7 +33,7 @@ pub(super) fn summary(plan: &Plan) -> Vec<String> {
     lines.extend(
         plan.warnings()
             .iter()
-            .map(|warning| format!("{}: {}", warning.topic, warning.text)),
+            .map(|warning| format!("{}: {}", warning.label(), warning.text)),
     );
     let manner = match (plan.transactions, plan.objects()) {
         (0, _) => "in one transaction per Kubernetes object".to_owned(),
