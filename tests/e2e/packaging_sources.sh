@@ -33,7 +33,7 @@ library = next(package for package in json.load(sys.stdin)["packages"] if packag
 print(library["metadata"]["docs"]["rs"]["all-features"])')"
 
 check "the quorate-cli crate contains the embedded manual" \
-    "$(printf '%s\n' CHANGELOG.md docs/README.md docs/[0-9]*/*.md | sed 's|^docs/||' | sort)" \
+    "$(printf '%s\n' CHANGELOG.md docs/README.md docs/[0-9]*/*.md docs/internals/*corner-cases.md | sed 's|^docs/||' | sort)" \
     "$(cargo package --quiet --list --allow-dirty -p quorate-cli | sed -n 's|^manual/||p' | sort)"
 check "CI, the workflows and the instructions name one mdBook version" 1 \
     "$(grep -rIhoP 'mdbook[=@]\K[0-9.]*[0-9]' .ci .github packaging docs | sort -u | wc -l)"
