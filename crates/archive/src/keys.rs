@@ -27,7 +27,8 @@ pub enum KeysError {
     /// It has nothing that is fit to encrypt.
     #[error(
         "the file does not start with a random key: put the output of `openssl rand -hex 32` on the first \
-         line, and keep the existing contents below it if a backup was encrypted with this file"
+         line. If a backup was already encrypted with this file, keep the existing contents below the new \
+         key, because they are needed to decrypt that backup"
     )]
     NoKey,
     /// The line with this number is too short to be safe.
@@ -38,20 +39,24 @@ pub enum KeysError {
     ShortLine(usize),
     /// The line with this number has a key and other text.
     #[error(
-        "line {0} has a comment, a label or spaces in addition to a key: put the key alone on the first line, and keep \
-         this line below it if a backup was written with this file"
+        "line {0} has a comment, a label or spaces in addition to a key: put the key alone on the first \
+         line. If a backup was already encrypted with this file, also keep the original line below the \
+         key, because the entire line may have been used as that backup's key"
     )]
     KeyWithText(usize),
     /// The line with this number names a secret instead of containing it.
     #[error(
-        "line {0} is an unresolved reference to a secret, not a random key: put the secret's value or the output of \
-         `openssl rand -hex 32` on the first line, and keep this line below it if a backup was written with this file"
+        "line {0} is an unresolved reference to a secret, not a random key: put the secret's value or the \
+         output of `openssl rand -hex 32` on the first line. If a backup was already encrypted with this \
+         file, keep the reference below the new key, because the reference text may have been used as that \
+         backup's key"
     )]
     Reference(usize),
     /// The line with this number is a word that could be guessed.
     #[error(
-        "line {0} looks like a name, a path or a placeholder, not a random key: put the output of `openssl rand -hex 32` \
-         on the first line, and keep this line below it if a backup was written with this file"
+        "line {0} looks like a name, a path or a placeholder, not a random key: put the output of `openssl \
+         rand -hex 32` on the first line. If a backup was already encrypted with this file, keep the \
+         original line below the new key, because that line may be needed to decrypt the backup"
     )]
     Guessable(usize),
 }

@@ -33,9 +33,9 @@ pub(crate) fn check(backup: &Backup, file: &Path) -> Result<String, BackupError>
     }
     let Some(directory) = log_beside(file) else {
         return Ok(format!(
-            "{} is a raw etcd database file, not a snapshot, and no etcd WAL was found next to it; unless \
+            "{} is a raw etcd database file, not a snapshot, and no etcd WAL was found next to it. Unless \
              etcd was shut down cleanly before the file was copied, the most recent acknowledged writes \
-             are missing; to be sure of including all writes, start etcd, {SAVE}",
+             are missing. To include all writes, start etcd, {SAVE}",
             file.display()
         ));
     };
@@ -43,8 +43,8 @@ pub(crate) fn check(backup: &Backup, file: &Path) -> Result<String, BackupError>
     let what = match rest.read(&directory).map(|()| rest.writes()) {
         Ok(0) => {
             return Ok(format!(
-                "{} contains all writes in this etcd member's WAL; members that were stopped later may \
-                 have more recent writes",
+                "{} contains all writes in this etcd member's WAL; however, etcd members that were stopped \
+                 later may have more recent writes",
                 file.display()
             ));
         }
@@ -54,8 +54,8 @@ pub(crate) fn check(backup: &Backup, file: &Path) -> Result<String, BackupError>
     };
     Err(refused(format!(
         "{what}; restart etcd on this data directory (if the cluster no longer exists, use a copy of the \
-         directory and --force-new-cluster), {SAVE}; to accept losing recent writes instead, copy the \
-         database file to another directory and restore the copy"
+         directory and --force-new-cluster), {SAVE}. Alternatively, if losing recent writes is acceptable, \
+         copy the database file to another directory and restore the copy"
     )))
 }
 

@@ -68,7 +68,7 @@ pub enum Error {
     #[error("lease {0} already exists")]
     LeaseExists(LeaseId),
     /// The lease was renewed after its expiry was proposed, so it lives on.
-    #[error("lease {0} was renewed before its expiration was applied")]
+    #[error("lease {0} was not revoked because it was renewed before its expiration was applied")]
     LeaseRenewed(LeaseId),
     /// Authentication cannot be turned on: there is no user `root`.
     #[error("root user does not exist")]

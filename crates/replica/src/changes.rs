@@ -29,7 +29,7 @@ pub enum ChangesError {
     /// the cluster was restored from a backup that predates the subscriber's position.
     #[error(
         "the requested changes are no longer available; call `last_change`, read the current state, then \
-         subscribe again from the returned position"
+         subscribe again from the position that `last_change` returned"
     )]
     Forgotten,
     /// The change was published by another version of the application and cannot be decoded. The next call

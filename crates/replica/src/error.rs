@@ -33,8 +33,8 @@ pub enum Stopped {
     /// from its own data. Contains that member's address.
     #[error(
         "the node stopped: the member at {0} bootstrapped a new cluster during quorum loss recovery. The \
-         old and new clusters may each contain acknowledged writes that the other is missing; choose \
-         which cluster to keep and move the other cluster's data directories aside"
+         old and new clusters may each contain acknowledged writes that the other is missing. Choose which \
+         cluster to keep, then stop the unwanted cluster and move its data directories elsewhere"
     )]
     Recovered(Arc<str>),
     /// The state machine's `query` method panicked during

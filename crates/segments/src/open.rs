@@ -152,7 +152,8 @@ pub(crate) fn read_file(directory: &Directory, number: u64, seal: Seal) -> Resul
     };
     if worn {
         directory.repairer.notice(format!(
-            "{damage}; the segment file will be rewritten with an intact copy of the dictionary"
+            "{damage}; the segment file will be rewritten with an intact copy of the compression \
+             dictionary"
         ));
     }
     let file = directory.claim_file(number, Some(file), dictionary);

@@ -246,9 +246,9 @@ impl Store {
             {
                 repairer.notice(format!(
                     "{damage}, and no other member has provided an intact copy. Requests that read this \
-                     record will fail until it is repaired. Start any members that are down; the repair \
-                     is retried automatically. If no member has the record, write the value again, \
-                     using a backup if necessary"
+                     record will fail until it is repaired. Start any members that are down so that the \
+                     automatic repair can fetch their copy. If no member has the record, the value is \
+                     lost: write the value again, from a backup if necessary"
                 ));
             }
         }

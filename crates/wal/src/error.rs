@@ -186,5 +186,5 @@ pub(crate) fn damaged(file: PathBuf, offset: u64, what: impl Into<String>) -> Op
     }
 }
 
-const ADVICE: &str = "no files were modified: restore the data directory from a copy taken after the \
-    member last stopped, or replace the member";
+const ADVICE: &str = "no files were modified. To recover, restore the data directory from a copy taken \
+    after the member last stopped, or replace the member";

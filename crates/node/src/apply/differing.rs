@@ -58,7 +58,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             None => return Err(ApplyError(format!("entry {id}: {text}. {ADVICE}")).into()),
         };
         if keeps_state {
-            notices.tell(format!("{text}. This member keeps its own state"));
+            notices.tell(format!(
+                "{text}. This member keeps its own state and continues running because \
+                `Config::reconcile` is set"
+            ));
             // Take a snapshot, so that a restart does not replay this verdict.
             self.is_owed = true;
             return Ok(false);

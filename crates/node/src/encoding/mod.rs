@@ -158,8 +158,9 @@ fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 fn another_value<T: Serialize>(read: &T, written: &Summary) -> String {
     let read = Summary::by_field(read);
     format!(
-        "`{}` differs{} after a serde round trip. `Some(None)`, `Some(())` and `Some(Null)` deserialize \
-         as `None`, and an untagged enum as its first matching variant; use a tagged enum",
+        "`{}` differs{} after a serde round trip. `Some(None)`, `Some(())` and `Some(Null)` deserialize as \
+         `None`, and an untagged enum deserializes as its first matching variant; use a tagged enum to \
+         keep such values distinct",
         type_name::<T>(),
         in_field(fields::changed(&written.fields, &read.fields).unwrap_or_default())
     )

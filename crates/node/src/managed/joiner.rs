@@ -305,9 +305,9 @@ impl fmt::Display for Wait {
             Self::Displaced => f.write_str(DISPLACED),
             Self::Expected(cluster) => write!(
                 f,
-                "refusing to bootstrap a new cluster: no member in the members file has data, but \
-                 existing cluster {cluster} expects a member at this peer address; add that cluster's \
-                 members to the members file, or stop them"
+                "refusing to bootstrap a new cluster: no member in the members file has data, but existing \
+                 cluster {cluster} expects a member at this peer address; add that cluster's members to \
+                 the members file, or stop that cluster"
             ),
             Self::ForLeader => f.write_str(NOT_ADDED),
             Self::Foreign(cluster) => write!(
@@ -318,15 +318,15 @@ impl fmt::Display for Wait {
             ),
             Self::ForMajority(running) => write!(
                 f,
-                "the cluster has no leader to add this member. Start the members that are down. If their \
-                 data is lost, follow the recovery instructions logged by member {}",
+                "the cluster has no leader, so this member cannot be added. Start the members that are \
+                 down. If their data is lost, follow the recovery instructions logged by member {}",
                 join_quoted(running, " or ")
             ),
             Self::ForAnswers(silent) => write!(
                 f,
                 "no response from {}; start the missing members with the same members file and \
-                 certificates, unless they are busy restoring a backup. A new cluster is bootstrapped \
-                 only after every member confirms that it has no data",
+                 certificates. If they are running and restoring a backup, wait for the restore. A new \
+                 cluster is bootstrapped only after every member confirms that it has no data",
                 join_quoted(silent, ", ")
             ),
             Self::Lost(with_past) => write!(
@@ -338,10 +338,10 @@ impl fmt::Display for Wait {
             Self::Declared(declared) => write!(
                 f,
                 "no member has data; refusing to bootstrap an empty cluster because \
-                 `--initial-cluster-state existing`, `Config::join` or the backup location on {} \
-                 indicates that a cluster may already exist. \
-                 Check the data directory path and mount, restore a backup, or remove that setting to \
-                 start an empty cluster",
+                 `--initial-cluster-state existing`, `Config::join` or the backup location on {} indicates \
+                 that a cluster may already exist. If you expected existing data, check the data directory \
+                 path and mount, or restore a backup. Otherwise, remove that setting to start an empty \
+                 cluster",
                 join_quoted(declared, ", ")
             ),
             Self::ForBackup(reason) => write!(

@@ -393,8 +393,8 @@ impl Lifecycle {
             ),
             Blocker::RecoveryLine(line) => format!(
                 "member {name:?} is waiting for member {0:?}, which may have bootstrapped a new cluster \
-                 because the members file contains `{line}`. Start {0:?}. Delete the line only if {0:?} \
-                 has not bootstrapped a new cluster or has lost its data",
+                 because the members file contains `{line}`. Start {0:?}. Delete the line from the members \
+                 file only if {0:?} has not bootstrapped a new cluster or has lost its data",
                 line.survivor
             ),
             Blocker::Restore => format!(

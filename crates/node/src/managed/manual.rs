@@ -15,9 +15,9 @@ use crate::codec::MemberContext;
 pub enum ListConflict {
     /// The change adds or promotes a voting member whose address is not in the members file.
     #[error(
-        "a voting member of a managed cluster must be listed in the members file, or it is removed \
-         automatically. Add NAME={address} to the members file on every member, and start the new member \
-         with the same file"
+        "a voting member of a managed cluster must be listed in the members file, because unlisted voting \
+         members are removed automatically. Add NAME={address} to the members file on every member, and \
+         start the new member with the same file"
     )]
     UnlistedVoter {
         /// The peer address of the new voting member.
@@ -27,7 +27,7 @@ pub enum ListConflict {
     /// addresses automatically.
     #[error(
         "the members file of this managed cluster already assigns that address to member {name:?}. Start \
-         {name:?} with the same file, and it is added automatically"
+         {name:?} with the same file; the cluster then adds the member automatically"
     )]
     ListedAddress {
         /// The member name in the members file.
@@ -35,9 +35,9 @@ pub enum ListConflict {
     },
     /// The change removes or demotes a voting member that is in the members file.
     #[error(
-        "this managed cluster would add {name:?} again because it is listed in the members file. To \
-         remove the member, delete it from the file on every member. To replace the member, start it with \
-         an empty data directory, and update the file if its address has changed"
+        "this managed cluster would add {name:?} again because it is listed in the members file. To remove \
+         the member, delete it from the file on every member. To replace the member, start it with an \
+         empty data directory, and update the file if the member's address has changed"
     )]
     ListedVoter {
         /// The member name in the members file.

@@ -303,11 +303,11 @@ fn has_caught_up(status: &Status) -> bool {
 
 /// The directory name `set-aside` in this text is part of the protocol and must not be reworded: dashboards, including
 /// released ones, use it to distinguish this finding from the other [`Cause::SpaceLow`] findings.
-const IN_THE_WAY: &str = "may not have enough disk space to resynchronize: its old data in `set-aside` is \
-     retained because fewer than two other members have an intact copy; add disk \
-     space, or move that directory to another disk";
-const HUNG: &str = "has a stalled disk read in its current data or its old data in `set-aside`; \
-     the old data is retained while the read is pending";
+const IN_THE_WAY: &str = "may not have enough disk space to resynchronize: its old data in the `set-aside` \
+    subdirectory is retained because fewer than two other members have an intact copy; add disk space, or \
+    move that directory to another disk";
+const HUNG: &str = "has a stalled disk read in its current data or its old data in the `set-aside` \
+    subdirectory; the old data is retained while the read is pending";
 /// The rounds that the others get to answer that they have the data.
 const QUIET_ROUNDS: u32 = 12;
 /// The rounds after which a step of the examination counts as hung: at least 30 seconds.

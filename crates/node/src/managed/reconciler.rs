@@ -194,7 +194,10 @@ impl Reconciler {
             .recovery()
             .filter(|line| line.cluster == self.cluster && status.leader.is_some());
         let needless = needless.map(|line| {
-            format!("has `{line}` in its members file although the cluster has a leader; delete that line")
+            format!(
+                "has `{line}` in its members file although the cluster has a leader and does not need \
+                recovery; delete that line"
+            )
         });
         let of_copy = self.copy(status, wanted, answers);
         let foreign = self.foreigner(wanted, answers).map(|name| {
@@ -234,9 +237,9 @@ impl Reconciler {
             format!(
                 "Start the missing members. If their data is permanently lost, and only in that case, add \
                  one `recover` line to the members file on all machines. Each surviving member logs its \
-                 own line; choose the line with the highest term (after the @), and break ties by the \
-                 highest index. Writes stored only on the missing members will be lost. This member's \
-                 line is `{line}`"
+                 own `recover` line; choose the line with the highest term (after the @), and break ties \
+                 by the highest index. Writes stored only on the missing members will be lost. This \
+                 member's line is `{line}`"
             )
         }
     }

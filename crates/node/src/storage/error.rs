@@ -55,7 +55,9 @@ pub enum StorageError {
     },
     /// A restore into the data directory was interrupted or is still running.
     #[error(
-        "{directory}: a restore into this directory was interrupted or is still running, so its data is incomplete. Wait for the restore, or run it again. To start without its data instead, delete {staging}"
+        "{directory}: a restore into this directory was interrupted or is still running, so the restored \
+         data is incomplete. Wait for the restore to finish, or run it again if it was interrupted. To \
+         abandon the restore and start without the restored data, delete {staging}"
     )]
     UnfinishedRestore {
         /// The data directory.
@@ -71,9 +73,9 @@ pub enum StorageError {
     Overwritten,
     /// A managed member does not have enough disk space to copy its old data from another file system to `set-aside`.
     #[error(
-        "{directory}: not enough disk space to move the old data to the set-aside subdirectory, because \
-         some files must be copied from another file system. Nothing was moved. Free another {} MiB on \
-         this disk, and restart the member if it has exited",
+        "{directory}: not enough disk space to move the old data to the set-aside subdirectory. The move \
+         needs free space because some files must be copied from another file system. Nothing was moved. \
+         Free another {} MiB on this disk, and restart the member if it has exited",
         missing_bytes.div_ceil(1 << 20)
     )]
     NoSpaceToSetAside {
@@ -382,7 +384,10 @@ impl StorageError {
 /// The remedy for a full disk; empty for all other errors.
 pub fn disk_full_advice(error: &(dyn std::error::Error + 'static)) -> &'static str {
     match room::is_full(error) {
-        true => "; free some disk space: the WAL preallocates one whole file at a time (64 MiB by default)",
+        true => {
+            "; free some disk space, because the WAL preallocates one whole file at a time (64 MiB by \
+            default)"
+        }
         false => "",
     }
 }

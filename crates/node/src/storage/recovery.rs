@@ -92,9 +92,9 @@ pub enum Contradiction {
     /// The only watermark belongs to other data. The files do not show which of two causes applies.
     #[error(
         "files from two different data directories may be mixed together: {file} does not match this \
-         member's data. If a copy was extracted here, move this directory elsewhere and restore the copy \
-         into an empty directory. If instead release 0.2.1 replaced this member's data after a rollback, \
-         delete that file"
+         member's data. If you copied another data directory over this one, move this directory elsewhere \
+         and restore the copy into an empty directory. If instead the file was left behind when release \
+         0.2.1 replaced this member's data after a rollback, delete that file"
     )]
     ForeignWatermark {
         /// The name of the watermark.

@@ -99,8 +99,8 @@ pub enum Unproven {
     /// Another process has the member's address.
     #[error(
         "another process with the same member ID is running at the member's peer address, so the \
-         connecting process must be using a copy of the member's data directory. Stop that process; to \
-         create a test cluster, restore a backup instead"
+         connecting process must be using a copy of the member's data directory. Stop the process that \
+         uses the copy. To create a test cluster, restore a backup instead of copying a data directory"
     )]
     Copy,
     /// Nothing shows who has the member's address.

@@ -75,18 +75,16 @@ pub fn claim(store: &mut dyn Store, owner: u128, last: Index) -> io::Result<Opti
             };
             return store.commit(&mark.encode(), Durability::Synced).map(|()| None);
         }
-        None => {
-            "contains rows that were not written through Quorate; move it out of the data directory, and \
-             use `Setup::bootstrap` to create a cluster from it"
-                .to_owned()
-        }
+        None => "contains rows that were not written through Quorate; move the store out of the data \
+             directory, and use `Setup::bootstrap` to create a cluster from its contents"
+            .to_owned(),
         Some(mark) if mark.owner != owner => {
             "belongs to another cluster or member; restore this member's own store, or replace the member"
                 .to_owned()
         }
         Some(Mark { logged, .. }) if logged > last => format!(
-            "has applied entry {logged}, but the Raft log ends at entry {last}; restore the newer log, or \
-             replace the member"
+            "has applied entry {logged}, but the Raft log ends at entry {last}; restore an up-to-date copy \
+             of this member's Raft log, or replace the member"
         ),
         Some(_) => return Ok(None),
     };

@@ -94,7 +94,8 @@ impl Doubts {
         if self.overdue >= LONGEST_OVERDUE {
             return Some(format!(
                 "has been waiting {} to compare its state with the other members; start any members that \
-                 are down, or otherwise increase `limits.max_command_bytes`",
+                 are down. If all members are running, increase `limits.max_command_bytes`, which may be \
+                 too small for the log entry that describes the application's types",
                 Span(self.overdue)
             ));
         }

@@ -223,8 +223,8 @@ impl<A: Application> Supervisor<A> {
         if version > newest {
             return Err(format!(
                 "the cluster uses state machine version {version}, but this application supports only up \
-                 to version {newest}. An upgrade cannot be rolled back after all members have run it; \
-                 start a build with version {version}"
+                 to version {newest}. An upgrade cannot be rolled back after all members have run the new \
+                 version; start a build with version {version}"
             ));
         }
         if version < oldest {

@@ -175,7 +175,7 @@ impl Receiver {
         let meta = self.announced(stream, &offer.announcement)?;
         if let Some(index) = self.progress.as_ref().and_then(ProgressFile::disputed) {
             return Ok(Received::Refuse(Refusal::because(format!(
-                "the receiving node rejects snapshots to preserve committed entries (up to index {index}) \
+                "snapshot was rejected because it would overwrite committed entries (up to index {index}) \
                  that were missing from a leader's log: {}",
                 IncompleteLeader::ADVICE
             ))));

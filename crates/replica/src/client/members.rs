@@ -79,7 +79,8 @@ impl Members {
             .filter(|left| *left >= timeout / 2)
         else {
             return Err(unavailable(
-                "connecting took too long to send the request before its deadline",
+                "the request was not sent because too little time remained before its deadline after \
+                 connecting",
             ));
         };
         let (bytes, most) = (size_of_call(&call), connection.welcome.max_request_bytes);

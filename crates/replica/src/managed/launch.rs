@@ -127,7 +127,8 @@ impl Managed {
                 tracing::info!(
                     %id,
                     "joining the cluster with a new member ID; this member will vote after catching up, \
-                     and any previous data has been moved to the `set-aside` directory"
+                     and any previous data has been moved to the `set-aside` subdirectory of the data \
+                     directory"
                 );
                 return launcher.launch(Some((place, Start::Join))).await;
             }
@@ -197,8 +198,10 @@ impl<F> Library<'_, F> {
         config.listen = config.listen.or(self.address());
         if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
             let setting = MEMBERS_SETTING;
-            let problem =
-                format!("member {name:?} is not listed; add it to the list or set `Config::listen`");
+            let problem = format!(
+                "member {name:?} is not listed as a cluster member; add it to the list or set \
+                    `Config::listen`"
+            );
             return Err(StartError::Config { setting, problem });
         }
         (config.peers, config.names, config.witnesses) = Default::default();

@@ -170,9 +170,12 @@ impl<M: Machine> Keeping<M> {
         let halted = actions.halted.map(|advice| {
             format!("the cluster is unavailable because a quorum of members is not reachable. {advice}")
         });
-        let not_deleted = actions
-            .not_deleted
-            .map(|error| format!("failed to delete obsolete data in the `set-aside` directory: {error}"));
+        let not_deleted = actions.not_deleted.map(|error| {
+            format!(
+                "failed to delete obsolete data in the data directory's `set-aside` \
+                subdirectory: {error}"
+            )
+        });
         for warning in halted.into_iter().chain(not_deleted) {
             if self.said.is_due(warning.clone(), Instant::now()) {
                 tracing::warn!("{warning}");
@@ -180,8 +183,8 @@ impl<M: Machine> Keeping<M> {
         }
         if actions.has_deleted {
             tracing::info!(
-                "deleted this member's obsolete data from the `set-aside` directory; any data from other \
-                 clusters was kept"
+                "deleted this member's obsolete data from the data directory's `set-aside` subdirectory; \
+                 any data from other clusters was kept"
             );
         }
         if let Some(target) = actions.change {

@@ -134,9 +134,9 @@ fn without_backup(disk: &dyn Disk, node: NodeId, started: Instant) -> Option<Fin
         let _ = disk.remove(file);
     }
     disk.open(file, OpenMode::Read).ok()?;
-    let detail = "previously used continuous backup but was started without a backup URL; set the URL \
-        again. If you meant to disable continuous backup, wait 24 hours for this warning to clear, or \
-        delete the ARCHIVED file in the data directory";
+    let detail = "previously used continuous backup but was started without a backup URL. To resume \
+        backups, set the URL again. If you disabled backups intentionally, the warning clears after 24 \
+        hours, or when you delete the ARCHIVED file in the data directory";
     Some(Finding::new(node, Cause::BackupBehind, Effect::Warning, detail))
 }
 

@@ -38,7 +38,8 @@ pub(super) async fn send(shared: Arc<TransportContext>, request: SendSnapshot) {
                 %peer,
                 %id,
                 lost,
-                "sent snapshot without corrupt records that could not be recovered from any member"
+                "sent snapshot with some records omitted because they are corrupt and no member provided \
+                 an intact copy"
             );
         }
         Err(why) => {

@@ -215,7 +215,9 @@ impl TransportContext {
             Err(error) => error.to_string(),
             Ok(Err(error @ StorageError::TooManyPeers { .. })) => error.to_string(),
             Ok(Err(error)) if error.is_full() => {
-                "the receiving member has no disk space to record a data directory ID".to_owned()
+                "the receiving member has no disk space to record the connecting member's data directory \
+                 ID"
+                .to_owned()
             }
             Ok(Err(error)) => {
                 self.deliver.fail(&error);

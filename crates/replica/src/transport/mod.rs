@@ -284,8 +284,8 @@ impl TransportContext {
 }
 
 const LAST_COPY: &str = "a majority of the members restarted with empty data directories and can form a \
-    separate cluster. This member may hold the last copy of the data, so do not remove it or delete its \
-    data directory. To recover the cluster";
+    separate cluster. This member may hold the last copy of the data, so do not remove the member or \
+    delete its data directory. To recover the cluster";
 
 const REMOVED: &str = "a majority of the other voting members report that this member was removed from the \
     cluster; to rejoin, add it as a new member and start it with an empty data directory";

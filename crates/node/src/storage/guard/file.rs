@@ -196,8 +196,8 @@ fn unused_name(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
     let unused = names.find(|name| disk.file_id(name).is_err());
     unused.ok_or_else(|| {
         io::Error::other(
-            "another process keeps replacing the file; stop that process, and move the *.displaced-* \
-             files out of the data directory",
+            "another process keeps replacing the file; stop that process, and move the files that it wrote \
+             (renamed to *.displaced-*) out of the data directory",
         )
     })
 }

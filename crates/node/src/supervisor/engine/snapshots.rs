@@ -115,8 +115,8 @@ impl<A: Application> Supervisor<A> {
         {
             return Err(format!(
                 "the snapshot contains the field `{name}`, which this application version does not \
-                 recognize. Start the version that wrote the snapshot. To remove a field, increase \
-                 `VERSION`"
+                 recognize. Start the version that wrote the snapshot. If you removed the field \
+                 intentionally, increase `VERSION`"
             ));
         }
         Ok((state, record))
