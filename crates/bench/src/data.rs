@@ -87,8 +87,8 @@ impl Keys {
             return note;
         }
         format!(
-            "{note}\nTo delete all keys that share their prefix, run the following command with your connection \
-             flags: quorate ctl del --prefix '{}'",
+            "{note}\nTo delete all keys that have the same prefix as the benchmark keys, run the following \
+             command with your connection flags: quorate ctl del --prefix '{}'",
             shared.replace('\'', r"'\''")
         )
     }

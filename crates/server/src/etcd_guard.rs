@@ -128,7 +128,11 @@ impl MarkerKeeper {
             }
         });
         if let Err(error) = started {
-            tracing::warn!(%error, "cannot start the thread that maintains the marker files in `member`; raise the process's thread limit and restart");
+            tracing::warn!(
+                %error,
+                "cannot start the thread that maintains the marker files in the data directory's `member` \
+                 subdirectory; raise the process's thread limit and restart"
+            );
         }
         Self { stop }
     }

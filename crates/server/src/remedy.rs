@@ -231,7 +231,7 @@ impl fmt::Display for RepairSteps {
             true => "first start the members that are down",
             false => {
                 "keep the data directory, start the other members, and restart this member so that it can \
-                 fetch a snapshot from one of them. To save the data that is still readable, run \
+                 fetch a snapshot from another member. To save the data that is still readable, run \
                  `quorate snapshot save --data-dir DIR --partial`"
             }
         };

@@ -118,7 +118,10 @@ impl DisruptionCheck {
             .heard
             .filter(|heard| heard.leader == leader && is_recent(heard));
         Invariant::LeaderSheltered.require(heard.is_none(), || {
-            format!("{node} suspected that leader {leader} had failed despite recent contact: {heard:?}")
+            format!(
+                "{node} suspected that leader {leader} had failed despite contact with that leader within \
+                 the election timeout: {heard:?}"
+            )
         })
     }
 
@@ -250,8 +253,8 @@ fn check_term(after: &View, turn: &TurnInputs, heard: HeardLeader) -> Result<(),
         let campaigns = turn.news[..ignored].iter().map(|news| news.envelope.to_string());
         let campaigns: Vec<_> = campaigns.collect();
         format!(
-            "node ({after}) advanced its term in response to {campaigns:?} despite recent contact with a \
-             leader: {heard:?}"
+            "node ({after}) advanced its term in response to the messages {campaigns:?} despite recent \
+             contact with a leader: {heard:?}"
         )
     })
 }

@@ -68,8 +68,9 @@ impl Executions {
         let goes_forward = span.is_some_and(|(_, end)| end.is_none_or(|end| end > *floor));
         Invariant::PastState.require(goes_forward, || {
             format!(
-                "a local read on {node} returned {found:?} for key {}, but the node had already reached \
-                 index {floor}; the key held that value in the index range {span:?}",
+                "a local read on {node} returned the stale or invalid value {found:?} for key {}: the node \
+                 had already reached log index {floor}, but the key held that value only in the index range \
+                 {span:?}",
                 key.0
             )
         })?;
@@ -92,8 +93,8 @@ impl Executions {
         let done = self.done.get(&wanted);
         Invariant::OnceOnly.require(done == Some(&index), || {
             format!(
-                "the response to the request to write value {} refers to index {index}, but the request was \
-                 applied at {done:?}",
+                "the write of value {} was acknowledged at log index {index}, but was applied at index \
+                 {done:?}",
                 wanted.0
             )
         })

@@ -83,8 +83,8 @@ pub(crate) fn explain(status: Status, undo: &Undo) -> Status {
     match is_compaction(&status) {
         false => status,
         true => Status::out_of_range(format!(
-            "revision {} was compacted while the undo was being prepared; its values can be restored only \
-             from a backup{}",
+            "revision {} was compacted while the undo was being prepared; the values at that revision can \
+             be restored only from a backup{}",
             undo.revisions.target,
             note_on_kubernetes(&undo.selection)
         )),

@@ -77,7 +77,8 @@ impl Undo {
             &status,
             format!(
                 "{reason}; {written} of {total} changes were applied before this error; undo to revision \
-                 {target} again to apply the rest, or undo to revision {before} to reverse them"
+                 {target} again to apply the rest, or undo to revision {before} to reverse the applied \
+                 changes"
             ),
         ))
     }
@@ -194,9 +195,9 @@ fn with_advice(status: &Status, new_preview: &str) -> Status {
     let reason = status.message();
     let is = |error: EtcdError| reason == error.message();
     let advice = if is(EtcdError::TooManyOps) {
-        "set the undo's --max-txn-ops to the value configured on the server"
+        "run the undo with --max-txn-ops set to the value configured on the server"
     } else if is(EtcdError::RequestTooLarge) {
-        "set the undo's --max-request-bytes to the value configured on the server"
+        "run the undo with --max-request-bytes set to the value configured on the server"
     } else if is(EtcdError::LeaseNotFound) {
         "a lease expired or was revoked after the preview; run a new undo preview"
     } else if is(EtcdError::PermissionDenied) {

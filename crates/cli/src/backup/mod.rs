@@ -96,13 +96,14 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             ensure!(
                 survey.damage.is_empty() || !survey.damage.iter().all(Damage::is_key_mismatch),
                 "part of the backup is encrypted with a different key, so only the revisions listed above \
-                 were verified; add that key to the key file, or delete the directory of the old backup \
-                 lineage (timeline) if you no longer need it"
+                 were verified; add that key to the key file. Alternatively, if you no longer need that \
+                 part, delete its lineage (backup timeline) directory from the backup location"
             );
             ensure!(
                 survey.damage.is_empty() && survey.losses.is_empty(),
-                "the backup is corrupt, and only the revisions listed above can be restored; if the latest \
-                 revision is missing, repair the backup (see `quorate docs backups repairing-a-backup`)"
+                "the backup is corrupt, and only the revisions listed above can be restored; if they do not \
+                 include the cluster's latest revision, repair the backup (see \
+                 `quorate docs backups repairing-a-backup`)"
             );
             let until = survey.spans.last().ok_or(ArchiveError::Empty)?.until;
             ensure!(

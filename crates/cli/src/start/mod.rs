@@ -154,7 +154,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 false => {
                     tracing::warn!(
                         "restarting member {name:?} to either recover from quorum loss or rejoin the \
-                         cluster, with a new member ID if needed"
+                         cluster; the member may receive a new member ID"
                     )
                 }
             }

@@ -24,11 +24,11 @@ pub(crate) async fn name_in_log(node: Arc<Node>) {
                     key = %key.escape_ascii(),
                     revision = revision.0,
                     lost = versions.len(),
-                    "the value of this key is corrupt at this revision, and no other member has supplied \
-                     an intact copy; start any members that are down. If no member has an intact copy, \
-                     overwrite or delete the key without --prev-kv, then compact. If you need the value, \
-                     first try `quorate snapshot save --partial --data-dir`, which can correct a single \
-                     flipped bit"
+                    "the value of this key is corrupt at this revision, and no other member has supplied an \
+                     intact copy; start any members that are down. If no member has an intact copy, discard \
+                     the corrupt value: overwrite or delete the key without --prev-kv, then compact. To try \
+                     to recover the value before discarding it, run \
+                     `quorate snapshot save --partial --data-dir`, which can correct a single flipped bit"
                 );
             }
             (records, named) = (now, versions.into_iter().collect());

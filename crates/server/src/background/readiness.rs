@@ -186,9 +186,9 @@ fn moved(members: &Configuration, own: NodeId, advertised: &[Url], endpoints: &[
         false => format!("ETCDCTL_ENDPOINTS={} ", endpoints.join(",")),
     };
     Some(format!(
-        "no leader can connect to this member because its registered peer address is {logged}, but it now \
-         advertises {advertised}. If the address has changed, run: {endpoints}quorate ctl member update \
-         {:x} --peer-urls={advertised}",
+        "no leader can connect to this member because its registered peer address is {logged}, but the \
+         member now advertises {advertised}. If the address has changed, run: {endpoints}quorate ctl member \
+         update {:x} --peer-urls={advertised}",
         own.0
     ))
 }
@@ -198,10 +198,10 @@ fn moved(members: &Configuration, own: NodeId, advertised: &[Url], endpoints: &[
 fn new_cluster(members: &InitialCluster, data_dir: &Path) -> String {
     format!(
         "waiting for the new cluster ({members}) to elect its first leader; start a majority of its \
-         members. If a member name or URL is wrong, stop this member, correct the setting, delete the \
-         newly created data directory {0}, and restart. If the other members already form a cluster, stop \
-         this member, delete {0}, run `quorate member add`, and restart with --initial-cluster-state \
-         existing",
+         members. If a member name or URL is wrong, stop this member, correct the setting, delete the newly \
+         created data directory {0}, and restart (the directory stores the original settings). If the other \
+         members already form a cluster, stop this member, delete {0}, run `quorate member add`, and \
+         restart with --initial-cluster-state existing",
         data_dir.display()
     )
 }

@@ -342,7 +342,8 @@ impl Watch {
             if self.propose(Command::Compact { revision }).await.is_ok() {
                 tracing::info!(
                     revision = revision.0,
-                    "compacted one additional revision to free the memory used by deleted keys"
+                    "compacted one additional revision to free the memory used by keys that were deleted at \
+                     the previous compaction revision"
                 );
             }
         }
@@ -428,8 +429,8 @@ impl fmt::Display for Shortage {
                 Size(*bytes)
             ),
             Shortage::Disk => f.write_str(
-                "this member's disk is almost full, and too few other members have free space to form a \
-                 quorum; free disk space, or start any members that are down; see \
+                "this member's disk is almost full, and the members that still have free space do not form \
+                 a quorum; free disk space, or start any members that are down; see \
                  `quorate docs disaster-recovery disk-full-or-quota-exceeded`",
             ),
         }

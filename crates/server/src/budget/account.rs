@@ -248,9 +248,9 @@ impl Account {
                 client_bytes = self.held(share),
                 used_bytes = pool.used(),
                 limit_bytes = pool.limit(),
-                "rejected client request because the \"{}\" memory pool is full; use the \
-                 quorate_client_address_memory_bytes metric to find the client that uses the most memory \
-                 and stop that client, or give this member more memory",
+                "rejected client request because the \"{}\" memory pool is full; stop the client that uses \
+                 the most memory (see the quorate_client_address_memory_bytes metric), or give this member \
+                 more memory",
                 share.name()
             );
         }

@@ -190,8 +190,8 @@ impl Closing {
                  connections, or increase this member's memory or open file limit (ulimit -n)"
             }
             Closing::Stalled => {
-                "the client stopped reading or sending data while holding resources that are needed \
-                 elsewhere; check whether the client is hung"
+                "the client stopped reading or sending data while holding server resources that other \
+                 operations need; check whether the client is hung"
             }
             Closing::TooLarge => {
                 "this member is far over its request memory budget, and this connection is among the \

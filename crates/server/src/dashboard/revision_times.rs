@@ -55,8 +55,9 @@ impl RevisionTimes {
                 .then_some(oldest.revision)
                 .ok_or_else(|| {
                     format!(
-                        "this member has revision timestamps only for the last {}s, starting at revision {}; \
-                     specify a more recent time, or a revision number from the key history in the dashboard",
+                        "this member has revision timestamps only for the last {}s, starting at revision \
+                         {}; specify a more recent time, or specify a revision number (the dashboard's key \
+                         history lists revisions)",
                         now.saturating_sub(oldest.first).as_secs(),
                         oldest.revision
                     )
@@ -66,8 +67,8 @@ impl RevisionTimes {
         match time <= span.last + MAX_GAP {
             true => Ok(span.revision),
             false => Err(
-                "this member has no revision timestamp for the requested time because it was not in \
-                 contact with the cluster then; use another member, or specify a revision number"
+                "this member has no revision timestamp for the requested time because it was not in contact \
+                 with the cluster at that time; use another member, or specify a revision number"
                     .to_owned(),
             ),
         }

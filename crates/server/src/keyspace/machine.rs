@@ -438,7 +438,7 @@ impl Machine for KvMachine {
 
     fn snapshot_chunk(&mut self, view: &mut View, max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
         if view.restores != self.restores {
-            let problem = "the keyspace was replaced by another snapshot";
+            let problem = "the keyspace was replaced by another snapshot while this snapshot was being read";
             return Err(SnapshotError(problem.to_owned()));
         }
         Ok(self.keyspace.snapshot_chunk(&mut view.snapshot, max_bytes))

@@ -38,7 +38,8 @@ impl Memory {
             tracing::info!(
                 before,
                 bytes,
-                "memory limit changed; adjusting the limits derived from it"
+                "memory limit changed; adjusting dependent limits, such as the memory limit for the key \
+                 index"
             );
         }
         bytes != before

@@ -217,7 +217,8 @@ impl History {
             time: last_signs.max(self.minutes.back().map(|sample| sample.time))?,
             kind: "crash".to_owned(),
             text: format!(
-                "{name} exited without a clean shutdown, at about this time or up to a minute later"
+                "{name} exited without a clean shutdown; the exit occurred up to about a minute after the \
+                 time of this event"
             ),
             ..start.clone()
         })

@@ -93,8 +93,9 @@ pub(super) fn watcher(member: &str, watchers: &WatchersReport) -> Option<Notice>
             lag.caller.describe(),
             lag.revisions_behind
         ),
-        advice: "Check the client and its network connection, because the client is working with stale \
-             data. No events are lost unless the revisions that the watcher still needs are compacted."
+        advice: "The client has stale data until its watcher catches up. Check the client and its network \
+             connection. No events are lost unless the revisions that the watcher still needs are \
+             compacted."
             .to_owned(),
         prefix_base64: None,
         subject: lag.caller.describe(),

@@ -260,8 +260,8 @@ impl Clients {
             let (id, floor) = (response.id, current.floor);
             Invariant::RevisionOrder.require(id.index > floor, || {
                 format!(
-                    "a write was acknowledged as entry {id}, but an earlier write had already completed at \
-                     index {floor}"
+                    "a write was acknowledged as entry {id}, but its index must be greater than {floor}, \
+                     the index of a write that completed before this write started"
                 )
             })?;
         }

@@ -86,7 +86,8 @@ impl Outcomes {
                 Invariant::OutcomeTold.require(!is_told || *failure != Failure::Unknown, || {
                     format!(
                         "node ({after}) reported an unknown outcome for a command from term {:?}, although \
-                         it has committed entries from the later term {}",
+                         the outcome is decided because the node has committed entries from the later term \
+                         {}",
                         command.term, self.told
                     )
                 })?;
@@ -97,8 +98,8 @@ impl Outcomes {
             let term = *command.term.get_or_insert(after.term);
             Invariant::OutcomeTold.require(term >= self.told, || {
                 format!(
-                    "node ({after}) has not reported the outcome of a command from term {term}, although it \
-                     has committed entries from the later term {}",
+                    "node ({after}) has not reported the outcome of a command from term {term}, although \
+                     the outcome is decided because the node has committed entries from the later term {}",
                     self.told
                 )
             })?;

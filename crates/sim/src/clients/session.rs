@@ -119,7 +119,8 @@ impl Clients {
             return Ok(self.session_ended(client));
         }
         Err(Invariant::OnceOnly.violation(format!(
-            "the session of client {client} rejected the client's only in-flight command: {refusal}"
+            "session deduplication rejected a command from client {client}, although the client had no \
+             other command in flight: {refusal}"
         )))
     }
 

@@ -42,8 +42,8 @@ impl Member {
             let cost = remaining(self.now) - remaining(self.now + LONG_OUTAGE);
             KeyLeases.require(cost <= MAX_COST_OF_OUTAGE, || {
                 format!(
-                    "{} would deduct {cost:?} from the TTL of lease {id} during an outage, which exceeds \
-                     the limit",
+                    "{} would deduct {cost:?} from the TTL of lease {id} during an outage, which is more \
+                     than a lease may lose while the cluster is unavailable",
                     self.node
                 )
             })?;
@@ -79,8 +79,8 @@ impl Member {
             })?;
             KeyLeases.require(self.applied_at >= deadline, || {
                 format!(
-                    "{node} expired lease {id} without having applied an entry since the lease deadline \
-                     {deadline:?}"
+                    "{node} expired lease {id} without confirming that the cluster is available: the node \
+                     has not applied a log entry since the lease deadline {deadline:?}"
                 )
             })?;
             proposals.push(Proposal {

@@ -283,7 +283,7 @@ impl Watcher {
             let (key, revision) = (event.key(), event.revision());
             let detail = format!(
                 "a watch reached revision {through} without receiving the event for key {key:?} at revision \
-                 {revision}: {:?}",
+                 {revision} (watch request: {:?})",
                 self.spec
             );
             Err(Violation { invariant, detail })

@@ -121,8 +121,9 @@ impl Liveness {
             let Service { written, read, .. } = service;
             rule.require(seen.now.since(since.max(service.served())) <= limit, || {
                 format!(
-                    "{node} has not served writes or has not served reads for {limit:?} (last completed \
-                     write sent at {written}, last completed read sent at {read}); {self}"
+                    "{node} should be available, but has failed to serve reads, writes or both for \
+                     {limit:?} (last completed write sent at {written}, last completed read sent at \
+                     {read}); {self}"
                 )
             })?;
         }

@@ -59,7 +59,7 @@ impl Liveness {
                 .find(|other| !self.is_named(**other, verdict));
             ServiceRule::TroubleNamed.require(unnamed.is_none(), || {
                 format!(
-                    "no health finding reports the fault on node {unnamed:?}: {}",
+                    "the health status does not report the injected fault on node {unnamed:?}: {}",
                     shown()
                 )
             })?;

@@ -49,7 +49,8 @@ pub(super) fn check_promise(
             Invariant::DurablePromise.require(is_kept, || {
                 let (log, durable) = (&sender.log, &sender.durable);
                 format!(
-                    "{from} acknowledged index {index} of log {log:?}, but its durable log is {durable:?}"
+                    "{from} acknowledged index {index} before persisting the entries up to that index \
+                     (in-memory log: {log:?}; durable log: {durable:?})"
                 )
             })
         }

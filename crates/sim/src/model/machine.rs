@@ -346,7 +346,10 @@ impl fmt::Display for NodeEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Deliver(envelope) => write!(f, "receives {envelope}"),
-            Self::Lose(envelope) => write!(f, "does not receive the dropped message {envelope}"),
+            Self::Lose(envelope) => write!(
+                f,
+                "does not receive {envelope} because the network drops the message"
+            ),
             Self::Timeout => write!(f, "reaches its election timeout"),
             Self::Heartbeat => write!(f, "reaches its heartbeat interval"),
             Self::Propose(number) => write!(f, "receives a proposal for command {number}"),

@@ -63,7 +63,7 @@ impl Safety {
         let term = terms.into_iter().max().unwrap_or_default();
         Invariant::TermsByCampaign.require(term <= self.campaigned, || {
             format!(
-                "{node} is in term {term}, but no node has started an election after term {}",
+                "{node} is in term {term}, but no node has started an election for a term greater than {}",
                 self.campaigned
             )
         })
@@ -136,8 +136,8 @@ impl Safety {
         };
         Invariant::StateTransitions.require(is_possible, || {
             format!(
-                "invalid role transition \"{event}\" on {node} (candidate in term {stands:?}, leader in \
-                 term {leads:?})"
+                "invalid role transition \"{event}\" on {node} (state before the transition: candidate in \
+                 term {stands:?}, leader in term {leads:?})"
             )
         })
     }

@@ -90,8 +90,8 @@ impl Safety {
         let broken = leases.bound.filter(|promised| binds(*promised));
         Invariant::PromiseKept.require(broken.is_none(), || {
             format!(
-                "{node} took part in an election (\"{event}\") at {} while still bound by a leader lease \
-                 (leader and expiry: {broken:?})",
+                "{node} took part in an election (\"{event}\") at {} before the leader lease that it had \
+                 granted expired (leader and expiry: {broken:?})",
                 leases.now
             )
         })
@@ -140,8 +140,8 @@ impl Safety {
             let known = self.nodes[holder].commit;
             Invariant::LeaseExcludes.require(index <= known, || {
                 format!(
-                    "{node} committed index {index} while {holder} can serve stale reads at index {known} \
-                     under a leader lease that lasts until {until}"
+                    "{node} committed index {index} while {holder} still holds a leader lease, so the lease \
+                     holder could serve stale reads at index {known} until {until}"
                 )
             })?;
         }

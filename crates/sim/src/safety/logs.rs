@@ -130,8 +130,9 @@ impl Safety {
             let is_same = known == found || (is_bare && known.0 == found.0);
             Invariant::LogMatching.require(is_same && prev.is_some(), || {
                 format!(
-                    "entry {id}, written by {node} after an entry from term {prev:?}, conflicts with an \
-                     earlier copy (preceding term and payload hash: got {found:?}, expected {known:?})"
+                    "{node} wrote entry {id} after an entry from term {prev:?}, which conflicts with a \
+                     previously written entry that has the same index and term (preceding term and payload \
+                     hash: got {found:?}, expected {known:?})"
                 )
             })?;
             if let Payload::Configuration(configuration) = &entry.payload {

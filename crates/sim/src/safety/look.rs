@@ -37,8 +37,8 @@ impl Safety {
         })?;
         Invariant::StateTransitions.require(watched.leads == leads(status), || {
             format!(
-                "{node} reports role {:?} in term {}, which contradicts the events that it emitted (leader \
-                 in term {:?})",
+                "{node} reports role {:?} in term {}, which contradicts its role change events (according \
+                 to those events, it is leader in term {:?})",
                 status.role, status.term, watched.leads
             )
         })?;

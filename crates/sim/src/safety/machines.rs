@@ -51,7 +51,10 @@ impl Safety {
         }
         let first = *self.states.entry(index).or_insert(state);
         Invariant::EqualState.require(first == state, || {
-            format!("{node} has state hash {state} at index {index}, but another node had {first}")
+            format!(
+                "{node} has state hash {state} at index {index}, but another node had hash {first} at the \
+                 same index"
+            )
         })
     }
 
@@ -63,7 +66,8 @@ impl Safety {
         let first = *self.contents.entry(index).or_insert(content);
         Invariant::EqualState.require(first == content, || {
             format!(
-                "the snapshot of {node} at index {index} has hash {content}, but another node's has {first}"
+                "the snapshot of {node} at index {index} has hash {content}, but another node's snapshot at \
+                 the same index has hash {first}"
             )
         })
     }

@@ -164,8 +164,8 @@ impl Safety {
             let lagging = new.voters().iter().filter(is_new).find(lags);
             Invariant::CaughtUp.require(lagging.is_none(), || {
                 format!(
-                    "{node} promoted {lagging:?} to voter at index {index} ({new}) before that node had \
-                     persisted entry {to_reach}"
+                    "{node} promoted {lagging:?} to voter at index {index} before the promoted node had \
+                     persisted entry {to_reach} (new configuration: {new})"
                 )
             })?;
             // A change begins here: before its learners vote, they must have what is committed by now.

@@ -342,8 +342,8 @@ impl Cluster<'_> {
             // A slow clock may hold the time back while another is unknown.
             Some(time) if time > latest || time < FIRST_DAY && running.heard.len() == peers => Kind::Quorate
                 .found(format!(
-                    "The cluster time on member {} follows one wrong clock instead of the correct clocks of \
-                     the other members.",
+                    "The cluster time on member {} follows one wrong clock although the system clocks of \
+                     the other members are correct.",
                     node.0
                 )),
             time => Ok(time),

@@ -107,7 +107,7 @@ impl Cluster<'_> {
             && self.reference.has_old_ended()
         {
             self.tell(&format!(
-                "{name} {how} because the upgrade has already taken effect"
+                "{name} {how} because it runs the previous release and the upgrade has already taken effect"
             ));
             return self.deploy(node, Release::New, Death::Killed, LOOK_EVERY);
         }

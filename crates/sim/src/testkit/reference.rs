@@ -146,7 +146,10 @@ impl<'a> Reference<'a> {
                 &migrated.bytes,
                 "if the previous release applied the earlier commands",
             ),
-            (&self.new.state().bytes, "if the new release applied them"),
+            (
+                &self.new.state().bytes,
+                "if the new release applied the earlier commands",
+            ),
         );
         Kind::Migration.found(format!(
             "The state after the upgrade depends on which release applied the earlier commands: \
@@ -375,9 +378,8 @@ fn cannot_apply<T>(who: &str, what: &str, error: &ApplyFailure) -> Result<T, Pro
              in the response instead of panicking."
         )),
         None if what == OWN_ENTRY => Kind::Stopped.found(format!(
-            "{who} stopped: {error}.\n\
-             Timer names, timer deadlines and the number of published changes are also part of the \
-             replicated state."
+            "{who} stopped: {error}.\nTimer names, timer deadlines and the number of published changes are \
+             also part of the replicated state, so they must be the same on every member."
         )),
         None => Kind::Stopped.found(format!("{who} failed to apply {what}: {error}")),
     }

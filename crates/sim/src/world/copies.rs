@@ -169,8 +169,8 @@ impl World {
         let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !state.changed.contains(&node);
         Invariant::SilentLoss.require(!(is_replaced && state.disputes.contains_key(&node)), || {
             format!(
-                "{node} replaced its log with a snapshot (\"{event}\") after it had rejected a leader that \
-                 was missing committed entries"
+                "{node} replaced its log with a snapshot (\"{event}\") although it had detected that the \
+                 leader was missing committed entries, so those entries may be lost"
             )
         })
     }
@@ -298,8 +298,9 @@ impl World {
         let is_same = (before.number, before.name()) == (start.number, start.name());
         Invariant::SilentLoss.require(is_same || before.number < start.number, || {
             format!(
-                "{node} accepted {peer} although the peer's start counter did not increase: {start:?} after \
-                 {before:?}"
+                "{node} accepted a connection from restarted peer {peer} although the peer's process start \
+                 counter did not increase, which indicates an outdated data directory (now: {start:?}; \
+                 previously: {before:?})"
             )
         })
     }

@@ -74,7 +74,8 @@ impl World {
         } else {
             let (op, nth) = (*rng.pick(&BREAKING), rng.between(1, 3));
             self.note(format!(
-                "scheduled a disk error on {node} for {op:?} call {nth}, counting from storage step {step:?}"
+                "scheduled a disk error on {node} for {op:?} call number {nth} after the start of storage \
+                 step {step:?}"
             ));
             // A failed sync loses data that can still be read. Only a power failure ends that state.
             let death = if op != DiskOp::Sync && rng.coin() {

@@ -177,8 +177,8 @@ fn check_overlay(archive: &MemDisk, disk: &MemDisk, options: &Options) -> Result
     let archived = last_entry(archive, options).ok();
     Invariant::Recovery.require(archived == Some(found), || {
         format!(
-            "a node started from {} with last entry {found} after a copy with last entry {archived:?} was \
-             restored over its data directory",
+            "a node started from {} with last log entry {found}, but the copy that was restored over that \
+             data directory ends at entry {archived:?}",
             options.directory
         )
     })
@@ -194,7 +194,7 @@ fn check_partial_copies(disk: &MemDisk, options: &Options) -> Result<(), Violati
             .expect("this disk has no fault");
         Invariant::Recovery.require(last_entry(&partial, options).is_err(), || {
             format!(
-                "a node started from an incomplete copy of {} that contains only {}",
+                "a node should have refused to start from an incomplete copy of {} that contains only {}",
                 options.directory,
                 path.display()
             )
@@ -226,7 +226,8 @@ fn check_other_directory(disk: &MemDisk, options: &Options) -> Result<(), Violat
     Storage::open(Arc::new(other.clone()), options.clone()).expect("an empty disk can be set up");
     Invariant::Recovery.require(last_entry(&overlay(disk, &other), options).is_err(), || {
         format!(
-            "a node started from a mix of files from {} and from another data directory",
+            "a node should have refused to start from a mix of files from {} and from another data \
+             directory",
             options.directory
         )
     })

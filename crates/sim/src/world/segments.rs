@@ -167,8 +167,9 @@ impl World {
             (usage.live_records, usage.segments) == (versions, files.len()),
             || {
                 format!(
-                    "the storage of {node} does not match its {versions} live key versions (snapshot usage: \
-                     {usage:?}; segment files on disk: {files:?})"
+                    "the snapshot on {node} should reference exactly {versions} live key versions and every \
+                     segment file on disk, but the counts differ (snapshot usage: {usage:?}; segment files \
+                     on disk: {files:?})"
                 )
             },
         )
@@ -192,7 +193,7 @@ impl World {
         files.retain(|name| name.ends_with(".segment"));
         disk.lose_unsynced();
         let listed = Snapshots::of(Arc::new(disk)).segments(id)?;
-        let listed = listed.ok_or("the snapshot has no segment list")?;
+        let listed = listed.ok_or("the snapshot does not list its segment files")?;
         for (_, record) in listed.from(Position::START)? {
             record?;
         }

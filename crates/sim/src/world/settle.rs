@@ -178,7 +178,10 @@ impl World {
         })?;
         let now_done = self.done();
         Invariant::FalseProgress.require(done == now_done, || {
-            format!("the cluster made progress despite permanent quorum loss: from {done:?} to {now_done:?}")
+            format!(
+                "the cluster made progress despite permanent quorum loss (progress before: {done:?}; now: \
+                 {now_done:?})"
+            )
         })?;
         if self.now().since(since) >= SILENCE {
             self.marks.reach(Mark::LossTooGreat);
@@ -250,7 +253,9 @@ impl World {
             looks.push(Look::new(&process.driver.status(), state));
         }
         let Some(first) = looks.iter().find(|look| look.state.is_some()) else {
-            return Some(format!("none of the members {members:?} stores data"));
+            return Some(format!(
+                "none of the members {members:?} stores data, because all of them are witnesses"
+            ));
         };
         if first.leader.is_none() || looks.iter().any(|look| !look.agrees(first)) {
             return Some(format!(

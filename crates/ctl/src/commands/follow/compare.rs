@@ -27,7 +27,7 @@ impl Pair<'_> {
         if revision < source.oldest_revision().await? {
             return Err(transient!(
                 "cannot compare keys: {source} has already compacted the latest revision replicated to \
-                 {target}; reduce the write rate or retain more history"
+                 {target}; reduce the write rate or configure compaction to retain more history"
             ));
         }
         let mut count = 0;

@@ -74,7 +74,7 @@ impl Cluster {
         match pairing.source() == Side::Old && !self.is_open().await? {
             true => Err(transient!(
                 "{self} should be writable but is fenced (rejecting client writes); another migration may \
-                 have cut its clients over to a different cluster"
+                 have fenced it during a cutover to a different cluster"
             )),
             false => Ok(()),
         }
@@ -141,7 +141,7 @@ fn alarm_id(pairing: &Pairing) -> u64 {
 pub(super) const FORCED_OPEN: &str = "was forcibly made writable, so both clusters now accept writes \
      (split brain); choose the cluster to keep with `quorate ctl follow end --force --keep CLUSTER`";
 pub(super) const TAKEN: &str = "belongs to another migration with a different Quorate cluster; set \
-     --endpoints to that Quorate cluster, or if it is permanently lost, see \
+     --endpoints to that Quorate cluster. If that cluster is permanently lost, see \
      `quorate docs migration troubleshooting-a-live-migration`";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;

@@ -88,8 +88,9 @@ impl Follower<'_> {
             let is_frozen = !old.is_open().await? && old.alarms().await?.len() <= 1;
             if !is_frozen || self.compare().await? != source.revision().await? {
                 return Err(transient!(
-                    "cannot confirm that writes have stopped for the cutover; check whether an alarm was \
-                     raised or disarmed on the old cluster, then retry"
+                    "cannot confirm that writes have stopped for the cutover; the cutover uses an alarm to \
+                     block writes, so check whether an alarm was raised or disarmed on the old cluster, \
+                     then retry"
                 ));
             }
             match Some(source.users().await?) == *source.known_users.borrow() {

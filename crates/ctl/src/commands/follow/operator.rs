@@ -298,8 +298,8 @@ fn warn_of_missing_writes(end: &Pairing, revision: i64, final_revision: Option<i
     let other = kept.other();
     log(&format!(
         "warning: the {kept} cluster {loss}; writes that the {other} cluster acknowledged after revision \
-         {revision} were not replicated, so keep its data directories to recover them; see \
-         `quorate docs migration if-a-lost-cluster-returns`"
+         {revision} were not replicated, so keep that cluster's data directories to recover those writes; \
+         see `quorate docs migration if-a-lost-cluster-returns`"
     ));
 }
 
@@ -329,6 +329,6 @@ fn active(pairing: Pairing) -> Result<Pairing> {
 }
 
 const HAS_LATER_WRITES: &str = "is still running and has unreplicated writes or accepts writes \
-     independently; use `quorate ctl follow switch` if replication is working, or, to discard those \
-     writes, stop its members and run this command again";
+     independently; use `quorate ctl follow switch` if replication is working. To discard that cluster's \
+     writes instead, stop its members and run this command again";
 const NO_FOLLOWER: &str = "no replicator is running; start one with `quorate ctl follow run`";

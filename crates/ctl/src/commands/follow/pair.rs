@@ -89,8 +89,8 @@ impl Pair<'_> {
         let (from, target) = self.source_and_target(source);
         if source == Side::Old && stored.phase() == Phase::Ended {
             return Err(fatal!(
-                "the migration has already ended; to start another, recreate the replica cluster from a \
-                 new snapshot of the writable cluster; see \
+                "the migration has already ended; to start a new migration, recreate the replica cluster \
+                 from a new snapshot of the writable cluster; see \
                  `quorate docs migration troubleshooting-a-live-migration`"
             ));
         }

@@ -439,7 +439,7 @@ impl World {
             };
             if self.host(host).volume.aside().any(is_spare) {
                 return Err(format!(
-                    "{} has not deleted the old data in its set-aside directory",
+                    "{} has not deleted the old data in the `set-aside` subdirectory of its data directory",
                     machine(host)
                 ));
             }

@@ -414,7 +414,10 @@ impl World {
         self.managed.person.twins.insert(name, (twin, askers));
         self.switch_on(twin, Duration::ZERO);
         self.tell(twin, || {
-            format!("is running under a duplicate member name (reachable from hosts: {askers:x?})")
+            format!(
+                "is running with the same member name as another process (reachable from hosts: \
+                 {askers:x?})"
+            )
         });
     }
 

@@ -224,8 +224,8 @@ impl World {
                 let (node, is_empty) = (place.node, self.data(host).is_none());
                 ServiceRule::LastCopyStays.require_of(host, is_admitted || is_empty, || {
                     format!(
-                        "moved its data to the set-aside directory before its new member ID {node} was \
-                         committed"
+                        "moved its old data to the `set-aside` subdirectory too early: the membership \
+                         change that adds its new member ID {node} was not yet committed"
                     )
                 })?;
                 self.reach(HealingMark::Joined);
@@ -253,7 +253,7 @@ impl World {
         ServiceRule::NeverEmpty.require_of(
             host,
             !is_expected,
-            || "bootstrapped a new cluster while a member of an existing cluster was connecting to it",
+            || "bootstrapped a new cluster although a member of an existing cluster was connecting to it",
         )?;
         for (at, other) in self.hosts().map(|at| (at, self.host(at))) {
             let mut founding = founders.iter().filter_map(|node| ledger.drawn_by.get(node));
@@ -421,8 +421,8 @@ impl World {
         }
         let knows_recovery = own.peers.as_ref().is_some_and(|it| it.was_led == Some(false));
         ServiceRule::OneCluster.require_of(host, !(knows_recovery && status.leader.is_some()), || {
-            "accepted a leader in its old cluster after contacting a member that had recovered that cluster \
-             from quorum loss"
+            "accepted a leader in its old cluster, although a peer had reported that quorum loss recovery \
+             replaced that cluster with a new cluster"
         })?;
         let is_old = self.now().since(own.edition.1.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
@@ -433,7 +433,7 @@ impl World {
         let is_named = actions.stop.is_some() || has(Cause::ListDiffers);
         ServiceRule::MistakesAreNamed.require_of(host, !must_name || is_named, || {
             format!(
-                "did not report its incorrect members file in time; health findings: {:?}",
+                "did not report in time that its members file is incorrect; health findings: {:?}",
                 actions.findings
             )
         })?;

@@ -169,7 +169,8 @@ impl World {
         let is_believed = hello.start.is_some_and(|start| starts.knows(hello.from, &start));
         ServiceRule::MistakesChangeNothing.require(!(is_believed && self.host(host).is_copy), || {
             format!(
-                "{to} accepted a process running on a copied data directory as member {}",
+                "{to} accepted a process as member {}, although the process runs on a copy of that member's \
+                 data directory",
                 hello.from
             )
         })?;

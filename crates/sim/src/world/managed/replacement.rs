@@ -163,8 +163,8 @@ impl World {
             *earlier == status.id || term == Some(&status.term) || self.respondents(host).contains(earlier);
         ServiceRule::ReplacementKeepsId.require_of(host, is_alive, || {
             format!(
-                "proposed dropping replacement member {newcomer} in favor of previous member ID {earlier}, \
-                 which has not responded in this term"
+                "proposed removing replacement member {newcomer} and keeping the original member {earlier}, \
+                 although the original member has not responded in this term"
             )
         })
     }
@@ -182,7 +182,7 @@ impl World {
         ServiceRule::ReplacementKeepsId.require_of(
             host,
             has_evidence,
-            || "abandoned its member ID because a lagging peer did not list it as a member",
+            || "incorrectly discarded its member ID based on the outdated member list of a lagging peer",
         )
     }
 
@@ -225,7 +225,8 @@ impl World {
                 self.reach(HealingMark::DownloadKept);
                 ServiceRule::ReplacementKeepsProgress.require_of(host, !begins, || {
                     format!(
-                        "discarded a snapshot download from term {} to download a snapshot from term {}",
+                        "discarded a snapshot download from term {} and started over with a snapshot from \
+                         term {}, although the first download should have been kept",
                         earlier.term, offer.term
                     )
                 })?;
@@ -306,7 +307,8 @@ impl World {
         let attempts = newest_first.take_while(is_attempt).count();
         ServiceRule::SetAsideIsBounded.require_of(host, attempts <= 2, || {
             format!(
-                "kept the set-aside directories of {attempts} unfinished member replacements; the limit is 2"
+                "kept old data from {attempts} unfinished member replacements in its `set-aside` \
+                 subdirectory; the limit is 2"
             )
         })
     }

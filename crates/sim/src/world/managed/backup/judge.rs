@@ -157,7 +157,10 @@ impl World {
             (change, log_number(&change.name), &self.managed.bucket);
         let overwrites = bucket.store.lock().overwrites;
         ServiceRule::BackupHasOwner.require(!overwrites, || {
-            format!("backup object {name} was modified in a bucket that does not prevent overwrites")
+            format!(
+                "backup object {name} was modified, although the cluster must not write to a bucket that \
+                 does not prevent overwrites"
+            )
         })?;
         let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
             change.is_deletion.then(|| self.reach(HealingMark::Expired));
@@ -233,11 +236,10 @@ impl World {
             .find(|(_, write)| is_safe(write))
             .map(|(it, _)| it);
         let lag = verdict.backup_lag;
-        ServiceRule::SafeMeansRestorable.require_of(
-            host,
-            lag.is_some() || time.is_none(),
-            || "did not report its backup lag although the cluster time is available",
-        )?;
+        ServiceRule::SafeMeansRestorable.require_of(host, lag.is_some() || time.is_none(), || {
+            "did not report its backup lag although the cluster time needed to calculate the lag is \
+                 available"
+        })?;
         let by_lag = claims
             .seen
             .iter()
@@ -260,7 +262,8 @@ impl World {
             ServiceRule::SafeMeansRestorable.require(is_true, || {
                 let write = self.managed.bucket.ledger.writes[&claimed];
                 format!(
-                    "{} reported index {safe} as backed up (lag {lag:?}), but a restore is missing {write:?}",
+                    "{} reported index {safe} as backed up (lag {lag:?}), but restoring the backup does not \
+                     recover the write {write:?}",
                     machine(host)
                 )
             })?;
@@ -327,8 +330,8 @@ impl World {
         let is_true = self.can_restore(claimed)? || self.has_hidden_damage();
         ServiceRule::SafeMeansRestorable.require_of(leader, is_true, || {
             format!(
-                "still reports index {safe} as backed up after fault injection ended, but a restore is \
-                 missing {write:?}"
+                "still reports index {safe} as backed up after fault injection ended, but restoring the \
+                 backup does not recover the write {write:?}"
             )
         })
     }
@@ -372,8 +375,8 @@ impl World {
             asks && has_reason || problems.bucket_overwrites && self.managed.bucket.store.lock().overwrites;
         ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
             format!(
-                "has a backup that did not catch up in time (last backed-up index {safe}); health findings: \
-                 {findings}"
+                "did not bring the continuous backup up to date in time (last backed-up index {safe}); \
+                 health findings: {findings}"
             )
         })?;
         self.judge_bucket()?;
@@ -392,7 +395,8 @@ impl World {
         let is_alive = !is_plain || place.owners.values().any(is_heard);
         ServiceRule::BackupHasOwner.require(is_alive, || {
             format!(
-                "cluster {cluster} did not write to its backup location in time to renew its ownership lease"
+                "cluster {cluster} let its ownership lease on the backup location expire by not writing to \
+                 the location in time"
             )
         })?;
         let is_own = |name: &str| place.owners[&super::store::lineage_of(name)].0 == cluster;

@@ -85,7 +85,7 @@ impl World {
                 drop(store);
                 self.note_harm(
                     HealingMark::BucketSwapped,
-                    "(switched to an earlier copy of the backup)",
+                    "(the simulated operator pointed the cluster at an outdated copy of the backup)",
                 );
                 self.schedule_relocation(Step::CopyAgain, other);
             }
@@ -94,7 +94,8 @@ impl World {
                 drop(store);
                 self.note_harm(
                     HealingMark::ObjectHarmed,
-                    "(overwritten by a second copy from the old backup location)",
+                    "(the simulated operator copied the old backup location over the new location again, \
+                     overwriting objects)",
                 );
             }
         }
