@@ -149,14 +149,13 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         if let (Some(managed), Some(reason)) = (&managed, &reason)
             && managed.comes_back(reason)
         {
-            match reason.is_directory_replaced() {
-                true => tracing::warn!("restarting member {name:?}: its data directory was replaced"),
-                false => {
-                    tracing::warn!(
-                        "restarting member {name:?} to either recover from quorum loss or rejoin the \
-                         cluster; the member may receive a new member ID"
-                    )
-                }
+            if reason.is_directory_replaced() {
+                tracing::warn!("restarting member {name:?}: its data directory was replaced");
+            } else {
+                tracing::warn!(
+                    "restarting member {name:?} to either recover from quorum loss or rejoin the cluster, \
+                     with a new member ID if needed"
+                );
             }
             server.shutdown().await;
             continue;
