@@ -10,6 +10,7 @@
 set -uo pipefail
 
 [ $# -eq 1 ] || { echo "usage: $0 QUORATE" >&2; exit 2; }
+command -v etcdutl >/dev/null || { echo "$0 needs etcd and etcdutl 3.5 or later on PATH" >&2; exit 2; }
 program=$(realpath "$1")
 cd "$(dirname "$0")/../.." || exit
 [ -n "${IN_MACHINE:-}" ] || exec tests/kubernetes/machine tests/kubernetes/kubeadm.sh "$program"
@@ -42,10 +43,11 @@ in_shell() {
 }
 
 follow() {
-    local step
+    local step code
     for step in "$@"; do
         in_shell "$(cat "$scratch/$step")" >"$LOGS/step.log" 2>&1
-        check "$(cat "$scratch/$step")" 0 $?
+        code=$?
+        check "$(cat "$scratch/$step")" 0 "$code"
         [ "$failed" -eq 0 ] || { tail "$LOGS/step.log" >&2; summary; exit; }
     done
 }
