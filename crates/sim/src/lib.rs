@@ -66,6 +66,7 @@ mod ports;
 pub mod profile;
 mod registers;
 mod replicated;
+mod requirement;
 mod rng;
 mod run;
 mod safety;

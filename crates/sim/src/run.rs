@@ -14,6 +14,7 @@ use crate::linearizable;
 use crate::liveness::ServiceRule;
 use crate::marks::Marks;
 use crate::profile::{Options, Profile, Size};
+use crate::requirement::describe;
 use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::world::{Wiring, World};
@@ -71,11 +72,24 @@ impl Failure {
         ServiceRule::split(&self.detail).map(|(rule, _)| rule)
     }
 
-    /// The name of the rule that is broken, or else that of the invariant.
+    /// The stable title of the violated service rule or invariant, for machine-readable output.
     #[must_use]
     pub fn broken(&self) -> String {
         self.rule()
             .map_or_else(|| self.invariant.to_string(), |rule| rule.to_string())
+    }
+
+    /// The ID of the violated service rule or invariant, and a sentence that states what must hold.
+    #[must_use]
+    pub fn requirement(&self) -> String {
+        describe(self.invariant, &self.detail).requirement
+    }
+
+    /// A human-readable summary: the seed, the time, the violated requirement and what the checker observed.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let description = describe(self.invariant, &self.detail);
+        format!("seed {} failed at {}: {description}", self.seed, self.time)
     }
 }
 
@@ -214,15 +228,7 @@ impl fmt::Display for Report {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lines.iter().try_for_each(|line| writeln!(f, "{line}"))?;
-        writeln!(
-            f,
-            "seed {} failed at {}: invariant \"{}\" violated",
-            self.seed,
-            self.time,
-            self.broken()
-        )?;
-        let detail = ServiceRule::split(&self.detail).map_or(&*self.detail, |(_, rest)| rest);
-        writeln!(f, "  {detail}")?;
+        writeln!(f, "{}", self.summary())?;
         writeln!(f, "  {}", self.profile)?;
         write!(f, "to reproduce the failure, run: {}", self.replay)
     }

@@ -14,8 +14,8 @@ pub(super) fn to_text(ended: &[SearchResult]) -> String {
         "tried",
         "virtual s",
         "s",
-        "found by",
         "what is wrong",
+        "found by",
     ]);
     for one in ended {
         table.add_row(row(one));
@@ -36,10 +36,10 @@ fn row(ended: &SearchResult) -> [String; 7] {
         hunt.seeds.to_string(),
         format!("{:.0}", hunt.time.as_secs_f64()),
         format!("{:.1}", ended.took.as_secs_f64()),
+        hunt.mutant.what().to_owned(),
         ended
             .finding()
-            .map_or("NOT FOUND".to_owned(), |(invariant, _)| invariant),
-        hunt.mutant.what().to_owned(),
+            .map_or("NOT FOUND".to_owned(), |finding| finding.requirement),
     ]
 }
 
@@ -72,11 +72,11 @@ pub(super) fn to_json(ended: &[SearchResult]) -> Value {
 
 fn mutation(ended: &SearchResult) -> Value {
     let hunt = &ended.hunt;
-    let found = ended.finding().map(|(invariant, detail)| {
+    let found = ended.finding().map(|finding| {
         json!({
             "seed": hunt.caught.as_ref().map(|failure| failure.seed),
-            "invariant": invariant,
-            "detail": detail,
+            "invariant": finding.title,
+            "detail": finding.detail,
         })
     });
     json!({

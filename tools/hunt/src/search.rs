@@ -16,21 +16,30 @@ use std::time::{Duration, Instant};
 /// A search that has ended, and how long it took.
 pub(super) struct SearchResult {
     pub(super) hunt: Hunt,
-    /// The invariant and the details that the exhaustive model or a `Simulation` has found. No profile is tried then.
-    elsewhere: Option<(String, String)>,
+    /// The violation that the exhaustive model or a `Simulation` has found. No profile is tried then.
+    elsewhere: Option<Finding>,
     pub(super) took: Duration,
 }
 
+/// The violation that revealed an injected bug.
+#[derive(Clone)]
+pub(super) struct Finding {
+    /// The stable title of the invariant, for JSON output.
+    pub(super) title: String,
+    /// What the invariant requires, for text output.
+    pub(super) requirement: String,
+    pub(super) detail: String,
+}
+
 impl SearchResult {
-    /// The invariant that the bug has broken and the details, if it was found.
-    pub(super) fn finding(&self) -> Option<(String, &str)> {
-        let by_seed = self
-            .hunt
-            .caught
-            .as_ref()
-            .map(|failure| (failure.broken(), &*failure.detail));
-        let elsewhere = self.elsewhere.as_ref();
-        by_seed.or(elsewhere.map(|(invariant, detail)| (invariant.clone(), &**detail)))
+    /// The violation that revealed the bug, if the bug was found.
+    pub(super) fn finding(&self) -> Option<Finding> {
+        let by_seed = self.hunt.caught.as_ref().map(|failure| Finding {
+            title: failure.broken(),
+            requirement: failure.requirement(),
+            detail: failure.detail.clone(),
+        });
+        by_seed.or_else(|| self.elsewhere.clone())
     }
 }
 
@@ -71,8 +80,16 @@ fn hunt_all(mutants: &[Mutant], seeds: &Range<u64>) -> Vec<SearchResult> {
             scope.spawn(move || {
                 while let Some(mutant) = mutants.get(next.fetch_add(1, Ordering::SeqCst)) {
                     let started = Instant::now();
-                    let in_model = hunt_in_model(*mutant).map(|it| (it.invariant.to_string(), it.detail));
-                    let in_machine = hunt_in_machine(*mutant).map(|it| ("one time".to_owned(), it.problem));
+                    let in_model = hunt_in_model(*mutant).map(|it| Finding {
+                        title: it.invariant.to_string(),
+                        requirement: it.requirement(),
+                        detail: it.detail,
+                    });
+                    let in_machine = hunt_in_machine(*mutant).map(|it| Finding {
+                        title: "one time".to_owned(),
+                        requirement: "the cluster time must not follow a single incorrect clock".to_owned(),
+                        detail: it.problem,
+                    });
                     let elsewhere = in_model.or(in_machine);
                     let hunt = hunt(*mutant, if elsewhere.is_some() { 0..0 } else { seeds.clone() });
                     let took = started.elapsed();

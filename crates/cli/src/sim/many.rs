@@ -1,7 +1,7 @@
 //! Runs many seeds on all cores.
 
+use super::Output;
 use super::shape::RunFlags;
-use super::{Output, describe};
 use anyhow::{anyhow, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_ctl::output;
@@ -156,7 +156,7 @@ fn failed(failure: &Failure, format: Output) -> anyhow::Error {
     let shrink = replay.replacen("replay", "shrink", 1);
     anyhow!(
         "{}; to reproduce the failure, run `{replay} --trace`; to minimize it, run `{shrink}`",
-        describe(failure)
+        failure.summary()
     )
 }
 

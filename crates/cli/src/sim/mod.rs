@@ -122,7 +122,7 @@ fn replay(seed: u64, trace: bool, shape: &RunFlags) -> anyhow::Result<()> {
     };
     match verdict {
         // A closed pipe must not hide that the run failed.
-        Err(failure) => bail!("{}", describe(&failure)),
+        Err(failure) => bail!("{}", failure.summary()),
         Ok(report) => printed.and_then(|()| output::print(&format!("{report}\n"))),
     }
 }
@@ -156,17 +156,6 @@ fn shrink_one(seed: u64, runs: u64, shape: &RunFlags) -> anyhow::Result<()> {
         smallest.runs,
         failure.incidents.len()
     ))
-}
-
-fn describe(failure: &Failure) -> String {
-    let name = failure.broken();
-    // The detail of a service rule violation starts with the name of the rule.
-    let prefix = format!("{name}: ");
-    let detail = failure.detail.strip_prefix(&prefix).unwrap_or(&failure.detail);
-    format!(
-        "seed {} failed at {}: invariant \"{name}\" violated: {detail}",
-        failure.seed, failure.time
-    )
 }
 
 /// The number of trace lines that are shown of a run that fails, without `--trace`.

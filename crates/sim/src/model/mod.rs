@@ -23,6 +23,7 @@ use std::fmt;
 use quorate_raft::NodeId;
 
 use crate::invariant::Invariant;
+use crate::requirement::describe;
 
 /// The limits of an exploration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +112,14 @@ pub struct Counterexample {
     pub detail: String,
     /// One line for each step, and one for each thing that a node does in it.
     pub lines: Vec<String>,
+}
+
+impl Counterexample {
+    /// The ID of the violated invariant, and a sentence that states what must hold.
+    #[must_use]
+    pub fn requirement(&self) -> String {
+        describe(self.invariant, &self.detail).requirement
+    }
 }
 
 /// The state from which an exploration begins.
@@ -265,6 +274,6 @@ impl fmt::Display for Findings {
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.lines.iter().try_for_each(|line| writeln!(f, "{line}"))?;
-        write!(f, "{}: {}", self.invariant, self.detail)
+        write!(f, "{}", describe(self.invariant, &self.detail))
     }
 }
