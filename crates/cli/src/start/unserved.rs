@@ -154,7 +154,7 @@ pub(super) const GROUPS: &[Group] = &[
     .switches(&["force-new-cluster"]),
     noted("Quorate does not limit how often clients send keepalive pings")
         .values(&["grpc-keepalive-min-time"]),
-    noted("Quorate members always participate in elections as soon as is safe after startup")
+    noted("Quorate members always begin participating in elections at the earliest safe time after startup")
         .switches(&["initial-election-tick-advance"]),
     noted("use the RUST_LOG environment variable to set per-module log levels")
         .values(&["log-package-levels"]),
