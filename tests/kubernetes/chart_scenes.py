@@ -227,7 +227,8 @@ def earlier_chart() -> None:
     release = Release("quorate")
     with tempfile.TemporaryDirectory() as folder:
         run("bash", "-o", "pipefail", "-c", f"git archive {RELEASED} {CHART} | tar -x -C {folder}")
-        run("helm", "install", release.name, f"{folder}/{CHART}", "--set=size=1,tls.clients=true")
+        # The default image of that chart has an earlier tag, which the node does not have.
+        run("helm", "install", release.name, f"{folder}/{CHART}", "--set=size=1,tls.clients=true,image.tag=next")
     kept = ["get", "secret/quorate-peer-tls", "secret/quorate-client-tls", "configmap/quorate-begun", "-o", "jsonpath={.items[*].data}"]
     before = release.kubectl(*kept)
     release.upgrade()
