@@ -142,9 +142,25 @@ fn full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted() {
             holds(&cluster, round, count).await?;
             empty(&cluster)?;
             resumes(&mut cluster).await?;
+            // Writes resume before the deleted values have left the disks, and the next round needs that space.
+            until_segments_are_reclaimed(&cluster).await?;
         }
         Ok(())
     });
+}
+
+async fn until_segments_are_reclaimed(cluster: &Cluster) -> anyhow::Result<()> {
+    eventually("the deleted values are reclaimed", async || {
+        for node in 0..cluster.size() {
+            let mut bytes = 0;
+            for file in std::fs::read_dir(cluster.data_dir(node).join("segments"))? {
+                bytes += file?.metadata()?.len();
+            }
+            ensure!(bytes < 1 << 20, "node {node} has {bytes} bytes of segments");
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// The health verdict of a node, as the dashboard gets it.
