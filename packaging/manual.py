@@ -128,6 +128,17 @@ def write_html(directory: Path) -> None:
         sys.exit("\n".join(problems))
 
 
+def clear_output(directory: Path) -> None:
+    """Deletes the output of an earlier run. Refuses to delete anything else, such as a web server's `html`."""
+    marker = directory / ".quorate-manual"
+    for output in (directory / "markdown", directory / "html"):
+        if output.exists() and not marker.exists():
+            sys.exit(f"{output} exists and was not created by this script: move it, or choose another output directory")
+        shutil.rmtree(output, ignore_errors=True)
+    directory.mkdir(parents=True, exist_ok=True)
+    marker.touch()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("directory", metavar="DIRECTORY", type=Path, help="output directory, such as target/manual")
@@ -138,8 +149,7 @@ def main() -> None:
         parser.error("choose an output directory outside the manual's sources, such as target/manual")
     if not options.markdown_only and not shutil.which("mdbook"):
         sys.exit("mdbook is not on PATH: run 'cargo install --locked mdbook@0.5.2', or pass --markdown-only")
-    for name in ("markdown", "html"):
-        shutil.rmtree(directory / name, ignore_errors=True)
+    clear_output(directory)
     write_markdown(directory / "markdown")
     if not options.markdown_only:
         write_html(directory)

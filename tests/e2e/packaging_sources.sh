@@ -35,6 +35,11 @@ print(library["metadata"]["docs"]["rs"]["all-features"])')"
 check "the quorate-cli crate contains the embedded manual" \
     "$(printf '%s\n' CHANGELOG.md docs/README.md docs/[0-9]*/*.md docs/internals/*corner-cases.md | sed 's|^docs/||' | sort)" \
     "$(cargo package --quiet --list --allow-dirty -p quorate-cli | sed -n 's|^manual/||p' | sort)"
+mkdir -p "$scratch/www/html"
+echo kept >"$scratch/www/html/index.html"
+packaging/manual.py --markdown-only "$scratch/www" 2>/dev/null
+check "building the manual refuses an unrelated html directory" 1 $?
+check "the unrelated directory is preserved" kept "$(cat "$scratch/www/html/index.html")"
 check "CI, the workflows and the instructions name one mdBook version" 1 \
     "$(grep -rIhoP 'mdbook[=@]\K[0-9.]*[0-9]' .ci .github packaging docs | sort -u | wc -l)"
 
