@@ -39,22 +39,19 @@ step_dependencies() {
     needs_conda cargo-deny=0.19.0 && check "dependencies" cargo-deny --workspace check licenses bans sources
 }
 
-# Shell, Python, JavaScript and workflow files pass their linters. Only the files that are named here are checked.
+# Shell, Python, JavaScript and workflow files pass their linters, except the files in .ci/lint-exempt.txt.
 step_scripts() {
-    local python=(tests/{cluster,kubernetes,released,docs,healing,follow,backup,exams,space,systems,e2e/upgrade.py,e2e/lease_outages.py} benches/{stores,comparison/tls.py} packaging/{train,notices,manual}.py)
-    local javascript=(tests/browser/{daily-use,lint,pictures,incidents,kubernetes,manual}.mjs
-        crates/dashboard/page/{changes,clients,events,focus,reports,space,watch}.js
-        crates/lab/web/{callouts,geometry,machines,practice,step,tallies,tour}.js)
-    needs shellcheck &&
-        check "shell" shellcheck -x .ci/{run,*.sh} tests/e2e/{habits,machines,migration,packaging_sources,page,publish,recovery}.sh tests/{cluster,exams,kubernetes,released,systems}/*.sh \
-            tests/exams/sid tests/systems/{arm64,vm} tests/kubernetes/machine packaging/{build,report-size,publish,kubernetes/generate}
-    needs_python lints ruff==0.17.8 mypy==2.5.0 && {
-        check "lints of Python" "$venv/bin/ruff" check --no-cache "${python[@]}"
-        check "types of Python" "$venv/bin/mypy" --cache-dir "$scratch/mypy" "${python[@]}"
+    needs shellcheck && check "shell" lint shell shellcheck -x
+    needs_python lints ruff==0.17.8 mypy==2.5.0 -r tests/requirements.txt && {
+        check "lints of Python" lint python "$venv/bin/ruff" check --no-cache
+        check "types of Python" lint typed-python "$venv/bin/mypy" --cache-dir "$scratch/mypy" --scripts-are-modules
     }
-    needs npm:nodejs,npm && check "JavaScript" tests/browser/run.sh lint "${javascript[@]}"
+    needs npm:nodejs,npm && check "JavaScript" lint javascript tests/browser/run.sh lint
     needs_conda actionlint=1.7.12 && check "workflows" actionlint
 }
+
+# lint KIND COMMAND...: runs a linter on all files of that kind.
+lint() { .ci/lint-files "$1" | tr '\n' '\0' | xargs -0 "${@:2}"; }
 
 # The library builds without the features `tls` and `archive`, and then has no crate for them.
 step_no_tls() { check "the library without TLS" builds_without_tls; }
@@ -150,6 +147,8 @@ step_clients() {
     script ctl
     # A loopback address of its own meets no other program's ports.
     local endpoints=127.0.77.1:2379,127.0.77.1:22379,127.0.77.1:32379 client
+    # The step `dist` repeats this one, and must start with an empty cluster too.
+    rm -rf "$scratch/dev" "$scratch/dev.out"
     "$quorate" dev --data-dir "$scratch/dev" --listen-client 127.0.77.1:2379 >"$scratch/dev.out" 2>&1 &
     dev=$!
     trap 'kill "$dev" 2>/dev/null || true' EXIT
@@ -166,7 +165,7 @@ step_clients() {
 
 dev_has_started() {
     for _ in $(seq 600); do
-        grep -q 'Ctrl-C' "$scratch/dev.out" && return
+        grep -qs 'Ctrl-C' "$scratch/dev.out" && return
         sleep 0.1
     done
     cat "$scratch/dev.out"
@@ -395,9 +394,34 @@ step_packaging_sources() { needs systemd-analyze:systemd && check "packaging sou
 # The static program, the Debian package and the image work.
 step_packages() {
     needs ip:iproute2 man:man-db systemd-analyze:systemd && needs_mdbook || return
-    # The profile `dist`, from which published packages are made, takes minutes more and makes a faster binary.
+    # The step `dist` runs the same test on the published build, which takes much longer to compile.
     check "packages" packaging/build release &&
         check "packages are used" timeout 600 tests/e2e/packages.sh "$target/packages"
+}
+
+# The binary that ships (static, with LTO and PGO) passes the package, client, released-data and linearizability tests.
+step_dist() {
+    needs ip:iproute2 man:man-db systemd-analyze:systemd && needs_mdbook && needs_profdata || return
+    check "the dist build" packaging/build dist || return
+    check "the dist packages" timeout 600 tests/e2e/packages.sh "$target/packages"
+
+    # Each step runs in a subshell, so these overrides end with this one.
+    quorate=$target/packages/quorate
+    # shellcheck disable=SC2317  # the steps below call it
+    build_release() { :; }
+    run clients etcdctl more-clients released-data linearizability
+}
+
+# Profile-guided optimization needs the llvm-profdata that matches rustc's LLVM. Another version may be on the path.
+needs_profdata() {
+    local version directory
+    [ ! -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ] || return 0
+    version=$(rustc -vV | sed -nE 's/^LLVM version: ([0-9]+).*/\1/p')
+    directory=$target/programs/llvm-tools-$version
+    [ -x "$directory/bin/llvm-profdata" ] ||
+        { have micromamba && micromamba create -q -y -p "$directory" -c conda-forge "llvm-tools=$version" >/dev/null; } ||
+        skip "it needs 'rustup component add llvm-tools', or micromamba" || return
+    PATH=$directory/bin:$PATH
 }
 
 # The crates build from their archives, and a registry takes the chart and the images of both processors.
