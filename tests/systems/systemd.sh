@@ -29,10 +29,26 @@ upgrades() {
     check "it keeps the settings" ETCD_LOG_LEVEL=info "$(tail -n 1 /etc/default/quorate)"
     systemctl restart quorate
     check "the new release has the data" first "$(value)"
+    rolls_back
     dpkg --purge quorate >/dev/null
     check "a purge stops the member" "" "$(pgrep -x quorate)"
     check_like "and keeps the data" IDENTITY "$(ls /var/lib/quorate)"
     rm -r /var/lib/quorate && deluser --quiet quorate
+}
+
+# Follows "Rolling back the Debian package" in docs/3-run/upgrading.md, and then upgrades again.
+rolls_back() {
+    ctl put key upgraded >/dev/null
+    systemctl stop quorate
+    rm -f /var/lib/quorate/WATERMARK-*
+    dpkg --install old.deb >/dev/null 2>&1
+    systemctl start quorate
+    check "the old release is installed again" "quorate $(dpkg-deb --field old.deb Version)" "$(quorate --version)"
+    check "the old release has the new release's write" upgraded "$(value)"
+    check_like "the rolled-back member is healthy" " is healthy" "$(ctl endpoint health --cluster)"
+    dpkg --install new.deb >/dev/null
+    systemctl restart quorate
+    check "a second upgrade keeps the data" upgraded "$(value)"
 }
 
 restarts() {
