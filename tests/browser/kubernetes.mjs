@@ -196,6 +196,8 @@ await check("a namespace comes back without what is unticked", async () => {
   await press("Preview");
   await see("5 to restore");
   for (const text of ["restore RoleBinding shop/staff", "every five minutes"]) await see(text, ".plan");
+  // The heading differs from the topic in the JSON response, which is "Rights".
+  await see("Permissions.", ".plan");
   await page.getByText("shop/db", { exact: true }).click();
   await see("password: (hidden)");
   assert.equal(await showsSecret(), false);

@@ -250,3 +250,20 @@ impl fmt::Display for Counts {
 }
 
 const LISTED: usize = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::Warning;
+
+    #[test]
+    fn released_topics_are_displayed_with_their_labels() {
+        for (topic, label) in [
+            ("Other changes", "Scope"),
+            ("Rights", "Permissions"),
+            ("Volumes", "Volumes"),
+        ] {
+            let text = String::new();
+            assert_eq!(Warning { topic, text }.label(), label);
+        }
+    }
+}

@@ -93,7 +93,7 @@ fn is_about_machine(line: &Value) -> bool {
 
 /// Also returns true for a warning that a running but stalled member can cause.
 fn may_be_caused_by_load(line: &Value) -> bool {
-    // A refused connection means that the peer has not not that it is slow.
+    // A refused connection means that the peer has not started, not that it is slow.
     let is_refused = line.to_string().contains("Connection refused");
     let is_about_connection = line.get("peer").is_some() || line.get("not_connected").is_some();
     let is_stall = STALL_CAUSES.iter().any(|cause| line["cause"] == *cause);
