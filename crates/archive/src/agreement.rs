@@ -90,8 +90,9 @@ impl Agreement {
 
     fn compare(&self, own: &MemberHealth, peer: &MemberHealth, now: Duration) -> Peer {
         // Release 0.2.0 reports no URL even if it has one, but then it soon repeats the leader's archived index.
-        let ignores_backup =
-            own.archived_index > Index::ZERO && peer.archived_index == Index::ZERO && peer.uptime >= STARTUP;
+        let ignores_backup = own.archived_index > Index::ZERO
+            && peer.archived_index == Index::ZERO
+            && peer.uptime >= STARTUP_GRACE;
         let difference = match (peer.backup.place, peer.backup.retention_seconds) {
             (None, _) if ignores_backup => Difference::NoBackup,
             (Some(place), _) if place != self.place => Difference::Url,
@@ -154,7 +155,7 @@ impl Agreement {
 
 const UNKNOWN_BLOCKS_FOR: Duration = Duration::from_secs(86_400);
 /// The time within which a member that has started hears from the leader.
-const STARTUP: Duration = Duration::from_secs(10);
+const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {

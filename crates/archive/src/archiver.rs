@@ -21,8 +21,8 @@ use quorate_wal::locks::Mutex;
 
 use crate::agreement::BackupSettings;
 use crate::archive::Archive;
-use crate::base_manager::Policy;
 use crate::objects::Point;
+use crate::policy::Policy;
 use crate::timeline::Timeline;
 use crate::tracker::{BackupProblem, Tracker};
 
@@ -71,7 +71,7 @@ impl Archiver {
     /// Reads what the member's directory remembers. It makes no request to the bucket.
     #[must_use]
     pub fn new(setup: Setup, storage: &Storage) -> Self {
-        let (disk, place) = (setup.disk.as_ref(), Tracker::place(&setup.url));
+        let (disk, place) = (setup.disk.as_ref(), Tracker::url_checksum(&setup.url));
         let saved = Archived::read(disk).filter(|saved| saved.place == place);
         // Without this file the shipper only recognizes less as its own.
         let predecessor = Predecessor::read(disk).ok().flatten();
@@ -125,7 +125,7 @@ impl Archiver {
         let leader = status.leader.and_then(|leader| verdict.members.get(&leader));
         let committed = leader.map(|leader| leader.applied_index.max(status.commit_index));
         let committed = committed
-            .zip(tracker.inherited(status))
+            .zip(tracker.term_start_index(status))
             .map(|(own, earlier)| own.max(earlier));
         present.inspect(|present| tracker.timeline.note(*present, committed));
         tracker.agreement.observe(verdict, status, self.uptime());

@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime};
 use quorate_raft::Index;
 
 use crate::archive::Archive;
-use crate::base_manager::Policy;
 use crate::error::ArchiveError;
+use crate::head::Head;
 use crate::names::{BaseName, Lineage};
 use crate::objects::{Point, distance};
-use crate::shipper::Head;
+use crate::policy::Policy;
 use crate::verifier::{Verification, VerifiedBackup, Verifier};
 
 /// The result of a check.
@@ -29,7 +29,7 @@ pub(crate) struct Check {
     /// The bases that existed when the latest state was last found unrestorable. They are not read again.
     rejected: Vec<BaseName>,
     /// True if requests cost nothing, so that an idle cluster checks as often as a busy one.
-    is_free: bool,
+    requests_are_free: bool,
     /// The newest base from which the log leads to the head, and its bytes. Without one, a new base is due.
     pub(crate) base: Option<(BaseName, u64)>,
     /// The last state that can be restored while there is no such base.
@@ -48,7 +48,7 @@ impl Check {
         age >= policy.check_every
             || self
                 .last
-                .is_none_or(|last| (head.last > last || self.is_free) && age >= WHILE_WRITING)
+                .is_none_or(|last| (head.last > last || self.requests_are_free) && age >= BUSY_CHECK_EVERY)
     }
 
     /// True if the entries up to `head` count as safe: restorable from the backup.
@@ -129,7 +129,7 @@ impl Archive {
             last: (verification != Verification::Incomplete).then_some(head.last),
             verified: (verification == Verification::Restorable).then(|| verifier.summary(self)),
             rejected,
-            is_free: self.bucket.is_file_system(),
+            requests_are_free: self.bucket.is_file_system(),
             base: base.map(|base| (base.name, base.bytes())),
             limit,
             lineages,
@@ -159,7 +159,7 @@ impl Archive {
 }
 
 /// The interval of the checks while there are writes.
-const WHILE_WRITING: Duration = Duration::from_secs(15);
+const BUSY_CHECK_EVERY: Duration = Duration::from_secs(15);
 /// A check older than this makes no further writes safe. With the 10 seconds of tolerated lag, health warns after 30.
 const TRUSTED_FOR: Duration = Duration::from_secs(20);
 /// The interval at which checks also read the ends of the other lineages.

@@ -5,8 +5,8 @@ use std::ops::Range;
 use crate::archive::{Archive, Base, Tip};
 use crate::bucket::{BucketError, Object};
 use crate::error::ArchiveError;
+use crate::head::Head;
 use crate::names::{Lineage, NUMBER_LIMIT};
-use crate::shipper::Head;
 
 impl Archive {
     /// The lineages that may expire, the oldest first, and their bases: this one, and the cluster's closed ones before it.
@@ -55,14 +55,16 @@ impl Archive {
     /// Deletes a base, its metadata first, so that an interruption leaves it unfinished rather than damaged.
     pub(crate) fn delete_base(&self, base: &Base) -> Result<(), ArchiveError> {
         let mut objects = base.pieces.values().rev();
-        objects.next().map_or(Ok(()), |end| self.delete_surely(end))?;
+        objects
+            .next()
+            .map_or(Ok(()), |end| self.delete_and_confirm(end))?;
         Ok(self
             .bucket
             .delete(&Vec::from_iter(objects.map(|it| it.name.clone())))?)
     }
 
     /// Deletes an object and verifies that it is gone, so that an ignored deletion is not silently retried forever.
-    fn delete_surely(&self, object: &Object) -> Result<(), ArchiveError> {
+    fn delete_and_confirm(&self, object: &Object) -> Result<(), ArchiveError> {
         self.bucket.delete(std::slice::from_ref(&object.name))?;
         let (problem, is_lasting) = (NOT_DELETED.to_owned(), false);
         let is_gone = self.bucket.read(std::slice::from_ref(object))? == [None];
@@ -81,7 +83,7 @@ impl Archive {
             if let Some(last) = expired.next_back() {
                 self.bucket
                     .delete(&Vec::from_iter(expired.map(|it| it.name.clone())))?;
-                self.delete_surely(last)?;
+                self.delete_and_confirm(last)?;
                 return Ok(true);
             }
         }

@@ -45,12 +45,14 @@ mod error;
 mod expiry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod head;
 mod history;
 mod key_line;
 mod keys;
 mod loops;
 mod names;
 mod objects;
+mod policy;
 mod provenance;
 mod replay;
 mod shipper;
@@ -61,12 +63,12 @@ mod verifier;
 
 pub use archive::{Archive, Progress, Watch};
 pub use archiver::{Archiver, Hurry, Setup};
-pub use base_manager::Policy;
 pub use bucket::{Bucket, BucketError, Creation, Listing, Object};
 pub use error::{ArchiveError, Damage};
 pub use keys::{Keys, KeysError};
 pub use loops::{BaseLoop, SaveLoop, ShipLoop};
 pub use objects::{Point, rfc3339};
+pub use policy::Policy;
 pub use replay::{Goal, Moment, Replayed, Workspace};
 pub use survey::{Loss, Span, Survey};
 pub use tracker::BackupProblem;

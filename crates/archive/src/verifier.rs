@@ -19,9 +19,9 @@ use ring::digest::{Context, SHA256};
 use crate::archive::{Archive, Base, LogListing};
 use crate::bucket::Object;
 use crate::error::{ArchiveError, or_unreadable};
+use crate::head::Head;
 use crate::names::{BaseName, Piece};
 use crate::objects::{LogObject, Part};
-use crate::shipper::Head;
 
 /// The objects that a leader has verified. Progress survives a failed request.
 #[derive(Debug, Default)]

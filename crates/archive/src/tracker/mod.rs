@@ -5,6 +5,8 @@
 //! - A write that was safe stops being so when a check no longer finds what it needs.
 //! - An error is reported at once if it needs an operator, and otherwise only if it persists.
 
+mod warnings;
+
 use std::time::{Duration, SystemTime};
 
 use quorate_node::health::{BackupReport, Cause, Effect, Finding, Span, Verdict};
@@ -14,8 +16,9 @@ use quorate_raft::{EntryId, Index, NodeId, Status, Term};
 use crate::agreement::{Agreement, BackupSettings};
 use crate::check::Check;
 use crate::error::ArchiveError;
+use crate::head::Head;
 use crate::objects::distance;
-use crate::shipper::{Head, Shipper};
+use crate::shipper::Shipper;
 use crate::timeline::Timeline;
 use crate::verifier::VerifiedBackup;
 
@@ -27,7 +30,7 @@ pub(crate) struct Tracker {
     /// The cluster whose place this one may take. Members that have joined it learn that from the reports.
     pub(crate) predecessor: Option<Predecessor>,
     /// The reason why this member, as a follower, does not find the backup at its path.
-    pub(crate) unseen: Option<ArchiveError>,
+    pub(crate) access_error: Option<ArchiveError>,
     /// The problem that the last tick reported.
     pub(crate) problem: Option<BackupProblem>,
     /// The other members' settings.
@@ -37,7 +40,7 @@ pub(crate) struct Tracker {
     /// An early entry of the present term. A new leader ships nothing until it has applied this entry.
     inherited: EntryId,
     url: String,
-    leading: Option<Leading>,
+    leading: Option<LeaderState>,
     /// The last time at which this member has found that the backup lacks a part of the history.
     gap: Option<SystemTime>,
 }
@@ -55,7 +58,7 @@ pub enum BackupProblem {
 
 /// The work of a member as the leader of a term.
 #[derive(Debug)]
-struct Leading {
+struct LeaderState {
     term: Term,
     head: Option<Head>,
     check: Option<Check>,
@@ -85,9 +88,9 @@ impl Tracker {
         Self {
             timeline,
             predecessor,
-            unseen: None,
+            access_error: None,
             problem: None,
-            agreement: Agreement::new(Self::place(&url), settings),
+            agreement: Agreement::new(Self::url_checksum(&url), settings),
             verified: None,
             inherited: EntryId::ZERO,
             url,
@@ -97,14 +100,14 @@ impl Tracker {
     }
 
     /// The number by which members tell whether they have the same URL.
-    pub(crate) fn place(url: &str) -> u32 {
+    pub(crate) fn url_checksum(url: &str) -> u32 {
         crc32c::crc32c(url.trim_end_matches('/').as_bytes())
     }
 
     /// Begins the work as the leader of a term, or ends it.
     pub(crate) fn lead(&mut self, term: Option<Term>) {
         if self.term() != term {
-            self.leading = term.map(|term| Leading {
+            self.leading = term.map(|term| LeaderState {
                 term,
                 head: None,
                 check: None,
@@ -114,7 +117,7 @@ impl Tracker {
     }
 
     /// An index that covers all that earlier leaders have committed. The commit index does not, early in a term.
-    pub(crate) fn inherited(&mut self, status: &Status) -> Option<Index> {
+    pub(crate) fn term_start_index(&mut self, status: &Status) -> Option<Index> {
         if self.inherited.term != status.last.term {
             self.inherited = status.last;
         }
@@ -138,7 +141,10 @@ impl Tracker {
 
     /// True if this member can be expected to make more writes safe within moments.
     pub(crate) fn is_shipping(&self, now: SystemTime) -> bool {
-        let leading = self.leading.as_ref().filter(|_| self.timeline.lag(now) < LATE);
+        let leading = self
+            .leading
+            .as_ref()
+            .filter(|_| self.timeline.lag(now) < WARN_AFTER);
         leading.is_some_and(|leading| {
             let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
             leading.errors[SHIP].is_none() && (has_base || leading.errors.iter().all(Option::is_none))
@@ -190,7 +196,7 @@ impl Tracker {
     /// What this member tells the others.
     pub(crate) fn report(&self, now: SystemTime) -> BackupReport {
         BackupReport {
-            place: Some(Self::place(&self.url)),
+            place: Some(Self::url_checksum(&self.url)),
             lag: self.timeline.lag(now),
             predecessor: self.predecessor,
             retention_seconds: Some(self.agreement.own.retention_seconds),
@@ -208,7 +214,7 @@ impl Tracker {
         leader: Option<NodeId>,
         now: SystemTime,
     ) -> Vec<Finding> {
-        let (place, mut lag) = (Self::place(&self.url), Duration::ZERO);
+        let (place, mut lag) = (Self::url_checksum(&self.url), Duration::ZERO);
         let others = verdict.members.iter().filter(|(node, _)| **node != verdict.node);
         for (node, member) in others.filter(|(_, it)| it.backup.place.is_none_or(|its| its == place)) {
             self.predecessor = self.predecessor.or(member.backup.predecessor);
@@ -227,7 +233,7 @@ impl Tracker {
         lag = lag.max(self.timeline.lag(now));
         verdict.backup_lag = Some(lag);
 
-        let (problem, behind) = self.behind(verdict, leader, lag, now).unzip();
+        let (problem, behind) = self.backup_behind(verdict, leader, lag, now).unzip();
         self.problem = problem;
         let url = &self.url;
         let gap = self.gap.filter(|at| distance(now, *at) < GAP_SHOWN_FOR);
@@ -261,83 +267,13 @@ impl Tracker {
         }
         findings
     }
-
-    /// The reason why writes do not reach the backup, if they do not, and the text of its finding.
-    fn behind(
-        &self,
-        verdict: &Verdict,
-        leader: Option<NodeId>,
-        lag: Duration,
-        now: SystemTime,
-    ) -> Option<(BackupProblem, String)> {
-        // After a start, the saved writes may have been shipped long ago.
-        let is_late = lag >= LATE
-            && verdict
-                .members
-                .get(&verdict.node)
-                .is_some_and(|own| own.uptime >= LATE);
-        let late = is_late.then(|| {
-            format!(
-                "reports that writes from the last {} have not been backed up",
-                Span(lag)
-            )
-        });
-        let Some(leading) = &self.leading else {
-            if let Some(error) = &self.unseen {
-                let detail = format!("cannot access the backup: {error}");
-                return Some((BackupProblem::NotVisible(error.clone()), detail));
-            }
-            let mut of_leader = verdict.findings.iter().filter(|it| it.member == leader);
-            // A follower waits longer, so that the leader's report comes first.
-            let is_unexplained =
-                lag >= LATE + LATE / 2 && !of_leader.any(|it| it.cause == Cause::BackupBehind);
-            let late = late.filter(|_| is_unexplained && leader.is_some())?;
-            let detail = format!("{late}: check that the leader has the same backup settings as this member");
-            return Some((BackupProblem::Lagging(None), detail));
-        };
-        let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
-        let is_verifying = leading.head.is_some() && leading.check.as_ref().is_none_or(Check::is_verifying);
-        let failure = leading
-            .errors
-            .iter()
-            .enumerate()
-            .find_map(|(task, it)| Some((task, it.as_ref()?)));
-        let lagging = |detail| {
-            let error = failure.map(|(_, (error, _))| error.clone());
-            Some((BackupProblem::Lagging(error), detail))
-        };
-        match (failure, late) {
-            (Some((_, (error, _))), Some(late)) => lagging(format!("{late}: {error}")),
-            (Some((task, (error, since))), None) if error.is_lasting() || distance(now, *since) >= LATE => {
-                let action = [
-                    "write the backup",
-                    "check the backup",
-                    "create a full backup or delete expired backups",
-                ][if has_base { task } else { SHIP }];
-                let detail = format!("cannot {action}: {error}");
-                Some((BackupProblem::Failing(error.clone()), detail))
-            }
-            (None, Some(late)) if is_verifying => lagging(format!(
-                "{late}: the existing backup at {} is still being verified",
-                self.url
-            )),
-            (None, Some(late)) if has_base => {
-                lagging(format!("{late}: uploads to {} are too slow", self.url))
-            }
-            (None, Some(late)) => lagging(format!(
-                "{late}: a full backup is still being written to {}",
-                self.url
-            )),
-            (_, None) => None,
-        }
-    }
 }
 
-/// Indexes into `Leading::errors`, the most serious first.
+/// Indexes into `LeaderState::errors`, the most serious first.
 const SHIP: usize = 0;
 const CHECK: usize = 1;
 const WORK: usize = 2;
 /// A lag or an error that lasts this long becomes a health warning.
-const LATE: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Long enough for an alert. The gap itself stays until it expires.
 const GAP_SHOWN_FOR: Duration = Duration::from_secs(3600);

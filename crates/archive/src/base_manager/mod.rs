@@ -10,6 +10,8 @@
 //! - Nothing expires while the members' settings differ (`agreement`).
 //! - A step moves one part of a base at most. If the bucket fails, only that step is repeated.
 
+mod upload;
+
 use std::io;
 use std::iter::Peekable;
 use std::time::{Duration, SystemTime};
@@ -24,25 +26,11 @@ use crate::agreement::Expiry;
 use crate::archive::{Archive, Base};
 use crate::check::Check;
 use crate::error::{ArchiveError, or_damage};
+use crate::head::Head;
 use crate::names::{BaseName, Cursor, Piece};
 use crate::objects::{Answer, BaseEnd, LogObject, Part, Point, distance};
-use crate::shipper::Head;
+use crate::policy::Policy;
 use crate::verifier::{VerifiedBackup, Verifier};
-
-/// The sizes and times of an archive.
-#[derive(Clone, Copy, Debug)]
-pub struct Policy {
-    /// The time for which every moment can be restored.
-    pub retention: Duration,
-    /// The size at which an object ends, before it is compressed.
-    pub object_bytes: u64,
-    /// A base is due once the entries since the last one have this many bytes, and twice as many as that base.
-    pub base_after_bytes: u64,
-    /// The interval at which an idle cluster checks the bucket, and any cluster deletes what has expired.
-    pub check_every: Duration,
-    /// The interval at which an idle cluster writes a heartbeat: a log object without entries.
-    pub beat_every: Duration,
-}
 
 /// Returns a snapshot that reaches an index. If there is none, it begins to save one.
 pub(crate) type Snapshots<'a> = dyn FnMut(Index) -> Result<Option<Snapshot>, ArchiveError> + 'a;
@@ -74,7 +62,7 @@ pub(crate) struct BaseManager {
     /// The present job, and the time at which it began.
     job: Option<(Job, SystemTime)>,
     /// The time at which it last deleted what had expired, unless it has finished a base since.
-    tidied: Option<SystemTime>,
+    expired_at: Option<SystemTime>,
     failure: Option<Failure>,
 }
 
@@ -112,34 +100,6 @@ enum Job {
     Expire { kept: Base, read: usize },
 }
 
-impl Policy {
-    /// The usual policy for a retention.
-    #[must_use]
-    pub fn keeping(retention: Duration) -> Self {
-        Self {
-            retention,
-            object_bytes: 4 << 20,
-            base_after_bytes: 256 << 20,
-            check_every: Duration::from_secs(3600).min(retention / 2),
-            beat_every: (retention / 10).clamp(Duration::from_secs(2), LONGEST_BEAT),
-        }
-    }
-
-    /// The time within which a living cluster writes its next object. It leaves room for an election.
-    pub(crate) fn lease(&self) -> Duration {
-        self.beat_every + self.beat_every.min(Duration::from_secs(10))
-    }
-
-    /// The age at which a base is replaced. The oldest data is this much older than the retention at most.
-    fn base_every(&self, expiry: Expiry) -> Duration {
-        match expiry {
-            Expiry::Allowed => DAY.min(self.retention / 2),
-            // A retention that is too short by mistake must not fill the bucket with bases that cannot expire.
-            Expiry::Paused => DAY,
-        }
-    }
-}
-
 impl BaseManager {
     /// A manager that knows nothing of the bucket yet.
     pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
@@ -150,7 +110,7 @@ impl BaseManager {
             verifier: Verifier::default(),
             expiry: Expiry::Paused,
             job: None,
-            tidied: None,
+            expired_at: None,
             failure: None,
         }
     }
@@ -162,7 +122,7 @@ impl BaseManager {
 
     /// Gives up the present job, and makes the next check begin anew, because others may have changed the bucket.
     pub(crate) fn forget(&mut self) {
-        (self.check, self.job, self.tidied, self.failure) = (None, None, None, None);
+        (self.check, self.job, self.expired_at, self.failure) = (None, None, None, None);
         self.verifier = Verifier::default();
     }
 
@@ -208,18 +168,18 @@ impl BaseManager {
     }
 
     /// Cancels a slow upload of a base. Called when disk space is low, because the open snapshot pins its files.
-    pub(crate) fn spare_disk(&mut self, now: SystemTime) {
+    pub(crate) fn abort_slow_upload(&mut self, now: SystemTime) {
         let is_slow = |(job, begun): &mut (Job, _)| {
             matches!(job, Job::Write { .. }) && distance(now, *begun) > SNAPSHOT_TIMEOUT
         };
         if self.job.take_if(is_slow).is_some() {
-            self.fail(ArchiveError::local(SCARCE), now);
+            self.fail(ArchiveError::local(LOW_DISK_SPACE), now);
         }
     }
 
     /// Makes the pause as short as the first one, because the cause of the failure may be gone.
-    pub(crate) fn shorten_pause(&mut self) {
-        self.failure.iter_mut().for_each(|it| it.pause = FIRST_PAUSE);
+    pub(crate) fn reset_backoff(&mut self) {
+        self.failure.iter_mut().for_each(|it| it.pause = MIN_BACKOFF);
     }
 
     /// Does one step of work, if any is due. After a failure it pauses, twice as long each time.
@@ -229,7 +189,7 @@ impl BaseManager {
             // Retry soon, because nothing can be restored without a base. Only after bucket errors, though: other
             // errors restart the job, which may upload the whole base again.
             if !has_base && matches!(failure.error, ArchiveError::Bucket(_)) {
-                failure.pause = failure.pause.min(FIRST_PAUSE * 16);
+                failure.pause = failure.pause.min(MIN_BACKOFF * 16);
             }
             if distance(now, failure.at) < failure.pause {
                 return Work::Pause;
@@ -254,7 +214,7 @@ impl BaseManager {
         let pause = self
             .failure
             .take()
-            .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
+            .map_or(MIN_BACKOFF, |last| (last.pause * 2).min(MAX_BACKOFF));
         self.failure = Some(Failure { error, at, pause });
     }
 
@@ -273,7 +233,7 @@ impl BaseManager {
             && self.expiry == Expiry::Allowed
             && !check.is_verifying()
             && self
-                .tidied
+                .expired_at
                 .is_none_or(|at| distance(now, at) >= self.policy.check_every);
         // Neither job may starve the other: expiry goes first, unless there is no base or the last step failed.
         let is_due = is_due && (!may_expire || check.base.is_none() || self.failure.is_some());
@@ -305,7 +265,7 @@ impl BaseManager {
             let objects = head.next.object.saturating_sub(base.log.object);
             is_old
                 || since >= self.policy.base_after_bytes.max(bytes.saturating_mul(2))
-                || objects >= MANY_OBJECTS.max(bytes / BYTES_AN_OBJECT)
+                || objects >= CHUNKS_PER_BASE.max(bytes / BASE_BYTES_PER_CHUNK)
         })
     }
 
@@ -329,7 +289,7 @@ impl BaseManager {
             } => {
                 if pending.is_none() && answers.peek().is_none() {
                     *job = Job::Finish {
-                        base: self.as_listed(base)?,
+                        base: self.list_uploaded_parts(base)?,
                         end: end.clone(),
                         read: 0,
                     };
@@ -348,7 +308,7 @@ impl BaseManager {
                     self.check
                         .iter_mut()
                         .for_each(|check| check.note_base(name, bytes));
-                    self.tidied = None;
+                    self.expired_at = None;
                     return Ok(None);
                 }
             },
@@ -371,125 +331,6 @@ impl BaseManager {
         Ok(Some(Work::More))
     }
 
-    fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
-        if !self.archive.has_head(head)? {
-            return Ok(Work::Pause);
-        }
-        // Attempts that fail again and again must not fill the bucket.
-        let bases = self.archive.bases(head.lineage)?;
-        let unfinished = bases.iter().rev().filter(|base| !base.is_finished());
-        unfinished
-            .skip(SPARED)
-            .try_for_each(|base| self.archive.delete_base(base))?;
-        self.job = Some((Job::Save(*head), now));
-        Ok(Work::More)
-    }
-
-    fn begin_writing(&self, head: &Head, snapshot: Snapshot) -> Job {
-        let name = BaseName {
-            lineage: head.lineage,
-            point: snapshot.point,
-            log: head.next,
-            id: snapshot.id,
-        };
-        let end = BaseEnd {
-            cluster: snapshot.cluster,
-            kind: snapshot.kind,
-            meta: snapshot.meta,
-            listed_chunks: snapshot.files.is_listed().then(|| snapshot.files.chunks()),
-        };
-        let budget = usize::try_from(self.policy.object_bytes / 4).unwrap_or(usize::MAX);
-        let answers: Box<dyn Iterator<Item = _>> = Box::new(snapshot.files.into_answers(budget));
-        let (base, answers) = (
-            Base {
-                name,
-                pieces: Default::default(),
-            },
-            answers.peekable(),
-        );
-        Job::Write {
-            base,
-            end,
-            answers,
-            pending: None,
-        }
-    }
-
-    fn next_part(
-        &self,
-        answers: &mut impl Iterator<Item = io::Result<Vec<Bytes>>>,
-    ) -> Result<Vec<u8>, ArchiveError> {
-        let (mut part, mut bytes) = (Part::default(), 0);
-        while bytes < self.policy.object_bytes
-            && let Some(pieces) = answers.next()
-        {
-            let pieces = pieces.map_err(ArchiveError::local)?;
-            bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-            part.answers.push(Answer { pieces });
-        }
-        Ok(part.encode_to_vec())
-    }
-
-    /// Reads the part of a base after the first `read` ones, and counts it. If there is none, it reads the end of a
-    /// finished base, and returns false.
-    fn read_part(&self, base: &Base, read: &mut usize) -> Result<bool, ArchiveError> {
-        let Some(object) = base.parts().nth(*read) else {
-            if base.is_finished() {
-                self.archive.base_end(base)?;
-            }
-            return Ok(false);
-        };
-        self.archive
-            .reading([object])
-            .next_as(|bytes| Part::decode(bytes).ok())?;
-        *read += 1;
-        Ok(true)
-    }
-
-    /// The uploaded parts of a base with their current versions. It fails if one of them is missing.
-    fn as_listed(&self, base: &Base) -> Result<Base, ArchiveError> {
-        let mut bases = self.archive.bases(base.name.lineage)?.into_iter();
-        let mut listed = bases
-            .find(|listed| listed.name == base.name)
-            .ok_or(ArchiveError::Stopped)?;
-        listed.pieces.retain(|piece, _| base.pieces.contains_key(piece));
-        if listed.pieces.len() < base.pieces.len() {
-            return Err(ArchiveError::Stopped);
-        }
-        Ok(listed)
-    }
-
-    /// Writes the last object of a base, unless what it relies on has changed. Returns its name and its bytes.
-    fn finish_base(
-        &self,
-        mut base: Base,
-        end: &BaseEnd,
-        head: &Head,
-    ) -> Result<(BaseName, u64), ArchiveError> {
-        self.as_listed(&base)?;
-        // If the end of the log was deleted and written again, its objects end at other entries.
-        let Cursor { object: next, bytes } = base.name.log;
-        let listed = self.archive.log(base.name.lineage, next - 1..next)?;
-        let before = self
-            .archive
-            .log_object(listed.get(&(next - 1)).ok_or(ArchiveError::Stopped)?)?;
-        let is_other = |it: LogObject| it.bytes_through() != bytes || it.last() > base.name.point.index;
-        if before.is_ok_and(is_other) || !self.archive.has_head(head)? {
-            return Err(ArchiveError::Stopped);
-        }
-        self.add(&mut base, Piece::End, &end.encode())?;
-        self.archive.base_end(&base)?;
-        Ok((base.name, base.bytes()))
-    }
-
-    /// Writes the next object of a base. If it exists, an earlier attempt of the same call has written it.
-    fn add(&self, base: &mut Base, piece: fn(u64) -> Piece, contents: &[u8]) -> Result<(), ArchiveError> {
-        let piece = piece(base.pieces.len() as u64);
-        let (_, object) = self.archive.create(base.name.of(piece), contents)?;
-        base.pieces.insert(piece, object);
-        Ok(())
-    }
-
     /// Finds the newest base that is older than the retention, and begins to delete what is before it.
     fn begin_expiry(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
         let (lineages, mut bases) = self.archive.expirable(head)?;
@@ -508,23 +349,21 @@ impl BaseManager {
                 return Ok(Work::More);
             }
         }
-        self.tidied = Some(now);
+        self.expired_at = Some(now);
         Ok(Work::Pause)
     }
 }
 
 /// The number of unfinished bases that stay until they expire. Another leader may be about to finish one of them.
-const SPARED: usize = 2;
+const UNFINISHED_KEPT: usize = 2;
 /// The log objects after which a small base is replaced: those of two busy hours, or the heartbeats of two days.
-const MANY_OBJECTS: u64 = 4096;
+const CHUNKS_PER_BASE: u64 = 4096;
 /// A larger base is replaced once the number of later log objects reaches its size divided by this.
-const BYTES_AN_OBJECT: u64 = 8 << 10;
-pub(crate) const LONGEST_BEAT: Duration = Duration::from_secs(40);
-const DAY: Duration = Duration::from_secs(86_400);
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const BASE_BYTES_PER_CHUNK: u64 = 8 << 10;
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 const NO_SNAPSHOT: &str =
     "timed out waiting for the member to save a snapshot for a full backup: check the member's disk";
-const SCARCE: &str =
+const LOW_DISK_SPACE: &str =
     "aborted a slow full backup because the member is low on disk space: free up space on its data disk";

@@ -17,9 +17,10 @@
 //!
 //! The leader runs it, but nothing depends on there being only one: committed entries are the same on all members.
 
-use std::time::{Duration, SystemTime};
+mod ownership;
 
-use quorate_node::codec::frame::ClusterId;
+use std::time::Duration;
+
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{LogReader, StorageError};
 use quorate_raft::entry::weight_of;
@@ -27,11 +28,12 @@ use quorate_raft::{Entry, Index};
 use quorate_wal::ReadError;
 
 use crate::archive::{Archive, Tip};
-use crate::base_manager::{LONGEST_BEAT, Policy};
-use crate::bucket::{Creation, Object};
+use crate::bucket::Creation;
 use crate::error::ArchiveError;
-use crate::names::{Cursor, Lineage};
-use crate::objects::{COMPARED, LogObject, Point, Recent, Writer, millis_of};
+use crate::head::Head;
+use crate::names::Lineage;
+use crate::objects::{COMPARED, LogObject, Point, Recent, Writer};
+use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy};
 
 /// The writer of a lineage's log.
 #[derive(Debug)]
@@ -50,24 +52,6 @@ pub(crate) struct Shipper {
     /// The number of steps that found entries this member lacks, since `head` was last set. `None` if it has not been
     /// set in this term.
     refusals: Option<u32>,
-}
-
-/// The end of the lineage that a shipper continues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
-    pub(crate) lineage: Lineage,
-    pub(crate) cluster: ClusterId,
-    pub(crate) next: Cursor,
-    /// The index of its last entry, and its last point.
-    pub(crate) last: Index,
-    pub(crate) reached: Point,
-    recent: Recent,
-    as_of: SystemTime,
-    highest_before: u64,
-    closes_earlier: bool,
-    /// The lease of the last object when this shipper found or began the lineage. Expiry waits twice as long, so that a
-    /// copy of the cluster deletes nothing before the original has noticed it.
-    pub(crate) inherited_lease: Duration,
 }
 
 /// What a member has to ship.
@@ -108,56 +92,6 @@ pub(crate) enum Shipment {
     All,
     /// The next step has more to do.
     Partial,
-}
-
-impl Head {
-    /// True if `object` is what a shipper with this head could have written next. The point has a time in milliseconds,
-    /// so this also tells apart two histories whose indexes and sizes coincide.
-    pub(crate) fn is_continued_by(&self, object: &LogObject) -> bool {
-        object.writer.cluster == self.cluster
-            && object.after == self.last
-            && object.bytes_before == self.next.bytes
-            && object.start == self.reached
-            && object.recent == self.recent.after(&object.entries)
-    }
-
-    /// True if the same objects continue both heads.
-    pub(crate) fn is_same_end(&self, other: &Self) -> bool {
-        let end = |head: &Self| (head.cluster, head.next, head.last, head.reached, head.recent);
-        end(self) == end(other)
-    }
-
-    /// The end of a lineage whose last object is this one.
-    pub(crate) fn after(lineage: Lineage, number: u64, object: &LogObject) -> Self {
-        Self {
-            lineage,
-            cluster: object.writer.cluster,
-            next: Cursor {
-                object: number + 1,
-                bytes: object.bytes_through(),
-            },
-            last: object.last(),
-            reached: object.reached(),
-            recent: object.recent,
-            as_of: object.as_of,
-            highest_before: object.highest_before,
-            closes_earlier: object.closes_earlier,
-            inherited_lease: object.lease.unwrap_or_default(),
-        }
-    }
-}
-
-impl Archive {
-    /// True if the object that `head` was made from is still there. Another cluster's backup may have taken its place.
-    pub(crate) fn has_head(&self, head: &Head) -> Result<bool, ArchiveError> {
-        let name = head.lineage.log_object(head.next.object - 1);
-        let is_same = |it: LogObject| {
-            (it.last(), it.recent, millis_of(it.as_of)) == (head.last, head.recent, millis_of(head.as_of))
-        };
-        Ok(self
-            .log_object(&Object::unlisted(name, READ_BYTES))?
-            .is_ok_and(is_same))
-    }
 }
 
 impl Shipper {
@@ -243,7 +177,7 @@ impl Shipper {
             if comparison == Comparison::Equal && tip.is_open && is_whole {
                 // Release 0.2.0 tests the store only after its first object.
                 if *number == 0 && object.lease.is_none() {
-                    self.refuse_overwrites(source.writer)?;
+                    self.require_conditional_writes(source.writer)?;
                 }
                 return Ok(Some(Head::after(tip.lineage, *number, object)));
             }
@@ -255,8 +189,8 @@ impl Shipper {
             // Its folders may be those of a creation that has failed, or that is under way.
             Lineage(newest.0 + u64::from(used.any(|lineage| lineage == newest)))
         });
-        let replaced = self.replaced(&tips, &own, source)?;
-        self.refuse_overwrites(source.writer)?;
+        let replaced = self.lineage_to_replace(&tips, &own, source)?;
+        self.require_conditional_writes(source.writer)?;
         if let Some(tip) = replaced.filter(|tip| tip.is_open)
             && let Some(object) = tip.object()
         {
@@ -267,84 +201,6 @@ impl Shipper {
             }
         }
         self.begin(next, Tip::highest_revision(&tips), source, goal)
-    }
-
-    /// The lineage that a new one would replace, if any. It fails if none may begin.
-    fn replaced<'a>(
-        &mut self,
-        tips: &'a [Tip],
-        own: &[(&'a Tip, Comparison)],
-        source: &Source<'_>,
-    ) -> Result<Option<&'a Tip>, ArchiveError> {
-        let Some(newest) = tips.first() else {
-            return Ok(None);
-        };
-        let (_, object) = newest.sound.as_ref().map_err(Clone::clone)?;
-        let damaged = own
-            .iter()
-            .find(|(tip, it)| tip.is_open && *it == Comparison::Equal);
-        let tip = match damaged.or(own.first()) {
-            Some((tip, Comparison::Equal)) => return Ok(Some(tip)),
-            Some((tip, Comparison::Unknown)) => tip,
-            Some((tip, Comparison::Lacking)) => {
-                // A deposed leader lacks entries too. But none of its entries conflicts, and it soon stops leading.
-                self.refusals = self.refusals.map(|count| count + 1);
-                let differs = self.diverged == Some(tip.lineage);
-                let is_overtaken = self.refusals.is_some_and(|count| differs || count > STALE_STEPS);
-                return is_overtaken.then_some(None).ok_or(ArchiveError::Diverged);
-            }
-            None => {
-                let tip = source
-                    .predecessor
-                    .and_then(|predecessor| left_by(predecessor, tips));
-                tip.ok_or(ArchiveError::OtherCluster(object.writer.cluster.0))?
-            }
-        };
-        if let Some(object) = tip.object().filter(|_| tip.is_open) {
-            self.await_silence((tip.lineage, tip.last), object, source)?;
-        }
-        Ok(Some(tip))
-    }
-
-    /// Fails until the object at `end` has been the last one for its lease.
-    fn await_silence(
-        &mut self,
-        end: (Lineage, u64),
-        object: &LogObject,
-        source: &Source<'_>,
-    ) -> Result<(), ArchiveError> {
-        let seen = self.watched.filter(|(watched, _)| *watched == end);
-        let since = seen.map(|(_, since)| since.unwrap_or(source.now));
-        self.watched = Some((end, since));
-        let lease = object.lease.unwrap_or(self.policy.lease());
-        since
-            .is_some_and(|since| source.now.saturating_sub(since) >= lease)
-            .then_some(())
-            .ok_or(ArchiveError::Waiting(lease.as_secs()))
-    }
-
-    fn compare(
-        &mut self,
-        lineage: Lineage,
-        object: &LogObject,
-        source: &Source<'_>,
-    ) -> Result<Comparison, ArchiveError> {
-        if object.last() > source.stored {
-            return Ok(Comparison::Lacking);
-        }
-        let own = read_recent(source.log, object.last())?;
-        let (own, theirs) = (own.sums(), object.recent.sums());
-        if !theirs.is_empty() && own.starts_with(theirs) {
-            return Ok(Comparison::Equal);
-        }
-        if own.iter().zip(theirs).any(|(own, theirs)| own != theirs) {
-            self.diverged = self.diverged.max(Some(lineage));
-            return Ok(Comparison::Lacking);
-        }
-        Ok(match self.diverged == Some(lineage) {
-            true => Comparison::Lacking,
-            false => Comparison::Unknown,
-        })
     }
 
     /// Claims a lineage with its first object. Returns `None` if another writer was faster.
@@ -375,7 +231,7 @@ impl Shipper {
     }
 
     /// Fails if the bucket lets the same name be created twice. Only that refusal keeps two writers apart.
-    fn refuse_overwrites(&self, writer: &Writer) -> Result<(), ArchiveError> {
+    fn require_conditional_writes(&self, writer: &Writer) -> Result<(), ArchiveError> {
         let probe = format!("probe-{}", writer.directories[0]);
         let is_safe = !self.archive.bucket.overwrites(&probe)?;
         is_safe.then_some(()).ok_or(ArchiveError::Overwrites)
@@ -385,7 +241,7 @@ impl Shipper {
     fn append(&mut self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
         // Check that the previous object is still there. Infrequent heartbeats to a cloud bucket skip the check,
         // because it would double the cost of an idle cluster.
-        let is_rare = goal.index <= head.last && self.policy.beat_every >= LONGEST_BEAT;
+        let is_rare = goal.index <= head.last && self.policy.beat_every >= MAX_HEARTBEAT_INTERVAL;
         if (self.archive.bucket.is_file_system() || !is_rare) && !self.archive.has_head(&head)? {
             return Ok(None);
         }
@@ -443,24 +299,6 @@ impl Shipper {
     }
 }
 
-/// A predecessor's newest lineage, unless it has begun or grown since the restore, or has another successor.
-fn left_by(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
-    let is_its = |tip: &&Tip| {
-        tip.predecessor()
-            .is_some_and(|it| it.cluster == predecessor.cluster)
-    };
-    let tip = tips.iter().find(is_its)?;
-    // A successor may have failed between closing it and beginning the next one.
-    let is_vacant = tip
-        .object()?
-        .closed_for
-        .is_some_and(|next| tips[0].lineage < next);
-    let is_unchanged = predecessor.end.is_none_or(|(lineage, last)| {
-        lineage == tip.lineage.0 && tip.last <= last.saturating_add(is_vacant.into())
-    });
-    (is_unchanged && (tip.is_open || is_vacant)).then_some(tip)
-}
-
 /// The checksums of the entries up to `last`, as far as the log still has them.
 fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
     let mut sums = Vec::new();
@@ -483,5 +321,3 @@ fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Ve
 }
 
 const READ_BYTES: u64 = 1 << 20;
-/// The number of refused steps that a leader may make after it was replaced. With their pauses they take 15 seconds.
-const STALE_STEPS: u32 = 7;
