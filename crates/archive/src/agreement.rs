@@ -1,11 +1,16 @@
-//! Compares the members' backup settings, and decides whether the leader may delete expired history.
+//! Compares the members' backup settings, and decides whether the leader may delete expired history (*expiry*).
 //!
-//! Deletion cannot be undone, so one member's retention is not enough evidence for it.
+//! Each member is configured separately, and deletion cannot be undone. Without this comparison, a mistyped retention
+//! period on one member would delete history as soon as that member became leader. Members exchange their settings in
+//! health reports, which the [`Verdict`] collects. Pausing expiry loses no data: the backup only grows.
 //!
-//! - Nothing expires while a member is known to have other settings. Its last report counts while it is unreachable.
-//! - Nothing expires while a member's settings are unknown, because it has not reported since this process started or
-//!   runs an earlier release. After a day a majority suffices, so that a dead member cannot make the bucket fill up.
-//! - Witnesses never write the backup, so their settings do not matter.
+//! Invariants:
+//!
+//! - Nothing expires while a member is known to have different settings, even if that member is unreachable.
+//! - Nothing expires for a day after a member's settings become unknown.
+//! - Nothing expires unless a majority of the members that store data is known to agree.
+//!
+//! This state is kept in memory. After a restart, all peers are unknown and the day starts again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,8 +22,8 @@ use quorate_raft::{Index, MemberKind, NodeId, Status};
 /// What one member knows about the backup settings of the others.
 #[derive(Debug)]
 pub(crate) struct Agreement {
-    /// The checksum of this member's URL.
-    place: u32,
+    /// The checksum of this member's backup URL.
+    url_checksum: u32,
     pub(crate) own: BackupSettings,
     /// `None` until the membership is known.
     peers: Option<BTreeMap<NodeId, Peer>>,
@@ -28,7 +33,7 @@ pub(crate) struct Agreement {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BackupSettings {
     pub(crate) retention_seconds: u64,
-    /// The fingerprint of the key that encrypts.
+    /// The fingerprint of the encryption key.
     pub(crate) key: Option<u32>,
     pub(crate) auto_restore: bool,
 }
@@ -40,9 +45,10 @@ pub(crate) enum Expiry {
     Paused,
 }
 
+/// How a peer's settings compare with this member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Peer {
-    /// Its settings have been unknown since this monotonic time.
+    /// Unknown since this monotonic time: the peer has not reported, or runs a release that omits its settings.
     Unknown(Duration),
     Agrees,
     Differs(Difference),
@@ -57,68 +63,97 @@ enum Difference {
     AutoRestore,
 }
 
+impl Peer {
+    /// Returns the state after a health tick. `reported` is `None` if the peer has no current report.
+    fn updated(self, reported: Option<Self>) -> Self {
+        match reported {
+            // A member with a longer retention period must not lose its veto by becoming unreachable.
+            None => self,
+            // Keep the original time, or a member on an older release would block expiry forever.
+            Some(Self::Unknown(_)) if matches!(self, Self::Unknown(_)) => self,
+            Some(reported) => reported,
+        }
+    }
+
+    fn blocks_expiry(self, now: Duration) -> bool {
+        match self {
+            // The peer may have a longer retention period. But a permanently failed peer must not fill the bucket.
+            Self::Unknown(since) => now.saturating_sub(since) < UNKNOWN_BLOCKS_FOR,
+            Self::Agrees => false,
+            // Any difference shows a mistake or an unfinished rollout, and either member could be the wrong one.
+            Self::Differs(_) => true,
+        }
+    }
+}
+
 impl Agreement {
-    pub(crate) fn new(place: u32, own: BackupSettings) -> Self {
+    pub(crate) fn new(url_checksum: u32, own: BackupSettings) -> Self {
         Self {
-            place,
+            url_checksum,
             own,
             peers: None,
         }
     }
 
-    /// Takes the members' latest reports. `now` is a monotonic time.
+    /// Records the members' latest reports. `now` is a monotonic time.
     pub(crate) fn observe(&mut self, verdict: &Verdict, status: &Status, now: Duration) {
-        let earlier = self.peers.take().unwrap_or_default();
+        let previous_peers = self.peers.take().unwrap_or_default();
+        // If this member is not in the verdict, the membership counts as unknown, which pauses expiry.
         let Some(own) = verdict.members.get(&status.id) else {
             return;
         };
+
+        // The map is rebuilt, so that a removed member neither blocks expiry nor counts toward the majority.
         let mut peers = BTreeMap::new();
         for node in status.configuration.members() {
+            // A witness never writes the backup, and need not have any backup settings.
             if node == status.id || status.configuration.kind(node) == MemberKind::Witness {
                 continue;
             }
-            let last = earlier.get(&node).copied().unwrap_or(Peer::Unknown(now));
+            let previous = previous_peers.get(&node).copied().unwrap_or(Peer::Unknown(now));
             let report = verdict.members.get(&node).filter(|member| member.has_report);
-            let peer = match (report.map(|member| self.compare(own, member, now)), last) {
-                (None, _) | (Some(Peer::Unknown(_)), Peer::Unknown(_)) => last,
-                (Some(reported), _) => reported,
-            };
-            peers.insert(node, peer);
+            let reported = report.map(|member| self.compare(own, member, now));
+            peers.insert(node, previous.updated(reported));
         }
         self.peers = Some(peers);
     }
 
     fn compare(&self, own: &MemberHealth, peer: &MemberHealth, now: Duration) -> Peer {
-        // Release 0.2.0 reports no URL even if it has one, but then it soon repeats the leader's archived index.
-        let ignores_backup = own.archived_index > Index::ZERO
-            && peer.archived_index == Index::ZERO
-            && peer.uptime >= STARTUP_GRACE;
-        let difference = match (peer.backup.place, peer.backup.retention_seconds) {
-            (None, _) if ignores_backup => Difference::NoBackup,
-            (Some(place), _) if place != self.place => Difference::Url,
-            (_, None) => return Peer::Unknown(now),
-            (_, Some(other)) if other != self.own.retention_seconds => {
-                Difference::Retention(Duration::from_secs(other))
-            }
-            _ if peer.backup.key != self.own.key => Difference::Key,
-            _ if peer.backup.auto_restore != self.own.auto_restore => Difference::AutoRestore,
-            (_, Some(_)) => return Peer::Agrees,
+        match peer.backup.place {
+            None if ignores_backup(own, peer) => return Peer::Differs(Difference::NoBackup),
+            Some(url_checksum) if url_checksum != self.url_checksum => return Peer::Differs(Difference::Url),
+            None | Some(_) => {}
+        }
+        // Releases before 0.2.2 omit the remaining settings, whose default values must not be compared.
+        let Some(retention_seconds) = peer.backup.retention_seconds else {
+            return Peer::Unknown(now);
         };
-        Peer::Differs(difference)
+
+        if retention_seconds != self.own.retention_seconds {
+            Peer::Differs(Difference::Retention(Duration::from_secs(retention_seconds)))
+        } else if peer.backup.key != self.own.key {
+            Peer::Differs(Difference::Key)
+        } else if peer.backup.auto_restore != self.own.auto_restore {
+            Peer::Differs(Difference::AutoRestore)
+        } else {
+            Peer::Agrees
+        }
     }
 
-    /// Applies the rules at the top of this module.
+    /// Decides whether expired history may be deleted. `now` is a monotonic time.
     pub(crate) fn expiry(&self, now: Duration) -> Expiry {
+        // An unknown membership must not be mistaken for a single-member cluster.
         let Some(peers) = &self.peers else {
             return Expiry::Paused;
         };
-        let is_blocked = peers.values().any(|peer| match peer {
-            Peer::Unknown(since) => now.saturating_sub(*since) < UNKNOWN_BLOCKS_FOR,
-            Peer::Agrees => false,
-            Peer::Differs(_) => true,
-        });
+        let is_blocked = peers.values().any(|peer| peer.blocks_expiry(now));
+
+        // Once unknown peers stop blocking, only this keeps one misconfigured member from deciding alone.
+        // Both counts include this member.
+        let members = 1 + peers.len();
         let agreeing = 1 + peers.values().filter(|peer| **peer == Peer::Agrees).count();
-        let has_majority = 2 * agreeing > 1 + peers.len();
+        let has_majority = 2 * agreeing > members;
+
         if has_majority && !is_blocked {
             Expiry::Allowed
         } else {
@@ -126,7 +161,7 @@ impl Agreement {
         }
     }
 
-    /// The warning of the member `own` about the first member whose settings differ.
+    /// The health warning that member `own` reports about the first peer whose settings differ.
     pub(crate) fn finding(&self, own: NodeId) -> Option<Finding> {
         let (node, difference) = self.peers.iter().flatten().find_map(|(node, peer)| match peer {
             Peer::Differs(difference) => Some((*node, *difference)),
@@ -153,13 +188,36 @@ impl Agreement {
     }
 }
 
+/// Whether a peer that reports no backup URL really has none. Release 0.2.0 never reports its URL, but if it has one,
+/// it soon repeats the leader's archived index.
+fn ignores_backup(own: &MemberHealth, peer: &MemberHealth) -> bool {
+    let should_know_index = own.archived_index > Index::ZERO && peer.uptime >= STARTUP_GRACE;
+    should_know_index && peer.archived_index == Index::ZERO
+}
+
+/// Long enough for a repair or a rolling upgrade, at the cost of one additional day of history in the bucket.
 const UNKNOWN_BLOCKS_FOR: Duration = Duration::from_secs(86_400);
-/// The time within which a member that has started hears from the leader.
+/// Ample time for a starting member to receive one of the leader's reports, which are sent four times per second.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unreachable_peer_keeps_its_veto_until_it_agrees() {
+        let peer = Peer::Differs(Difference::Url);
+        assert!(peer.updated(None).blocks_expiry(Duration::MAX));
+        assert!(!peer.updated(Some(Peer::Agrees)).blocks_expiry(Duration::ZERO));
+    }
+
+    #[test]
+    fn only_the_first_report_without_settings_starts_the_wait() {
+        let now = UNKNOWN_BLOCKS_FOR;
+        let report = Some(Peer::Unknown(now));
+        assert!(Peer::Agrees.updated(report).blocks_expiry(now));
+        assert!(!Peer::Unknown(Duration::ZERO).updated(report).blocks_expiry(now));
+    }
 
     #[test]
     fn expiry_needs_all_members_at_first_and_an_unopposed_majority_after_a_day() {

@@ -1,14 +1,18 @@
-//! Verifies the contents of the objects that a restore of the latest state needs: one base and the log after it.
+//! Decides whether a restore would reach the latest uploaded state, by reading the objects that it would need.
 //!
-//! - Each object is read once, and again whenever a listing shows another size or version of it. The listing precedes
-//!   the read, so an object that is replaced in between is read again by the next check.
-//! - A valid checksum is not enough. A copy of the backup that was continued elsewhere has valid objects with the same
-//!   names and other entries. So each log object must begin exactly where the previous one ends, and the last one must
-//!   be the leader's own. This is stricter than a restore, which tolerates overlaps; the price is one extra base.
-//! - A leader publishes a digest of the listing that it has verified. A successor that computes the same digest does not
-//!   download those objects again.
+//! Those are one *base* (a full backup, whose *pieces* are its parts and a metadata object) and the numbered *log
+//! chunks* from there to the *head*, the last chunk that the leader knows. The verifier never modifies the bucket.
+//! Wrongly accepting an object would report lost writes as backed up. Wrongly rejecting one costs an additional base.
 //!
-//! Left out: corruption that changes neither size nor version. `Archive::verify` finds that.
+//! Invariants:
+//!
+//! - An object is read again whenever a listing shows a different size or version. The listing precedes the read, so
+//!   an object that is replaced in between is read again by the next call.
+//! - Each chunk must start exactly where the previous one ends, and the last must match the head. Checksums are not
+//!   enough: a copy of the backup that was continued elsewhere has valid chunks with the same names and other entries.
+//! - A new leader skips the objects that the previous leader verified only if a digest shows that they are unchanged.
+//!
+//! Corruption that changes neither size nor version is left to `Archive::verify`, which reads everything.
 
 use std::collections::BTreeMap;
 
@@ -28,15 +32,15 @@ use crate::objects::{LogObject, Part};
 pub(crate) struct Verifier {
     base: Option<BaseName>,
     pieces: BTreeMap<Piece, Object>,
-    /// Consecutive log objects, beginning with the first one that the base needs.
+    /// Consecutive chunks, starting with the first one that the base needs.
     log: Vec<Object>,
-    /// The end of the last object in `log`. If it is unknown, that object is read again.
+    /// The end of the last chunk in `log`. If it is unknown, that chunk is read again.
     end: Option<Head>,
-    /// The last entry of the most recent complete verification, unless a log object has changed since.
+    /// The last entry of the most recent successful verification, unless a verified chunk has changed since.
     covered: Option<Index>,
 }
 
-/// Identifies a base and the log objects after it, which a leader has found restorable.
+/// Identifies a base and the log chunks after it, which a leader has found restorable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VerifiedBackup {
     pub(crate) log_objects: u64,
@@ -50,7 +54,7 @@ pub(crate) enum Verification {
     Restorable,
     /// The call has reached its download limit. The next call continues.
     Incomplete,
-    /// A log object is missing, and the objects before it are intact.
+    /// A log chunk is missing, and the objects before it are intact.
     Missing,
     /// An object is corrupt, cannot be decrypted, or was replaced by one that does not fit.
     Invalid,
@@ -84,6 +88,8 @@ impl Verifier {
             log: needed.take(count).cloned().collect(),
             ..Self::default()
         };
+
+        // This member's own progress takes precedence. The digest differs if any object was replaced or deleted.
         if self.base.is_none() && candidate.summary(archive) == earlier {
             *self = candidate;
         }
@@ -117,12 +123,15 @@ impl Verifier {
         log: &LogListing,
         head: &Head,
     ) -> Result<Verification, ArchiveError> {
+        // Another base starts at another chunk, so the recorded progress does not apply.
         if self.base != Some(base.name) {
             *self = Self {
                 base: Some(base.name),
                 ..Self::default()
             };
         }
+
+        // Only the chunks before the first gap can continue the base.
         let numbers = base.name.log.object..head.next.object;
         let consecutive = Vec::from_iter(numbers.clone().map_while(|number| log.get(&number)));
         self.forget_changed(base, &consecutive);
@@ -131,33 +140,61 @@ impl Verifier {
         if of_base != Verification::Restorable {
             return Ok(of_base);
         }
-        // If all entries are verified, only heartbeats follow. Reading them would double what an idle cluster pays for
-        // requests, so they wait for the next write.
-        let skips_heartbeats = self.covered == Some(head.last) && !archive.bucket.is_file_system();
+
+        let skips_heartbeats = self.may_skip_heartbeats(archive, head);
         if !skips_heartbeats {
             let of_log = self.verify_log(archive, base.name, &consecutive)?;
             if of_log != Verification::Restorable {
                 return Ok(of_log);
             }
         }
-        if numbers.start + (consecutive.len() as u64) < numbers.end {
+
+        // A gap is reported only at this point, because `Missing` promises that the objects before it are intact.
+        let has_gap = numbers.start + (consecutive.len() as u64) < numbers.end;
+        if has_gap {
             return Ok(Verification::Missing);
         }
-        let reaches_head = match &self.end {
-            Some(end) => end.is_same_end(head),
-            None => base.name.log == head.next,
-        };
-        if !skips_heartbeats && !reaches_head {
+        if !skips_heartbeats && !self.reaches_head(base.name, head) {
             return Ok(Verification::Invalid);
         }
+
         self.covered = Some(head.last);
         Ok(Verification::Restorable)
     }
 
-    /// Forgets each piece that has changed, and the log from its first changed object on.
+    /// If all entries are verified, the remaining chunks are heartbeats, which contain none. Reading them from object
+    /// storage would double an idle cluster's billed requests, so they are verified after the next write.
+    fn may_skip_heartbeats(&self, archive: &Archive, head: &Head) -> bool {
+        self.covered == Some(head.last) && !archive.bucket.is_file_system()
+    }
+
+    /// Whether the verified log ends at `head`. A log that is consistent in itself may still be a clone's history.
+    fn reaches_head(&self, base: BaseName, head: &Head) -> bool {
+        match &self.end {
+            Some(end) => end.is_same_end(head),
+            // No chunk has been written since the base was started.
+            None => base.log == head.next,
+        }
+    }
+
+    /// Whether `chunk` continues the verified log, or the base if it is the first chunk.
+    fn is_next_chunk(&self, base: BaseName, chunk: &LogObject) -> bool {
+        if let Some(end) = &self.end {
+            return end.is_continued_by(chunk);
+        }
+        // The first chunk may repeat entries that the base includes, because a restore skips those.
+        let leaves_no_gap = chunk.after <= base.point.index;
+        // Another offset shows that the chunk and the base come from different copies of the backup.
+        let has_expected_offset = chunk.bytes_before == base.log.bytes;
+        leaves_no_gap && has_expected_offset
+    }
+
+    /// Discards the results for objects that were replaced or deleted.
     fn forget_changed(&mut self, base: &Base, log: &[&Object]) {
         self.pieces
             .retain(|piece, verified| base.pieces.get(piece) == Some(verified));
+
+        // Each chunk was verified against the previous one, so a change also invalidates all later chunks.
         let pairs = self.log.iter().zip(log);
         let unchanged = pairs.take_while(|(verified, listed)| verified == *listed).count();
         if unchanged < self.log.len() {
@@ -167,6 +204,7 @@ impl Verifier {
         }
     }
 
+    /// Reads the pieces that are not verified yet. `Restorable` refers only to the base.
     fn verify_base(
         &mut self,
         archive: &Archive,
@@ -182,12 +220,15 @@ impl Verifier {
                 return Ok(Verification::Incomplete);
             }
             downloaded = downloaded.saturating_add(object.bytes);
+
             let is_valid = match piece {
                 Piece::Part(_) => archive
                     .reading([object])
                     .next_as(|bytes| Some(Part::decode(bytes).is_ok())),
+                // A base copied from another cluster's backup has valid checksums, but the wrong state.
                 Piece::End(_) => archive.base_end(base).map(|end| end.cluster == head.cluster),
             };
+            // An object that the configured keys cannot decrypt is invalid. A failed request is only an error.
             if or_unreadable(&object.name, is_valid)? != Ok(true) {
                 return Ok(Verification::Invalid);
             }
@@ -196,6 +237,7 @@ impl Verifier {
         Ok(Verification::Restorable)
     }
 
+    /// Reads the chunks of `log` that are not verified yet. `Restorable` refers only to those chunks.
     fn verify_log(
         &mut self,
         archive: &Archive,
@@ -204,12 +246,14 @@ impl Verifier {
     ) -> Result<Verification, ArchiveError> {
         assert!(
             self.log.len() <= log.len(),
-            "objects that are no longer listed were forgotten"
+            "chunks that are no longer listed must have been discarded"
         );
+        // After inheriting or truncating the log, its last chunk is read again to find where the next must start.
         let first = match self.end {
             Some(_) => self.log.len(),
             None => self.log.len().saturating_sub(1),
         };
+
         let mut reading = archive.reading(log[first..].iter().copied());
         let mut downloaded = 0_u64;
         for (position, &listed) in log.iter().enumerate().skip(first) {
@@ -217,28 +261,30 @@ impl Verifier {
                 return Ok(Verification::Incomplete);
             }
             downloaded = downloaded.saturating_add(listed.bytes);
-            let Ok(object) = or_unreadable(&listed.name, reading.next_as(LogObject::decode))? else {
+
+            let Ok(chunk) = or_unreadable(&listed.name, reading.next_as(LogObject::decode))? else {
                 return Ok(Verification::Invalid);
             };
-            if position == self.log.len() {
-                let fits = match &self.end {
-                    Some(end) => end.is_continued_by(&object),
-                    None => object.after <= base.point.index && object.bytes_before == base.log.bytes,
-                };
-                if !fits {
+            let is_unverified = position == self.log.len();
+            if is_unverified {
+                if !self.is_next_chunk(base, &chunk) {
                     return Ok(Verification::Invalid);
                 }
                 self.log.push(listed.clone());
             }
-            self.end = Some(Head::after(
-                base.lineage,
-                base.log.object + position as u64,
-                &object,
-            ));
+            let number = base.log.object + position as u64;
+            self.end = Some(Head::after(base.lineage, number, &chunk));
         }
+
+        assert_eq!(
+            self.log.len(),
+            log.len(),
+            "every listed chunk must have been verified"
+        );
         Ok(Verification::Restorable)
     }
 }
 
-/// The bytes of a base, or of the log, after which a call returns, so that a deposed leader stops downloading.
+/// A call returns after reading this much of the base or of the log, so that a deposed leader stops downloading. The
+/// limit is large because each further call needs new listings.
 const DOWNLOAD_LIMIT: u64 = 256 << 20;
