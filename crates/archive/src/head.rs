@@ -1,4 +1,13 @@
-//! The end of a lineage's log.
+//! The *head*: a summary of the last log chunk of a lineage, from which a leader builds the next chunk.
+//!
+//! A *lineage* is one cluster history without gaps, stored as consecutively numbered *log chunks* ([`LogObject`]).
+//!
+//! A chunk's name and checksum do not identify its history. An operator can replace the bucket's contents with another
+//! backup, and two copies of one backup can be continued separately. Both cases produce valid chunks with the same
+//! names and different entries. The comparisons here detect that, so that a leader does not extend, expire or rely on
+//! a history other than its own.
+//!
+//! Invariant: a head is derived from a chunk that was read or created, so `next.object` is at least 1.
 
 use std::time::{Duration, SystemTime};
 
@@ -11,72 +20,102 @@ use crate::error::ArchiveError;
 use crate::names::{Cursor, Lineage};
 use crate::objects::{LogObject, Point, Recent, millis_of};
 
-/// The end of the lineage that a shipper continues.
+/// The end of a lineage's log, as last seen by this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) lineage: Lineage,
     pub(crate) cluster: ClusterId,
+    /// The number of the next chunk, and the total size of the entries before it.
     pub(crate) next: Cursor,
-    /// The index of its last entry, and its last point.
+    /// The index of the last entry.
     pub(crate) last: Index,
+    /// The last restore point (index, revision and time) at or before `last`.
     pub(crate) reached: Point,
+    /// The checksums of the last few entries.
     pub(crate) recent: Recent,
+    /// A time at which `reached` was the cluster's latest state.
     pub(crate) as_of: SystemTime,
+    /// The highest revision in earlier lineages. Every chunk repeats it, so that it survives their expiry.
     pub(crate) highest_before: u64,
+    /// Whether all earlier lineages count as closed, because release 0.2.0 wrote to this one.
     pub(crate) closes_earlier: bool,
-    /// The lease of the last object when this shipper found or began the lineage. Expiry waits twice as long, so that a
-    /// copy of the cluster deletes nothing before the original has noticed it.
+    /// The lease of the chunk at which this leader started: the time within which that chunk's writer, if it is still
+    /// running, writes again. Expiry waits twice as long, so that a clone of the cluster deletes nothing before the
+    /// original has noticed the clone.
     pub(crate) inherited_lease: Duration,
 }
 
 impl Head {
-    /// True if `object` is what a shipper with this head could have written next. The point has a time in milliseconds,
-    /// so this also tells apart two histories whose indexes and sizes coincide.
-    pub(crate) fn is_continued_by(&self, object: &LogObject) -> bool {
-        object.writer.cluster == self.cluster
-            && object.after == self.last
-            && object.bytes_before == self.next.bytes
-            && object.start == self.reached
-            && object.recent == self.recent.after(&object.entries)
-    }
-
-    /// True if the same objects continue both heads.
-    pub(crate) fn is_same_end(&self, other: &Self) -> bool {
-        let end = |head: &Self| (head.cluster, head.next, head.last, head.reached, head.recent);
-        end(self) == end(other)
-    }
-
-    /// The end of a lineage whose last object is this one.
-    pub(crate) fn after(lineage: Lineage, number: u64, object: &LogObject) -> Self {
+    /// Returns the head of a lineage that ends with `chunk`.
+    pub(crate) fn after(lineage: Lineage, number: u64, chunk: &LogObject) -> Self {
         Self {
             lineage,
-            cluster: object.writer.cluster,
+            cluster: chunk.writer.cluster,
             next: Cursor {
                 object: number + 1,
-                bytes: object.bytes_through(),
+                bytes: chunk.bytes_through(),
             },
-            last: object.last(),
-            reached: object.reached(),
-            recent: object.recent,
-            as_of: object.as_of,
-            highest_before: object.highest_before,
-            closes_earlier: object.closes_earlier,
-            inherited_lease: object.lease.unwrap_or_default(),
+            last: chunk.last(),
+            reached: chunk.reached(),
+            recent: chunk.recent,
+            as_of: chunk.as_of,
+            highest_before: chunk.highest_before,
+            closes_earlier: chunk.closes_earlier,
+            inherited_lease: chunk.lease.unwrap_or_default(),
         }
+    }
+
+    /// The number of the chunk from which this head was derived.
+    pub(crate) fn last_chunk(&self) -> u64 {
+        self.next
+            .object
+            .checked_sub(1)
+            .expect("a head follows a log chunk")
+    }
+
+    /// Whether a leader with this head could have written `chunk` next.
+    pub(crate) fn is_continued_by(&self, chunk: &LogObject) -> bool {
+        // Replaying another cluster's entries would produce a state that never existed.
+        let is_same_cluster = chunk.writer.cluster == self.cluster;
+        // A gap stops a restore. An overlap shows that the chunk belongs to another copy of the backup.
+        let is_contiguous = chunk.after == self.last && chunk.bytes_before == self.next.bytes;
+
+        // Clones share the cluster ID, and their indexes and sizes can coincide. The restore point's millisecond
+        // timestamp and the entry checksums distinguish them.
+        is_same_cluster
+            && is_contiguous
+            && chunk.start == self.reached
+            && chunk.recent == self.recent.after(&chunk.entries)
+    }
+
+    /// Whether both heads have the same next chunk number and agree on all that [`Self::is_continued_by`] compares.
+    pub(crate) fn is_same_end(&self, other: &Self) -> bool {
+        self.cluster == other.cluster
+            && self.next == other.next
+            && self.last == other.last
+            && self.reached == other.reached
+            && self.recent == other.recent
+    }
+
+    fn is_derived_from(&self, chunk: &LogObject) -> bool {
+        let has_same_entries = chunk.last() == self.last && chunk.recent == self.recent;
+        // Two new or idle clusters can have identical entries. Times are stored with millisecond precision.
+        let has_same_time = millis_of(chunk.as_of) == millis_of(self.as_of);
+        has_same_entries && has_same_time
     }
 }
 
 impl Archive {
-    /// True if the object that `head` was made from is still there. Another cluster's backup may have taken its place.
+    /// Whether the bucket still contains the chunk from which `head` was derived. Returns `false` if that chunk is
+    /// missing, corrupt or replaced.
+    ///
+    /// This is not a lock: later chunks may exist, and the bucket may change after the call.
     pub(crate) fn has_head(&self, head: &Head) -> Result<bool, ArchiveError> {
-        let name = head.lineage.log_object(head.next.object - 1);
-        let is_same = |it: LogObject| {
-            (it.last(), it.recent, millis_of(it.as_of)) == (head.last, head.recent, millis_of(head.as_of))
-        };
-        Ok(self
-            .log_object(&Object::unlisted(name, READ_BYTES))?
-            .is_ok_and(is_same))
+        let name = head.lineage.log_object(head.last_chunk());
+        let stored = self.log_object(&Object::unlisted(name, ASSUMED_CHUNK_BYTES))?;
+        Ok(stored.is_ok_and(|chunk| head.is_derived_from(&chunk)))
     }
 }
 
-const READ_BYTES: u64 = 1 << 20;
+/// A size hint for the read. Finding the exact size would cost an additional listing.
+const ASSUMED_CHUNK_BYTES: u64 = 1 << 20;

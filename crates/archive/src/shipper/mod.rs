@@ -1,25 +1,25 @@
-//! Uploads ("ships") a member's committed entries to the log of a lineage: one gapless history in the backup.
+//! Uploads ("ships") a leader's committed entries to the backup.
 //!
-//! | the first row that fits | the shipper |
-//! |---|---|
-//! | an open lineage ends with entries of this member's log | continues it, or replaces it if its end is damaged |
-//! | this cluster's newest lineage has entries that this member lacks | writes nothing, unless a copy has taken the lineage while this member was writing it: then it begins another |
-//! | that lineage is closed | begins another |
-//! | that lineage ends before this member's log | replaces it, once it is silent |
-//! | a lineage is of this cluster's [`Predecessor`], which has not written since the restore | replaces it, once it is silent |
-//! | there are lineages of other clusters | writes nothing |
-//! | the folder is empty, and has had this cluster's backup | writes nothing, because it may be a mount point |
-//! | there is no lineage | begins the first |
+//! A *lineage* is one cluster history without gaps, stored as consecutively numbered *log chunks* ([`LogObject`]). The
+//! *head* summarizes the last chunk. A *heartbeat* is a chunk without entries, which shows that an idle cluster is
+//! running. A *restore point* is a log index with its revision and time.
 //!
-//! To replace a lineage is to close it with one more object, and to begin the next. Each log object has a *lease*: the
-//! time within which its writer promises the next object, which is an empty heartbeat if the cluster is idle. A lineage
-//! that gets no object for that long is *silent*: its writer has stopped, or cannot reach the bucket.
+//! Without a head, a step reads the bucket and lets [`ownership`] choose a lineage. With a head, it appends one chunk.
 //!
-//! The leader runs it, but nothing depends on there being only one: committed entries are the same on all members.
+//! Invariants:
+//!
+//! - Only committed entries are shipped. They are identical on all members, so a deposed leader that is still shipping
+//!   does no harm.
+//! - A chunk is created only if its name is unused. This is the only lock: of two writers with the same head, one
+//!   succeeds, and the other discards its head.
+//! - Any error discards the head, because a failed request may still have created its chunk. The shipper has no
+//!   durable state, so a crash has the same effect: the next step finds the end of the log in the bucket.
+//!
+//! See `docs/internals/design/backup.md`.
 
 mod ownership;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{LogReader, StorageError};
@@ -27,7 +27,8 @@ use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index};
 use quorate_wal::ReadError;
 
-use crate::archive::{Archive, Tip};
+use self::ownership::{Claim, Ownership};
+use crate::archive::{Archive, Base, Tip};
 use crate::bucket::Creation;
 use crate::error::ArchiveError;
 use crate::head::Head;
@@ -41,169 +42,182 @@ pub(crate) struct Shipper {
     archive: Archive,
     policy: Policy,
     head: Option<Head>,
-    /// The time of its last object.
-    written: Duration,
-    /// A lineage whose entries differ from this member's log. Remembered so that it stays refused after compaction.
-    diverged: Option<Lineage>,
-    /// The last object of a lineage that is to be replaced, and the time from which its silence counts. That is the
-    /// start of the step after the one that first saw the object, because a step may read the bucket long after its own
-    /// start.
-    watched: Option<((Lineage, u64), Option<Duration>)>,
-    /// The number of steps that found entries this member lacks, since `head` was last set. `None` if it has not been
-    /// set in this term.
-    refusals: Option<u32>,
+    /// The monotonic time of the last upload, from which the next heartbeat is scheduled.
+    written_at: Duration,
+    ownership: Ownership,
 }
 
-/// What a member has to ship.
+/// The member's state at the start of a step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source<'a> {
-    /// The member.
+    /// The identity to record in each chunk.
     pub(crate) writer: &'a Writer,
-    /// The cluster that the member's data was restored from.
+    /// The cluster from which this cluster was restored or recovered.
     pub(crate) predecessor: Option<Predecessor>,
-    /// Its log.
     pub(crate) log: &'a LogReader,
-    /// The index up to which the entries on its disk are committed.
+    /// The highest index that is both committed and durable in `log`.
     pub(crate) stored: Index,
-    /// The points of its [`Timeline`](crate::timeline::Timeline), and then its present state.
+    /// The restore points that are not yet known to be restorable, oldest first, followed by the current state.
     pub(crate) points: &'a [Point],
-    /// True if the cluster has had a backup at this URL. An empty folder is then taken for a missing mount.
+    /// Whether the cluster has ever had a restorable backup at this URL.
     pub(crate) had_backup: bool,
-    /// A monotonic time.
+    /// The monotonic time.
     pub(crate) now: Duration,
-}
-
-/// How a member's log compares with the end of a lineage of its cluster.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Comparison {
-    Equal,
-    /// The log no longer has those entries.
-    Unknown,
-    /// The lineage goes beyond this member's stored committed entries, or differs from them.
-    Lacking,
 }
 
 /// The outcome of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shipment {
-    /// There was nothing to ship.
+    /// Nothing was due.
     Nothing,
-    /// All entries up to the last point were shipped.
+    /// The lineage reaches the newest restore point that can be shipped.
     All,
-    /// The next step has more to do.
+    /// Entries remain, or the head must be found again.
     Partial,
 }
 
 impl Shipper {
-    /// A shipper that knows nothing of the bucket yet.
     pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
             archive,
             policy,
             head: None,
-            written: Duration::ZERO,
-            diverged: None,
-            watched: None,
-            refusals: None,
+            written_at: Duration::ZERO,
+            ownership: Ownership::new(policy.lease()),
         }
     }
 
-    /// The index after which a member should keep its log, if the lineage ends at `shipped`.
+    /// The index after which a member should retain its log if the lineage ends at `shipped`. A new leader needs the
+    /// last shipped entries to recognize the lineage as its own, and would otherwise have to start another.
     pub(crate) fn needs_after(shipped: Index) -> Index {
         Index(shipped.0.saturating_sub(COMPARED as u64))
     }
 
-    /// The end of the lineage, while it is known.
     pub(crate) fn head(&self) -> Option<Head> {
         self.head
     }
 
-    /// Makes the next step look at the bucket first, because others may have changed it.
+    /// Discards the head, so that the next step reads the bucket first.
     pub(crate) fn forget(&mut self) {
         self.head = None;
     }
 
-    /// Begins the work of a new term.
+    /// Discards the state of the previous term. Other leaders may have extended the lineage since.
     pub(crate) fn lead(&mut self) {
-        (self.head, self.refusals) = (None, None);
+        self.head = None;
+        self.ownership.start_term();
     }
 
-    /// True if the lineage has the entries up to `applied`, and no heartbeat is due.
+    /// Whether the lineage contains the entries up to `applied` and no heartbeat is due.
     pub(crate) fn is_idle(&self, applied: Index, now: Duration) -> bool {
-        self.head.is_some_and(|head| head.last >= applied) && now < self.written + self.policy.beat_every
+        let is_shipped = self.head.is_some_and(|head| head.last >= applied);
+        // Without heartbeats, a restored cluster would assume that this one has stopped, and take over its backup.
+        let is_heartbeat_due = now >= self.written_at + self.policy.beat_every;
+        is_shipped && !is_heartbeat_due
     }
 
-    /// Finds the end of the lineage, or writes one object.
-    /// After an error the next step begins anew.
+    /// Finds the head, or appends one chunk.
     pub(crate) fn step(&mut self, source: &Source<'_>) -> Result<Shipment, ArchiveError> {
-        let stored = source.points.iter().rfind(|point| point.index <= source.stored);
-        let is_due = |goal: &&Point| goal.index > Index::ZERO && !self.is_idle(goal.index, source.now);
-        let Some(&goal) = stored.filter(is_due) else {
+        // Beyond `stored`, the local log may contain entries that will be overwritten.
+        let Some(&goal) = source.points.iter().rfind(|point| point.index <= source.stored) else {
             return Ok(Shipment::Nothing);
         };
+        // A lineage that starts at index zero has no entry checksums by which a later leader could recognize it.
+        if goal.index == Index::ZERO || self.is_idle(goal.index, source.now) {
+            return Ok(Shipment::Nothing);
+        }
+
+        // `take` leaves no head behind if the step fails.
         self.head = match self.head.take() {
             None => self.open(source, goal)?,
             Some(head) => self.append(source, head, goal)?,
         };
-        if let Some(head) = self.head {
-            self.diverged.take_if(|lineage| *lineage == head.lineage);
-            self.refusals = Some(0);
+        let Some(head) = self.head else {
+            return Ok(Shipment::Partial);
+        };
+        self.ownership.note_writing(head.lineage);
+
+        if head.last >= goal.index {
+            Ok(Shipment::All)
+        } else {
+            Ok(Shipment::Partial)
         }
-        Ok(match self.head.is_some_and(|head| head.last >= goal.index) {
-            true => Shipment::All,
-            false => Shipment::Partial,
-        })
     }
 
-    /// Follows the table at the top. Returns `None` if another writer was faster.
+    /// Finds or starts this cluster's lineage. Returns `None` after losing a race with another writer.
     fn open(&mut self, source: &Source<'_>, goal: Point) -> Result<Option<Head>, ArchiveError> {
         let lineages = self.archive.lineages()?;
-        if lineages.is_empty() && source.had_backup && self.archive.bucket.is_file_system() {
+        // Writing beneath an empty mount point would put the backup on the member's own disk and report it as healthy.
+        let may_be_unmounted =
+            lineages.is_empty() && source.had_backup && self.archive.bucket.is_file_system();
+        if may_be_unmounted {
             return Err(ArchiveError::Vanished);
         }
-        // A base is finished only after the log has reached it, so the log that is read next must reach each of these.
+
+        // Full backups (bases) are listed before the ends of the logs (tips). In the opposite order, a base finished
+        // in between would appear to be ahead of its log, which is taken as evidence of lost chunks.
         let mut bases = Vec::new();
         for lineage in &lineages {
             bases.extend(self.archive.bases(*lineage)?);
         }
         let tips = self.archive.tips(&lineages)?;
-        let mut own = Vec::new();
-        for tip in tips.iter().filter(|tip| tip.is_of(source.writer)) {
-            let (number, object) = tip.sound.as_ref().map_err(Clone::clone)?;
-            let comparison = self.compare(tip.lineage, object, source)?;
-            let mut its_bases = bases.iter().filter(|base| base.name.lineage == tip.lineage);
-            let is_whole =
-                *number == tip.last && !its_bases.any(|base| base.is_beyond(object.last(), number + 1));
-            if comparison == Comparison::Equal && tip.is_open && is_whole {
-                // Release 0.2.0 tests the store only after its first object.
-                if *number == 0 && object.lease.is_none() {
+
+        match self.ownership.decide(&tips, &bases, source)? {
+            Claim::Continue { tip, chunk } => {
+                // Release 0.2.0, which records no lease, tests the bucket only after it has written chunk 0.
+                let may_be_untested = tip.last == 0 && chunk.lease.is_none();
+                if may_be_untested {
                     self.require_conditional_writes(source.writer)?;
                 }
-                return Ok(Some(Head::after(tip.lineage, *number, object)));
+                Ok(Some(Head::after(tip.lineage, tip.last, chunk)))
             }
-            own.push((tip, comparison));
-        }
-        let next = lineages.last().map_or(Lineage(1), |&newest| {
-            let mut used =
-                (tips.iter().map(|tip| tip.lineage)).chain(bases.iter().map(|base| base.name.lineage));
-            // Its folders may be those of a creation that has failed, or that is under way.
-            Lineage(newest.0 + u64::from(used.any(|lineage| lineage == newest)))
-        });
-        let replaced = self.lineage_to_replace(&tips, &own, source)?;
-        self.require_conditional_writes(source.writer)?;
-        if let Some(tip) = replaced.filter(|tip| tip.is_open)
-            && let Some(object) = tip.object()
-        {
-            let mut last = object.next();
-            last.closed_for = Some(next);
-            if self.create(tip.lineage, tip.last + 1, &last)?.is_none() {
-                return Ok(None);
+            Claim::Start { closing } => {
+                // Test first, so that an unsuitable bucket is not left with a closed lineage and no successor.
+                self.require_conditional_writes(source.writer)?;
+
+                let next = next_lineage(&lineages, &tips, &bases);
+                if let Some(tip) = closing
+                    && self.close(tip, next)? == Creation::Exists
+                {
+                    return Ok(None);
+                }
+                self.begin(next, Tip::highest_revision(&tips), source, goal)
             }
         }
-        self.begin(next, Tip::highest_revision(&tips), source, goal)
     }
 
-    /// Claims a lineage with its first object. Returns `None` if another writer was faster.
+    /// Fails if the bucket allows the same name to be created twice. Two writers could then overwrite each other.
+    fn require_conditional_writes(&self, writer: &Writer) -> Result<(), ArchiveError> {
+        // The first directory ID is this member's own, so concurrent probes by other members do not interfere.
+        let probe = format!("probe-{}", writer.directories[0]);
+        if self.archive.bucket.overwrites(&probe)? {
+            return Err(ArchiveError::Overwrites);
+        }
+        Ok(())
+    }
+
+    /// Closes a lineage permanently. The closing chunk takes the name of the previous writer's next chunk, so either
+    /// that writer is fenced off, or this call returns [`Creation::Exists`].
+    ///
+    /// A crash before this step changes nothing. After it, the lineage is still restorable, and the next leader finds
+    /// it closed and starts the successor.
+    fn close(&self, tip: &Tip, successor: Lineage) -> Result<Creation, ArchiveError> {
+        assert!(
+            tip.lineage < successor,
+            "a successor must be newer than the lineage that it closes"
+        );
+        let mut closing = tip
+            .object()
+            .expect("only a lineage with a known writer is closed")
+            .next();
+        closing.closed_for = Some(successor);
+        self.create(tip.lineage, tip.last + 1, &closing)
+    }
+
+    /// Claims a lineage by creating chunk 0. Returns `None` if that chunk already exists.
+    ///
+    /// A crash before the creation leaves at most empty directories, which the next attempt reuses. After it, the next
+    /// leader continues the lineage. Nothing in it is restorable until its first full backup is finished.
     fn begin(
         &mut self,
         lineage: Lineage,
@@ -225,81 +239,133 @@ impl Shipper {
             highest_before,
             closes_earlier: false,
         };
+
         self.archive.bucket.create_folder(&lineage.folder())?;
-        self.written = source.now;
-        self.create(lineage, 0, &first)
+        self.written_at = source.now;
+        Ok(match self.create(lineage, 0, &first)? {
+            Creation::Created => Some(Head::after(lineage, 0, &first)),
+            Creation::Exists => None,
+        })
     }
 
-    /// Fails if the bucket lets the same name be created twice. Only that refusal keeps two writers apart.
-    fn require_conditional_writes(&self, writer: &Writer) -> Result<(), ArchiveError> {
-        let probe = format!("probe-{}", writer.directories[0]);
-        let is_safe = !self.archive.bucket.overwrites(&probe)?;
-        is_safe.then_some(()).ok_or(ArchiveError::Overwrites)
-    }
-
-    /// Writes the next object. Returns `None` if the log has lost its entries, or the lineage has another end.
+    /// Writes the next chunk. Returns `None` if `head` is outdated or the entries after it have been compacted.
     fn append(&mut self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
-        // Check that the previous object is still there. Infrequent heartbeats to a cloud bucket skip the check,
-        // because it would double the cost of an idle cluster.
-        let is_rare = goal.index <= head.last && self.policy.beat_every >= MAX_HEARTBEAT_INTERVAL;
-        if (self.archive.bucket.is_file_system() || !is_rare) && !self.archive.has_head(&head)? {
+        if self.must_confirm_head(&head, goal) && !self.archive.has_head(&head)? {
             return Ok(None);
         }
-        let (mut entries, mut last, mut bytes) = (Vec::new(), head.last, 0);
-        while last < goal.index && bytes < self.policy.object_bytes {
-            let most = (self.policy.object_bytes - bytes).min(READ_BYTES);
-            let Some(more) = read(source.log, last.next(), goal.index, most)? else {
+        let Some(entries) = self.read_chunk_entries(source.log, head.last, goal.index)? else {
+            return Ok(None);
+        };
+
+        let chunk = self.next_chunk(&head, entries, source);
+        assert!(
+            chunk.entries.is_empty() || chunk.last() <= source.stored,
+            "shipping entry {}, but the log is committed and durable only up to {}",
+            chunk.last(),
+            source.stored
+        );
+        let creation = self.create(head.lineage, head.next.object, &chunk)?;
+        self.written_at = source.now;
+
+        Ok(match creation {
+            Creation::Created => Some(Head {
+                inherited_lease: head.inherited_lease,
+                ..Head::after(head.lineage, head.next.object, &chunk)
+            }),
+            Creation::Exists => None,
+        })
+    }
+
+    /// Whether to read the previous chunk before appending. If the bucket was emptied or replaced, the next name may
+    /// be unused, and the entries would follow a gap or end up in another cluster's lineage.
+    fn must_confirm_head(&self, head: &Head, goal: Point) -> bool {
+        // In object storage, the read would double an idle cluster's requests. A stray heartbeat contains no entries,
+        // so it cannot change a restored state.
+        let is_heartbeat = goal.index <= head.last;
+        let is_infrequent = self.policy.beat_every >= MAX_HEARTBEAT_INTERVAL;
+        self.archive.bucket.is_file_system() || !(is_heartbeat && is_infrequent)
+    }
+
+    /// Reads the entries in `(after, through]` until a chunk is full. Returns `None` if the log no longer has them.
+    fn read_chunk_entries(
+        &self,
+        log: &LogReader,
+        after: Index,
+        through: Index,
+    ) -> Result<Option<Vec<Entry>>, ArchiveError> {
+        let mut entries = Vec::new();
+        let mut last = after;
+        let mut bytes = 0;
+        while last < through && bytes < self.policy.object_bytes {
+            let limit = (self.policy.object_bytes - bytes).min(READ_BYTES);
+            let Some(batch) = read(log, last.next(), through, limit)? else {
                 return Ok(None);
             };
-            (last, bytes) = (Index(last.0 + more.len() as u64), bytes + weight_of(&more));
-            entries.extend(more);
+            last = Index(last.0 + batch.len() as u64);
+            bytes += weight_of(&batch);
+            entries.extend(batch);
         }
+        Ok(Some(entries))
+    }
+
+    /// Builds the chunk that continues `head` with `entries`.
+    fn next_chunk(&self, head: &Head, entries: Vec<Entry>, source: &Source<'_>) -> LogObject {
+        let last = Index(head.last.0 + entries.len() as u64);
         let mut points = source.points.to_vec();
         points.retain(|point| point.index > head.last && point.index <= last);
+        // The first point at an index is the closest to the time of the write.
         points.dedup_by_key(|point| point.index);
-        // A full object can end between two points, and then does not know of later times.
-        let reached = points.last().unwrap_or(&head.reached);
-        let latest = source
-            .points
-            .iter()
-            .rfind(|point| point.index == last && reached.index == last);
-        let as_of = latest.or(points.last()).map_or(head.as_of, |point| point.time);
-        let object = LogObject {
+
+        LogObject {
             writer: source.writer.clone(),
             after: head.last,
             recent: head.recent.after(&entries),
             entries,
             start: head.reached,
+            as_of: current_as_of(head, last, &points, source.points),
             points,
             bytes_before: head.next.bytes,
-            as_of,
             lease: Some(self.policy.lease()),
             closed_for: None,
             highest_before: head.highest_before,
             closes_earlier: head.closes_earlier,
-        };
-        let next = self.create(head.lineage, head.next.object, &object)?;
-        self.written = source.now;
-        Ok(next.map(|next| Head {
-            inherited_lease: head.inherited_lease,
-            ..next
-        }))
+        }
     }
 
-    fn create(
-        &self,
-        lineage: Lineage,
-        number: u64,
-        object: &LogObject,
-    ) -> Result<Option<Head>, ArchiveError> {
-        let (creation, _) = self
-            .archive
-            .create(lineage.log_object(number), &object.encode())?;
-        Ok((creation == Creation::Created).then(|| Head::after(lineage, number, object)))
+    fn create(&self, lineage: Lineage, number: u64, chunk: &LogObject) -> Result<Creation, ArchiveError> {
+        let (creation, _) = self.archive.create(lineage.log_object(number), &chunk.encode())?;
+        Ok(creation)
     }
 }
 
-/// The checksums of the entries up to `last`, as far as the log still has them.
+/// The latest time at which the last restore point of a chunk that ends at `last` is known to have been the cluster's
+/// current state. If this were too late, a restore to that time could succeed although it lacks writes.
+fn current_as_of(head: &Head, last: Index, chunk_points: &[Point], all_points: &[Point]) -> SystemTime {
+    // A full chunk can end between two restore points. Later observations then do not apply to its last point.
+    let ends_at_point = chunk_points.last().unwrap_or(&head.reached).index == last;
+    if ends_at_point && let Some(latest) = all_points.iter().rfind(|point| point.index == last) {
+        return latest.time;
+    }
+    chunk_points.last().map_or(head.as_of, |point| point.time)
+}
+
+/// Chooses the number of a new lineage. `lineages` is sorted oldest first.
+fn next_lineage(lineages: &[Lineage], tips: &[Tip], bases: &[Base]) -> Lineage {
+    let Some(&newest) = lineages.last() else {
+        return Lineage(1);
+    };
+    let has_log = tips.iter().any(|tip| tip.lineage == newest);
+    let has_base = bases.iter().any(|base| base.name.lineage == newest);
+    if has_log || has_base {
+        Lineage(newest.0 + 1)
+    } else {
+        // Another writer may be about to create chunk 0 in this empty directory. Competing for the same name lets
+        // only one succeed, whereas the next number would leave two open lineages.
+        newest
+    }
+}
+
+/// Returns the checksums of the entries that end at `last`, as far back as the log has them.
 fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
     let mut sums = Vec::new();
     for index in (1..=last.0).rev().take(COMPARED).map(Index) {
@@ -311,7 +377,7 @@ fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
     Ok(Recent::of(sums))
 }
 
-/// Some entries of the log from `from` on, or `None` if it no longer has that one.
+/// Reads at least one entry, starting at `from`. Returns `None` if the log does not have that entry.
 fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Vec<Entry>>, ArchiveError> {
     match log.entries(from, to, bytes) {
         Ok(entries) => Ok(Some(entries)),
@@ -320,4 +386,5 @@ fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Ve
     }
 }
 
+/// Limits one read of the local log, and with it the memory used in addition to the chunk itself.
 const READ_BYTES: u64 = 1 << 20;

@@ -1,106 +1,307 @@
-//! Decides which lineage a leader may write to.
+//! Decides whether a leader may write to a backup location, and to which lineage. Reads only the local Raft log.
+//!
+//! A *lineage* is one cluster history without gaps, stored as numbered *log chunks* and *bases* (full backups). Its
+//! *tip* is the end of its log. A lineage is *open* until a successor closes it with a final chunk. It is *related* if
+//! it was written by this cluster or by a *clone*, which runs on copies of the same data directories. Each chunk
+//! records a *lease*: the time within which a running writer adds the next chunk, even if it is idle.
+//!
+//! The first matching row applies:
+//!
+//! | Situation | Decision |
+//! |---|---|
+//! | An open related lineage matches the local log | Continue it. If its end is corrupt or lost, close it and start a new one. |
+//! | The newest related lineage has entries that this member lacks | Refuse. If a clone took it over during this term, start a new one and leave it open. |
+//! | That lineage is closed | Start a new one. |
+//! | That lineage ends with entries that were compacted locally | Wait for its lease, close it and start a new one. |
+//! | This cluster's [`Predecessor`] has not written since the restore | Wait for its lease, close it and start a new one. |
+//! | Other lineages exist | Refuse. |
+//! | No lineage exists | Start the first. |
+//!
+//! Invariants:
+//!
+//! - A lineage is continued only if its last entries are in the local log. Otherwise a restore could replay a mixture
+//!   of two histories.
+//! - A lineage that does not match the local log is closed only after a full lease without a new chunk. Otherwise a
+//!   cluster restored for a test would take over the production cluster's backup.
+//! - No decision deletes anything. A writer that was merely unreachable finds its lineage closed and starts another.
+//!
+//! See `docs/internals/design/backup.md`.
 
-use super::*;
+use std::time::Duration;
 
-impl Shipper {
-    /// The lineage that a new one would replace, if any. It fails if none may begin.
-    pub(super) fn lineage_to_replace<'a>(
+use quorate_node::storage::predecessor::Predecessor;
+
+use super::{Source, read_recent};
+use crate::archive::{Base, Tip};
+use crate::error::ArchiveError;
+use crate::names::Lineage;
+use crate::objects::LogObject;
+
+/// The evidence collected by earlier attempts. It is kept only in memory.
+#[derive(Debug)]
+pub(super) struct Ownership {
+    /// The lease assumed for chunks of release 0.2.0, which record none.
+    default_lease: Duration,
+    /// The newest lineage found to conflict with the local log. Without this record, log compaction would erase the
+    /// evidence, and the lineage would become eligible for closing.
+    diverged: Option<Lineage>,
+    lease_timer: Option<LeaseTimer>,
+    /// The number of attempts that found entries this member lacks, since it last held a lineage. `None` if it has not
+    /// held one in this term.
+    refusals: Option<u32>,
+}
+
+/// Permission to write to the backup location.
+pub(super) enum Claim<'a> {
+    /// Append after `chunk`, the last chunk of `tip`.
+    Continue { tip: &'a Tip, chunk: &'a LogObject },
+    /// Start a new lineage, after closing the given one.
+    Start { closing: Option<&'a Tip> },
+}
+
+/// How the end of a related lineage compares with the local log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Equal,
+    /// No conflict was found, but too few entries are available to prove a match.
+    Unknown,
+    /// The lineage extends beyond the committed entries in the local log, or conflicts with them.
+    Lacking,
+}
+
+/// A related lineage that cannot be continued.
+struct Related<'a> {
+    tip: &'a Tip,
+    comparison: Comparison,
+}
+
+/// Measures how long a lineage has had the same last chunk. It uses the local monotonic clock, because a running
+/// writer that is catching up writes chunks with old timestamps.
+#[derive(Debug)]
+struct LeaseTimer {
+    lineage: Lineage,
+    last_chunk: u64,
+    /// The start of the second attempt that saw the chunk. The first attempt may have started long before the chunk
+    /// was written, so counting from there would shorten the wait.
+    started_at: Option<Duration>,
+}
+
+impl Ownership {
+    pub(super) fn new(default_lease: Duration) -> Self {
+        Self {
+            default_lease,
+            diverged: None,
+            lease_timer: None,
+            refusals: None,
+        }
+    }
+
+    /// Records a change of leadership.
+    pub(super) fn start_term(&mut self) {
+        self.refusals = None;
+    }
+
+    /// Records that this member holds `lineage`: it has matched or written the last chunk.
+    pub(super) fn note_writing(&mut self, lineage: Lineage) {
+        if self.diverged == Some(lineage) {
+            self.diverged = None;
+        }
+        self.refusals = Some(0);
+    }
+
+    /// Applies the table above, and returns a refusal or a wait as an error. `tips` is sorted newest first, and must
+    /// have been read after `bases`.
+    pub(super) fn decide<'a>(
         &mut self,
         tips: &'a [Tip],
-        own: &[(&'a Tip, Comparison)],
+        bases: &[Base],
+        source: &Source<'_>,
+    ) -> Result<Claim<'a>, ArchiveError> {
+        let mut related = Vec::new();
+        for tip in tips.iter().filter(|tip| tip.is_of(source.writer)) {
+            let (number, chunk) = tip.sound.as_ref().map_err(Clone::clone)?;
+            let comparison = self.compare(tip.lineage, chunk, source)?;
+            // Appending to a closed lineage would reopen it and undo its successor's takeover.
+            if comparison == Comparison::Equal && tip.is_open && is_end_intact(tip, *number, chunk, bases) {
+                return Ok(Claim::Continue { tip, chunk });
+            }
+            related.push(Related { tip, comparison });
+        }
+
+        let replaced = self.lineage_to_replace(tips, &related, source)?;
+        let closing = replaced.filter(|tip| tip.is_open);
+        Ok(Claim::Start { closing })
+    }
+
+    /// Compares entry checksums. Indexes and terms are not enough, because clones can elect leaders in the same term.
+    fn compare(
+        &mut self,
+        lineage: Lineage,
+        chunk: &LogObject,
+        source: &Source<'_>,
+    ) -> Result<Comparison, ArchiveError> {
+        // Entries that this member never had must not be mistaken for entries that it has compacted.
+        if chunk.last() > source.stored {
+            return Ok(Comparison::Lacking);
+        }
+
+        // Both lists start at the chunk's last index and go backward. All archived checksums must match, because a
+        // few equal entries, such as one no-op, can occur in different histories.
+        let recent = read_recent(source.log, chunk.last())?;
+        let local = recent.sums();
+        let archived = chunk.recent.sums();
+        if !archived.is_empty() && local.starts_with(archived) {
+            return Ok(Comparison::Equal);
+        }
+
+        let has_conflict = local
+            .iter()
+            .zip(archived)
+            .any(|(local, archived)| local != archived);
+        if has_conflict {
+            self.diverged = self.diverged.max(Some(lineage));
+        }
+        if has_conflict || self.diverged == Some(lineage) {
+            Ok(Comparison::Lacking)
+        } else {
+            Ok(Comparison::Unknown)
+        }
+    }
+
+    /// Returns the lineage that a new one replaces, if any. Fails if no new lineage may start.
+    fn lineage_to_replace<'a>(
+        &mut self,
+        tips: &'a [Tip],
+        related: &[Related<'a>],
         source: &Source<'_>,
     ) -> Result<Option<&'a Tip>, ArchiveError> {
         let Some(newest) = tips.first() else {
             return Ok(None);
         };
-        let (_, object) = newest.sound.as_ref().map_err(Clone::clone)?;
-        let damaged = own
+        // An unreadable lineage, such as one encrypted with another key, may belong to a running cluster.
+        let (_, newest_chunk) = newest.sound.as_ref().map_err(Clone::clone)?;
+
+        // An open, matching lineage gets here only if its end is corrupt or lost. It takes precedence, because a
+        // newer related lineage may belong to a clone.
+        let broken = related
             .iter()
-            .find(|(tip, it)| tip.is_open && *it == Comparison::Equal);
-        let tip = match damaged.or(own.first()) {
-            Some((tip, Comparison::Equal)) => return Ok(Some(tip)),
-            Some((tip, Comparison::Unknown)) => tip,
-            Some((tip, Comparison::Lacking)) => {
-                // A deposed leader lacks entries too. But none of its entries conflicts, and it soon stops leading.
-                self.refusals = self.refusals.map(|count| count + 1);
-                let differs = self.diverged == Some(tip.lineage);
-                let is_overtaken = self
-                    .refusals
-                    .is_some_and(|count| differs || count > DEPOSED_LEADER_REFUSALS);
-                return is_overtaken.then_some(None).ok_or(ArchiveError::Diverged);
-            }
-            None => {
-                let tip = source
-                    .predecessor
-                    .and_then(|predecessor| predecessor_tip(predecessor, tips));
-                tip.ok_or(ArchiveError::OtherCluster(object.writer.cluster.0))?
-            }
+            .find(|it| it.tip.is_open && it.comparison == Comparison::Equal);
+        let tip = match broken.or(related.first()) {
+            Some(candidate) => match candidate.comparison {
+                // This is the cluster's own history, so there is no other owner to wait for.
+                Comparison::Equal => return Ok(Some(candidate.tip)),
+                // Probably the backup fell behind log compaction, but a clone could be writing the lineage.
+                Comparison::Unknown => candidate.tip,
+                Comparison::Lacking => {
+                    self.require_takeover_by_clone(candidate.tip.lineage)?;
+                    return Ok(None);
+                }
+            },
+            // Without this refusal, a cluster that lost its data would make its empty state the latest backup.
+            None => source
+                .predecessor
+                .and_then(|predecessor| predecessor_tip(predecessor, tips))
+                .ok_or(ArchiveError::OtherCluster(newest_chunk.writer.cluster.0))?,
         };
-        if let Some(object) = tip.object().filter(|_| tip.is_open) {
-            self.await_lease_expiry((tip.lineage, tip.last), object, source)?;
+
+        if tip.is_open
+            && let Some(chunk) = tip.object()
+        {
+            self.await_lease_expiry(tip, chunk, source.now)?;
         }
         Ok(Some(tip))
     }
 
-    /// Fails until the object at `end` has been the last one for its lease.
-    pub(super) fn await_lease_expiry(
-        &mut self,
-        end: (Lineage, u64),
-        object: &LogObject,
-        source: &Source<'_>,
-    ) -> Result<(), ArchiveError> {
-        let seen = self.watched.filter(|(watched, _)| *watched == end);
-        let since = seen.map(|(_, since)| since.unwrap_or(source.now));
-        self.watched = Some((end, since));
-        let lease = object.lease.unwrap_or(self.policy.lease());
-        since
-            .is_some_and(|since| source.now.saturating_sub(since) >= lease)
-            .then_some(())
-            .ok_or(ArchiveError::Waiting(lease.as_secs()))
+    /// Counts a refusal, and fails unless a clone appears to have taken `lineage` from this leader. In that case the
+    /// bucket does not show which cluster is the original, so each needs a lineage of its own.
+    fn require_takeover_by_clone(&mut self, lineage: Lineage) -> Result<(), ArchiveError> {
+        // A leader that has not held a lineage may be running on outdated copies of the data directories.
+        let Some(refusals) = &mut self.refusals else {
+            return Err(ArchiveError::Diverged);
+        };
+        *refusals += 1;
+
+        // A deposed leader also lacks entries, and must not fork its own cluster's backup. But its committed entries
+        // never conflict, and it soon steps down.
+        let has_conflict = self.diverged == Some(lineage);
+        let is_still_leader = *refusals > DEPOSED_LEADER_REFUSALS;
+        if has_conflict || is_still_leader {
+            Ok(())
+        } else {
+            Err(ArchiveError::Diverged)
+        }
     }
 
-    pub(super) fn compare(
+    /// Fails until the lineage has had no new chunk for the lease recorded in `chunk`.
+    fn await_lease_expiry(
         &mut self,
-        lineage: Lineage,
-        object: &LogObject,
-        source: &Source<'_>,
-    ) -> Result<Comparison, ArchiveError> {
-        if object.last() > source.stored {
-            return Ok(Comparison::Lacking);
+        tip: &Tip,
+        chunk: &LogObject,
+        now: Duration,
+    ) -> Result<(), ArchiveError> {
+        // The writer's lease applies, because its heartbeat interval may be longer than this member's.
+        let lease = chunk.lease.unwrap_or(self.default_lease);
+
+        if let Some(timer) = &mut self.lease_timer
+            && timer.lineage == tip.lineage
+            && timer.last_chunk == tip.last
+        {
+            let started_at = *timer.started_at.get_or_insert(now);
+            if now.saturating_sub(started_at) >= lease {
+                return Ok(());
+            }
+        } else {
+            self.lease_timer = Some(LeaseTimer {
+                lineage: tip.lineage,
+                last_chunk: tip.last,
+                started_at: None,
+            });
         }
-        let own = read_recent(source.log, object.last())?;
-        let (own, theirs) = (own.sums(), object.recent.sums());
-        if !theirs.is_empty() && own.starts_with(theirs) {
-            return Ok(Comparison::Equal);
-        }
-        if own.iter().zip(theirs).any(|(own, theirs)| own != theirs) {
-            self.diverged = self.diverged.max(Some(lineage));
-            return Ok(Comparison::Lacking);
-        }
-        Ok(match self.diverged == Some(lineage) {
-            true => Comparison::Lacking,
-            false => Comparison::Unknown,
-        })
+        Err(ArchiveError::Waiting(lease.as_secs()))
     }
 }
 
-/// A predecessor's newest lineage, unless it has begun or grown since the restore, or has another successor.
+/// Whether the newest readable chunk of a lineage is, as far as the bucket shows, the last one written to it.
+fn is_end_intact(tip: &Tip, number: u64, chunk: &LogObject, bases: &[Base]) -> bool {
+    // A later, corrupt chunk occupies the next name and cannot be overwritten.
+    let is_last_listed = number == tip.last;
+    // A base is finished only after the log has reached it, so a base beyond the end proves that chunks were lost.
+    // Rewritten chunks would have other boundaries than those that the base refers to.
+    let has_lost_chunks = bases
+        .iter()
+        .any(|base| base.name.lineage == tip.lineage && base.is_beyond(chunk.last(), number + 1));
+    is_last_listed && !has_lost_chunks
+}
+
+/// Returns the newest lineage of the cluster from which this one was restored, if this cluster may take it over.
 fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
-    let is_its = |tip: &&Tip| {
+    // Only the newest counts: an old lineage stays unchanged while its cluster writes to a newer one.
+    let tip = tips.iter().find(|tip| {
         tip.predecessor()
             .is_some_and(|it| it.cluster == predecessor.cluster)
-    };
-    let tip = tips.iter().find(is_its)?;
-    // A successor may have failed between closing it and beginning the next one.
-    let is_vacant = tip
+    })?;
+
+    // A successor that crashed between closing this lineage and starting its own must not block the location forever.
+    // Any other closed lineage already has a successor.
+    let newest = tips[0].lineage;
+    let is_takeover_interrupted = tip
         .object()?
         .closed_for
-        .is_some_and(|next| tips[0].lineage < next);
-    let is_unchanged = predecessor.end.is_none_or(|(lineage, last)| {
-        lineage == tip.lineage.0 && tip.last <= last.saturating_add(is_vacant.into())
-    });
-    (is_unchanged && (tip.is_open || is_vacant)).then_some(tip)
+        .is_some_and(|successor| newest < successor);
+    if !tip.is_open && !is_takeover_interrupted {
+        return None;
+    }
+
+    // A recovery records no end, because an operator has declared the predecessor lost.
+    let Some((restored_lineage, restored_chunk)) = predecessor.end else {
+        return Some(tip);
+    };
+    // Any later chunk, except the closing one, shows that the predecessor was still running after the restore.
+    let closing_chunks = u64::from(is_takeover_interrupted);
+    let is_unchanged =
+        tip.lineage.0 == restored_lineage && tip.last <= restored_chunk.saturating_add(closing_chunks);
+    is_unchanged.then_some(tip)
 }
 
-/// The number of refused steps that a leader may make after it was replaced. With their pauses they take 15 seconds.
+/// With retry backoff, this many attempts take about 15 seconds, by which time a deposed leader has stepped down.
 const DEPOSED_LEADER_REFUSALS: u32 = 7;
