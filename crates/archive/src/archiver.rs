@@ -1,9 +1,19 @@
-//! One member's part in the backup: what its threads share. The simulator runs it too.
+//! Connects a member to its continuous backup: the state shared by the apply thread, the health checks and the backup
+//! loops. It timestamps the applied state, and tells log compaction which entries the backup still needs.
 //!
-//! - The applier reports its progress here. Each health tick records it as a point: index, revision and time.
-//! - The [`Tracker`] decides what is safe. It is fed by the `loops`, and by the members' reports of health.
-//! - Dates and expiry go by the cluster's time. Nothing is dated or shipped until that is known.
-//! - No lock is held during a call to the bucket or the disk.
+//! A write is *safe* once it can be restored from the backup, which the [`Tracker`] decides. A *restore point* is a log
+//! index with its revision and time, and the [`Timeline`] holds the points that are not safe yet. The *cluster time* is
+//! derived from the clocks of a majority of the voters.
+//!
+//! Invariants:
+//!
+//! - Restore points use the cluster time, and none is recorded while it is unknown. Otherwise one wrong clock could
+//!   make a restore return the wrong state, or make history expire early.
+//! - A restore point is never dated before the writes that it includes.
+//! - No lock is held during bucket or disk I/O, so a hanging backup cannot block the member. Only `tracker` is held
+//!   while another lock is acquired, which rules out deadlock.
+//!
+//! See `docs/internals/design/backup.md`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,16 +25,17 @@ use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::storage::archived::Archived;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_node::storage::{Identity, LogHold, LogReader, Snapshots, Storage};
-use quorate_raft::{EntryId, Index, Status};
+use quorate_raft::{EntryId, Index, Status, Term};
 use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
 use crate::agreement::BackupSettings;
 use crate::archive::Archive;
+use crate::error::ArchiveError;
 use crate::objects::Point;
 use crate::policy::Policy;
 use crate::timeline::Timeline;
-use crate::tracker::{BackupProblem, Tracker};
+use crate::tracker::{BackupProblem, Task, Tracker};
 
 /// The continuous backup of one member.
 pub struct Archiver {
@@ -32,50 +43,67 @@ pub struct Archiver {
     pub(crate) log: LogReader,
     pub(crate) snapshots: Snapshots,
     hold: LogHold,
-    /// The index and the revision of the machine.
-    applied: Mutex<(Index, u64)>,
+    applied: Mutex<Applied>,
     pub(crate) tracker: Mutex<Tracker>,
     findings: Mutex<Vec<Finding>>,
-    /// The last snapshots that this member has begun, each with its revision and its monotonic time. Only these can
-    /// become bases (full copies in the backup), because the name of a base includes both.
-    pub(crate) begun: Mutex<VecDeque<(EntryId, u64, Duration)>>,
-    /// True while a `Hurry` exists: entries are uploaded without waiting for the usual interval.
+    /// Newest first. Only these snapshots can become full backups, whose names need a revision and a time.
+    pub(crate) recent_snapshots: Mutex<VecDeque<StartedSnapshot>>,
+    /// Set by [`Self::hurry`]. It affects only the timing of uploads, so relaxed ordering is sufficient.
     pub(crate) is_urgent: AtomicBool,
-    /// The cluster's time at the origin of the monotonic clock, once that is known.
+    /// The cluster time at which the monotonic clock was zero, if known.
     origin: Mutex<Option<Duration>>,
 }
 
-/// What an [`Archiver`] needs besides its member's storage.
+/// The configuration and environment of an [`Archiver`].
 pub struct Setup {
-    /// The backup.
+    /// The backup to write.
     pub archive: Archive,
-    /// Its URL.
+    /// The backup's URL, for messages and for comparison between members.
     pub url: String,
-    /// Its sizes and times.
+    /// The retention period, size limits and intervals.
     pub policy: Policy,
-    /// True if a cluster without data restores it automatically. The members compare this setting.
+    /// Whether a cluster without data restores the backup automatically. The members compare this setting.
     pub auto_restore: bool,
-    /// The member.
+    /// The IDs of the member, its cluster and its data directory.
     pub identity: Identity,
-    /// The kind of its machine.
+    /// The type of the state machine, which is recorded in each full backup.
     pub kind: Option<String>,
-    /// Its data directory.
+    /// The member's data directory.
     pub disk: Arc<dyn Disk>,
-    /// Reads its clocks.
+    /// Reads the local monotonic and wall clocks.
     pub clock: Box<dyn Fn() -> ClockReading + Send + Sync>,
-    /// The random start of the counter that gives this member's bases their ids.
+    /// The random initial value of the counter that gives this member's full backups unique names.
     pub random: u64,
 }
 
+/// The progress of the state machine. One lock covers both fields, so that they describe the same state.
+#[derive(Clone, Copy, Default)]
+struct Applied {
+    index: Index,
+    revision: u64,
+}
+
+/// A snapshot that this process has started to save. It may be unfinished or already deleted.
+#[derive(Clone, Copy)]
+pub(crate) struct StartedSnapshot {
+    pub(crate) last: EntryId,
+    pub(crate) revision: u64,
+    /// A monotonic time, because the cluster time may not be known yet.
+    pub(crate) started_at: Duration,
+}
+
 impl Archiver {
-    /// Reads what the member's directory remembers. It makes no request to the bucket.
+    /// Loads the backup progress saved in the data directory. Does not access the bucket.
     #[must_use]
     pub fn new(setup: Setup, storage: &Storage) -> Self {
-        let (disk, place) = (setup.disk.as_ref(), Tracker::url_checksum(&setup.url));
-        let saved = Archived::read(disk).filter(|saved| saved.place == place);
-        // Without this file the shipper only recognizes less as its own.
-        let predecessor = Predecessor::read(disk).ok().flatten();
+        let disk = setup.disk.as_ref();
+        let url_checksum = Tracker::url_checksum(&setup.url);
+        // Progress saved for another URL would report writes as safe that this location has never received.
+        let saved = Archived::read(disk).filter(|saved| saved.place == url_checksum);
         let timeline = saved.map(Timeline::from).unwrap_or_default();
+        // This file only grants permission to take over another cluster's backup, so ignoring a read error is safe.
+        let predecessor = Predecessor::read(disk).ok().flatten();
+
         let settings = BackupSettings {
             retention_seconds: setup.policy.retention.as_secs(),
             key: setup.archive.keys.ids().next(),
@@ -89,54 +117,65 @@ impl Archiver {
             hold: LogHold::default(),
             applied: Mutex::default(),
             findings: Mutex::default(),
-            begun: Mutex::default(),
+            recent_snapshots: Mutex::default(),
             is_urgent: AtomicBool::new(false),
             origin: Mutex::default(),
         }
     }
 
-    /// The part of the log that the backup still needs.
+    /// The part of the log that the backup still needs. Compacting it can leave a gap in the backup.
     pub fn hold(&self) -> LogHold {
         self.hold.clone()
     }
 
-    /// Notes the state that the machine has reached.
+    /// Records the progress of the state machine.
     pub fn note_applied(&self, index: Index, revision: u64) {
-        *self.applied.lock() = (index, revision);
+        *self.applied.lock() = Applied { index, revision };
     }
 
-    /// Notes the beginning of a snapshot of the state that was applied last.
+    /// Records that a snapshot of the most recently applied state has started.
     pub fn note_snapshot(&self, id: EntryId, revision: u64) {
-        let snapshots = &mut self.begun.lock();
+        let mut snapshots = self.recent_snapshots.lock();
         snapshots.truncate(KNOWN_SNAPSHOTS - 1);
-        snapshots.push_front((id, revision, self.uptime()));
+        snapshots.push_front(StartedSnapshot {
+            last: id,
+            revision,
+            started_at: self.uptime(),
+        });
     }
 
-    /// The highest index that is known to be in the backup, and what else the other members are told.
+    /// The highest safe index and the backup status, for this member's health report.
     pub fn report(&self) -> (Index, BackupReport) {
         let tracker = self.tracker.lock();
         (tracker.timeline.safe(), tracker.report(self.now()))
     }
 
-    /// Notes the cluster's present time, a point and what the members report, and adds the lag to their verdict.
+    /// Called at each health tick with the cluster `time`, if known. Records a restore point, reads the peers' reports
+    /// from `verdict`, and adds the backup lag to it.
     pub fn tick(&self, verdict: &mut Verdict, status: &Status, time: Option<Duration>) {
         *self.origin.lock() = time.map(|time| time.saturating_sub(self.uptime()));
-        let (present, mut tracker) = (self.present(), self.tracker.lock());
-        let leader = status.leader.and_then(|leader| verdict.members.get(&leader));
-        let committed = leader.map(|leader| leader.applied_index.max(status.commit_index));
-        let committed = committed
-            .zip(tracker.term_start_index(status))
-            .map(|(own, earlier)| own.max(earlier));
-        present.inspect(|present| tracker.timeline.note(*present, committed));
+        let present = self.present();
+        let mut tracker = self.tracker.lock();
+
+        let term_start = tracker.term_start_index(status);
+        if let Some(present) = present {
+            tracker
+                .timeline
+                .note(present, caught_up_index(verdict, status, term_start));
+        }
+
         tracker.agreement.observe(verdict, status, self.uptime());
         *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
-        // This machine's clock may have been set back since the points were saved.
-        let is_unknown = time.is_none() && tracker.timeline.oldest().is_some();
-        verdict.backup_lag.take_if(|_| is_unknown);
+        // The local clock may have been set back since the points were saved, which would understate the lag.
+        let is_lag_unknown = time.is_none() && tracker.timeline.oldest().is_some();
+        if is_lag_unknown {
+            verdict.backup_lag = None;
+        }
+
         self.hold.keep_after(tracker.needs_after());
     }
 
-    /// This member's troubles with the backup.
+    /// This member's health warnings about the backup, as of the last tick.
     pub fn findings(&self) -> Vec<Finding> {
         self.findings.lock().clone()
     }
@@ -147,17 +186,27 @@ impl Archiver {
         self.tracker.lock().problem.clone()
     }
 
-    /// Ships entries at once, for a member that is about to stop or to step down, until the result is dropped.
+    /// Uploads entries without the usual batching delay until the guard is dropped. A member calls this before it
+    /// stops or steps down, so that its last writes reach the backup.
     pub fn hurry(&self) -> Hurry<'_> {
         self.is_urgent.store(true, Ordering::Relaxed);
-        Hurry(self, self.applied.lock().0)
+        Hurry {
+            archiver: self,
+            target: self.applied.lock().index,
+        }
     }
 
-    /// The present state.
+    /// Records the outcome of a step that a backup loop started in `term`.
+    pub(crate) fn record(&self, term: Term, task: Task, error: Option<ArchiveError>) {
+        self.tracker.lock().record(term, task, error, self.now());
+    }
+
+    /// The restore point of the applied state, or `None` while the cluster time is unknown.
     pub(crate) fn present(&self) -> Option<Point> {
-        // The clock is read last, so that no write is dated too early.
-        let (index, revision) = *self.applied.lock();
-        Some(Point::new(index, revision, self.time_at(self.uptime())?))
+        // The clock is read last. Otherwise a restore to this time could include a write that was made after it.
+        let applied = *self.applied.lock();
+        let time = self.time_at(self.uptime())?;
+        Some(Point::new(applied.index, applied.revision, time))
     }
 
     /// The monotonic time.
@@ -165,35 +214,51 @@ impl Archiver {
         (self.setup.clock)().monotonic
     }
 
-    /// The cluster's time at a monotonic time.
+    /// Converts a monotonic time to cluster time.
     pub(crate) fn time_at(&self, uptime: Duration) -> Option<Duration> {
         self.origin.lock().map(|origin| origin + uptime)
     }
 
-    /// The cluster's time, or this machine's until that is known.
+    /// The cluster time, or the local wall clock while the cluster time is unknown.
     pub(crate) fn now(&self) -> SystemTime {
         let clocks = (self.setup.clock)();
         SystemTime::UNIX_EPOCH + self.time_at(clocks.monotonic).unwrap_or(clocks.real)
     }
 }
 
-/// A guard that makes the member ship without delay. It holds the index that was applied when it was created.
-pub struct Hurry<'a>(&'a Archiver, Index);
+/// The index that this member must have applied to count as up to date, if known. A lagging member applies writes long
+/// after they were made. Unless the timeline marks its timestamps as imprecise, a restore by time would omit them.
+fn caught_up_index(verdict: &Verdict, status: &Status, term_start: Option<Index>) -> Option<Index> {
+    // Without a leader, this member may be partitioned from a quorum that is still committing writes.
+    let leader = verdict.members.get(&status.leader?)?;
+    // A lagging follower's own commit index lags too.
+    let committed = leader.applied_index.max(status.commit_index);
+    // Early in a term, both can be below what earlier leaders committed. An index of the current term cannot.
+    Some(committed.max(term_start?))
+}
+
+/// A guard that makes the member upload entries without delay.
+pub struct Hurry<'a> {
+    archiver: &'a Archiver,
+    /// The applied index when the guard was created. It is fixed, so that later writes cannot prolong the wait.
+    target: Index,
+}
 
 impl Hurry<'_> {
-    /// True if the entries up to that index are not in the backup yet, but are expected there shortly.
+    /// Whether the entries applied before this guard was created are not safe yet, but are expected to be shortly.
+    /// Returns `false` if uploads are failing, so that a broken backup does not delay a shutdown.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        let tracker = self.0.tracker.lock();
-        tracker.is_shipping(self.0.now()) && tracker.timeline.safe() < self.1
+        let tracker = self.archiver.tracker.lock();
+        tracker.is_shipping(self.archiver.now()) && tracker.timeline.safe() < self.target
     }
 }
 
 impl Drop for Hurry<'_> {
     fn drop(&mut self) {
-        self.0.is_urgent.store(false, Ordering::Relaxed);
+        self.archiver.is_urgent.store(false, Ordering::Relaxed);
     }
 }
 
-/// The two that a member keeps, and the one that it is saving.
+/// A member keeps two snapshots, and may be saving a third.
 const KNOWN_SNAPSHOTS: usize = 3;

@@ -1,13 +1,24 @@
-//! Finds out whether a restore would still give the latest state of a lineage, and whether a second history has begun.
-//! A *lineage* is one cluster's history without a gap: after a gap, the same cluster begins another.
+//! Checks periodically that the latest uploaded state can still be restored, and that no other cluster is writing to
+//! the backup location. A successful upload is not enough, because objects can be deleted or replaced afterward.
 //!
-//! A check lists every object that such a restore needs, and the [`Verifier`] reads those that are new or have changed.
+//! A *lineage* is one cluster history without gaps, stored as *bases* (full backups) and numbered *log chunks*. It is
+//! *open* until a successor closes it. The *head* is the last chunk that this leader knows. A write is *safe* if it can
+//! be restored. A check lists the newest base and the chunks from there to the head, and the [`Verifier`] reads those
+//! that are new or have changed.
+//!
+//! Invariants:
+//!
+//! - A write is reported as safe only if a successful check included it, or started less than [`TRUSTED_FOR`] earlier.
+//! - After verification has failed, the checks that build on that result accept only a new base.
+//! - A check never modifies the bucket, and a failed request produces no result.
+//!
+//! See `docs/internals/design/backup.md`.
 
 use std::time::{Duration, SystemTime};
 
 use quorate_raft::Index;
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Base};
 use crate::error::ArchiveError;
 use crate::head::Head;
 use crate::names::{BaseName, Lineage};
@@ -19,148 +30,238 @@ use crate::verifier::{Verification, VerifiedBackup, Verifier};
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) lineage: Lineage,
-    /// The times of this check, and of the first one of this leader.
+    /// When this check started.
     at: SystemTime,
+    /// When the first of this leader's consecutive checks of the lineage started.
     pub(crate) first: SystemTime,
-    /// The last entry of the head. `None` while objects remain to be verified, as after a new base.
-    last: Option<Index>,
-    /// The objects that were found restorable, for the next leader.
+    /// The last entry that the check included. `None` while objects remain to be verified.
+    checked_through: Option<Index>,
+    /// Identifies the objects found to be restorable, so that the next leader need not read them again.
     pub(crate) verified: Option<VerifiedBackup>,
-    /// The bases that existed when the latest state was last found unrestorable. They are not read again.
+    /// The bases that existed when verification last failed. They are not read again.
     rejected: Vec<BaseName>,
-    /// True if requests cost nothing, so that an idle cluster checks as often as a busy one.
+    /// Whether the backup is on a file system, where an idle cluster can check as often as a busy one.
     requests_are_free: bool,
-    /// The newest base from which the log leads to the head, and its bytes. Without one, a new base is due.
-    pub(crate) base: Option<(BaseName, u64)>,
-    /// The last state that can be restored while there is no such base.
+    /// `None` if there is no usable base, in which case the leader uploads one.
+    pub(crate) base: Option<CurrentBase>,
+    /// While there is no usable base, the last state that is known to be restorable.
     pub(crate) limit: Option<Point>,
+    rival_search: RivalSearch,
+}
+
+/// The base from which a restore of the latest state would start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CurrentBase {
+    pub(crate) name: BaseName,
+    pub(crate) bytes: u64,
+}
+
+/// The result of a search for a *rival*: another open lineage, which indicates a second cluster.
+#[derive(Clone, Debug)]
+struct RivalSearch {
+    at: SystemTime,
     lineages: Vec<Lineage>,
-    /// Another lineage that is open. Health then warns that two clusters share the backup.
-    pub(crate) rival: Option<Lineage>,
-    /// The time of the last search for a rival.
-    searched: SystemTime,
+    rival: Option<Lineage>,
 }
 
 impl Check {
-    /// True if it is time for the next check.
+    /// Whether the next check is due.
     pub(crate) fn is_due(&self, head: &Head, now: SystemTime, policy: &Policy) -> bool {
+        // No write becomes safe until verification is complete.
+        let Some(checked_through) = self.checked_through else {
+            return true;
+        };
         let age = distance(now, self.at);
-        age >= policy.check_every
-            || self
-                .last
-                .is_none_or(|last| (head.last > last || self.requests_are_free) && age >= BUSY_CHECK_EVERY)
+
+        // New writes need a recent check to become safe. An idle cluster's backup can also lose objects, but it is
+        // checked less often if requests are billed.
+        let checks_often = head.last > checked_through || self.requests_are_free;
+        age >= policy.check_every || (checks_often && age >= BUSY_CHECK_EVERY)
     }
 
-    /// True if the entries up to `head` count as safe: restorable from the backup.
+    /// Whether this check justifies reporting the entries up to `head` as safe.
     pub(crate) fn covers(&self, head: &Head, now: SystemTime) -> bool {
-        let is_recent = |last| head.last <= last || distance(now, self.at) < TRUSTED_FOR;
-        self.lineage == head.lineage && self.base.is_some() && self.last.is_some_and(is_recent)
+        // Chunks can be replayed only on top of a base of the same lineage.
+        let has_base = self.lineage == head.lineage && self.base.is_some();
+        // An object that has not been read yet may be invalid.
+        let Some(checked_through) = self.checked_through else {
+            return false;
+        };
+
+        // Checking after every chunk would cost too much. Without the time limit, though, new writes would still be
+        // reported as safe while checks fail or hang.
+        let is_included = head.last <= checked_through;
+        let is_recent = distance(now, self.at) < TRUSTED_FOR;
+        has_base && (is_included || is_recent)
     }
 
-    /// True if there is a base, but it or its log has not been read completely yet.
+    /// Whether there is a base that, together with its log, has not been read completely yet.
     pub(crate) fn is_verifying(&self) -> bool {
-        self.last.is_none()
+        self.checked_through.is_none()
     }
 
-    /// Records a new base. It counts after the next check, which rereads the log objects written during its upload.
-    pub(crate) fn note_base(&mut self, base: BaseName, bytes: u64) {
-        (self.base, self.last) = (Some((base, bytes)), None);
-        // The base may have been listed while the request that finished it appeared to have failed.
-        self.rejected.retain(|rejected| *rejected != base);
+    /// Another open lineage at the same backup location.
+    pub(crate) fn rival(&self) -> Option<Lineage> {
+        self.rival_search.rival
+    }
+
+    /// Records a base that this leader has just finished.
+    pub(crate) fn note_base(&mut self, base: CurrentBase) {
+        assert_eq!(
+            base.name.lineage, self.lineage,
+            "the base must belong to the checked lineage"
+        );
+        self.base = Some(base);
+        // The chunks written during the upload have not been verified against this base.
+        self.checked_through = None;
+        // A check may have listed and rejected the base while the request that finished it appeared to have failed.
+        self.rejected.retain(|rejected| *rejected != base.name);
+    }
+}
+
+impl CurrentBase {
+    pub(crate) fn of(base: &Base) -> Self {
+        Self {
+            name: base.name,
+            bytes: base.bytes(),
+        }
+    }
+}
+
+impl RivalSearch {
+    /// Whether the result can be reused, which saves reading the end of every lineage.
+    fn is_current(&self, lineages: &[Lineage], now: SystemTime) -> bool {
+        // A rival usually creates a lineage.
+        let has_same_lineages = self.lineages == lineages;
+        // But an old lineage also reopens if its closing chunk is replaced.
+        let is_recent = distance(now, self.at) < SEARCH_EVERY;
+        // A known rival is always checked again, so that the warning ends promptly.
+        has_same_lineages && is_recent && self.rival.is_none()
     }
 }
 
 impl Archive {
-    /// Checks the lineage of `head`. Returns `None` if that is no longer its end. `inherited` is what an earlier leader
-    /// has verified.
+    /// Checks the lineage of `head`. Returns `None` if the bucket contradicts `head`, in which case the leader must
+    /// find the end of the log again. `inherited` identifies the objects that an earlier leader verified.
     pub(crate) fn check(
         &self,
         head: &Head,
         now: SystemTime,
-        last: Option<&Check>,
+        previous: Option<&Check>,
         verifier: &mut Verifier,
         inherited: Option<VerifiedBackup>,
     ) -> Result<Option<Check>, ArchiveError> {
-        let (lineage, next) = (head.lineage, head.next.object);
-        let (lineages, mut bases) = (self.lineages()?, self.bases(lineage)?);
-        if bases.iter().any(|base| base.is_beyond(head.last, next)) {
+        let lineage = head.lineage;
+        let lineages = self.lineages()?;
+        let mut bases = self.bases(lineage)?;
+        // A base is finished only after the log has reached it, so the log must have extended beyond `head`.
+        if bases
+            .iter()
+            .any(|base| base.is_beyond(head.last, head.next.object))
+        {
             return Ok(None);
         }
+
+        // Like a restore, start from the newest base that has all its objects.
         bases.retain(|base| base.end().is_ok());
-        let mut rejected = last.map(|last| last.rejected.clone()).unwrap_or_default();
-        // A restore begins with the newest base too.
+        let mut rejected = previous.map(|check| check.rejected.clone()).unwrap_or_default();
         let mut base = bases.iter().rfind(|base| !rejected.contains(&base.name));
-        let from = base.map_or(next, |base| base.name.log.object);
-        let log = self.log(lineage, from.min(next - 1)..next)?;
-        if !log.contains_key(&(next - 1)) {
+
+        // The head is listed even if the base does not need it, to detect that the end of the log was deleted.
+        let first_needed = base.map_or(head.next.object, |base| base.name.log.object);
+        let log = self.log(lineage, first_needed.min(head.last_chunk())..head.next.object)?;
+        if !log.contains_key(&head.last_chunk()) {
             return Ok(None);
         }
-        if let (None, Some(base), Some(inherited)) = (last, base, inherited) {
-            verifier.inherit(self, base, &log, inherited);
-        }
+
         let verification = match base {
-            Some(base) => verifier.verify(self, base, &log, head)?,
+            Some(base) => {
+                // After the first check, this leader's own results take precedence.
+                if previous.is_none()
+                    && let Some(inherited) = inherited
+                {
+                    verifier.inherit(self, base, &log, inherited);
+                }
+                verifier.verify(self, base, &log, head)?
+            }
             None => Verification::Missing,
         };
-        // Listings show how far a restore gets only if no listed object is invalid.
-        let is_listing_reliable =
-            verification == Verification::Missing && (base.is_some() || bases.is_empty());
-        let limit = match last.filter(|last| last.base.is_none()) {
-            Some(last) => last.limit,
-            None if is_listing_reliable => self.last_restorable(lineage, &lineages)?,
-            None => None,
+
+        let limit = match previous {
+            // The limit was determined when the loss was detected, and cannot advance without a new base.
+            Some(previous) if previous.base.is_none() => previous.limit,
+            _ if listing_shows_limit(verification, base, &bases) => {
+                self.last_restorable(lineage, &lineages)?
+            }
+            _ => None,
         };
+        // Older bases depend on the same chunks and more. A new base repairs the backup whichever object is at fault.
         if matches!(verification, Verification::Missing | Verification::Invalid) {
             base = None;
             rejected = bases.iter().map(|base| base.name).collect();
         }
-        // A rival usually creates a lineage. But replacing the object that closed an old lineage also reopens that one.
-        let recent_search = last.filter(|last| {
-            last.lineages == lineages && last.rival.is_none() && distance(now, last.searched) < SEARCH_EVERY
-        });
-        let rival = match recent_search {
-            Some(_) => None,
-            None => self.rival_of(lineage, &lineages)?,
+
+        let rival_search = match previous {
+            Some(previous) if previous.rival_search.is_current(&lineages, now) => RivalSearch {
+                lineages,
+                ..previous.rival_search
+            },
+            _ => self.search_rival(lineage, lineages, now)?,
         };
         Ok(Some(Check {
             lineage,
             at: now,
-            first: last.map_or(now, |last| last.first),
-            last: (verification != Verification::Incomplete).then_some(head.last),
+            first: previous.map_or(now, |check| check.first),
+            checked_through: (verification != Verification::Incomplete).then_some(head.last),
             verified: (verification == Verification::Restorable).then(|| verifier.summary(self)),
             rejected,
             requests_are_free: self.bucket.is_file_system(),
-            base: base.map(|base| (base.name, base.bytes())),
+            base: base.map(CurrentBase::of),
             limit,
-            lineages,
-            rival,
-            searched: recent_search.map_or(now, |last| last.searched),
+            rival_search,
         }))
     }
 
-    /// An open lineage other than `own`.
-    fn rival_of(&self, own: Lineage, lineages: &[Lineage]) -> Result<Option<Lineage>, ArchiveError> {
-        if lineages.len() == 1 {
-            return Ok(None);
-        }
-        let mut open = self.tips(lineages)?.into_iter().filter(|tip| tip.is_open);
-        Ok(open.find(|tip| tip.lineage != own).map(|tip| tip.lineage))
+    fn search_rival(
+        &self,
+        own: Lineage,
+        lineages: Vec<Lineage>,
+        at: SystemTime,
+    ) -> Result<RivalSearch, ArchiveError> {
+        // The usual case of a single lineage needs no requests.
+        let rival = if lineages.len() == 1 {
+            None
+        } else {
+            let tips = self.tips(&lineages)?;
+            let other_open = tips.iter().find(|tip| tip.is_open && tip.lineage != own);
+            other_open.map(|tip| tip.lineage)
+        };
+        Ok(RivalSearch { at, lineages, rival })
     }
 
-    /// The last state that a restore can give of a lineage, or else of the one before it.
+    /// The last state that listings show to be restorable. The preceding lineage is included, because a new lineage
+    /// has no base at first.
     fn last_restorable(&self, lineage: Lineage, lineages: &[Lineage]) -> Result<Option<Point>, ArchiveError> {
         let end = lineages.partition_point(|other| *other <= lineage);
         match self.list_of(&lineages[end.saturating_sub(2)..end]) {
             Ok(survey) => Ok(survey.spans.last().map(|span| span.last)),
             Err(error @ ArchiveError::Bucket(_)) => Err(error),
+            // Unreadable old objects must not fail the check, or the base that repairs the backup would never start.
             Err(_) => Ok(None),
         }
     }
 }
 
-/// The interval of the checks while there are writes.
+/// Whether listings show how far a restore would get. They reveal missing objects but not invalid ones, so relying on
+/// them in other cases could report lost writes as safe.
+fn listing_shows_limit(verification: Verification, selected: Option<&Base>, complete_bases: &[Base]) -> bool {
+    let are_all_rejected = selected.is_none() && !complete_bases.is_empty();
+    verification == Verification::Missing && !are_all_rejected
+}
+
+/// The check interval while there are writes. It leaves a check 5 seconds to finish before the previous one lapses.
 const BUSY_CHECK_EVERY: Duration = Duration::from_secs(15);
-/// A check older than this makes no further writes safe. With the 10 seconds of tolerated lag, health warns after 30.
+/// An older check makes no further writes safe. With 10 seconds of tolerated lag, a warning appears after 30 seconds.
 const TRUSTED_FOR: Duration = Duration::from_secs(20);
-/// The interval at which checks also read the ends of the other lineages.
+/// A search costs several requests per lineage and only produces a warning, so most checks skip it.
 const SEARCH_EVERY: Duration = Duration::from_secs(60);

@@ -1,93 +1,214 @@
-//! Deletes bases and logs, in an order that leaves no damage if it is interrupted. `base_manager` decides which have expired.
+//! Deletes expired backup objects, in an order that is safe to interrupt. `retention` decides which have expired.
+//!
+//! A *lineage* is one cluster history without gaps, stored as *bases* (full backups) and numbered *log chunks*. The
+//! *head* is the last chunk that this leader knows. The *cutoff* is the newest complete base that is older than the
+//! retention period. Every restore within that period can start from the cutoff or from a later base.
+//!
+//! | Step | State after a crash during the step |
+//! |---|---|
+//! | 1. Read all of the cutoff base. | Unchanged. |
+//! | 2. Delete the older bases, oldest first. | One base may be left unfinished, which restores ignore. The others still have their log. |
+//! | 3. Delete the chunks that no remaining base needs. | Some unneeded chunks remain. |
+//!
+//! No progress is stored: the next leader derives the remaining work from a listing.
+//!
+//! Invariants:
+//!
+//! - Older bases expire only after the cutoff was read successfully. They are the fallback if it is corrupt.
+//! - Chunks are deleted only after the bases that need them.
+//! - Each step that deletes first confirms that the head is still in the bucket. Otherwise it could delete from
+//!   another cluster's backup that has replaced this one.
+//!
+//! See `docs/internals/design/backup.md`.
 
 use std::ops::Range;
+use std::time::{Duration, SystemTime};
 
-use crate::archive::{Archive, Base, Tip};
+use crate::archive::{Archive, Base};
 use crate::bucket::{BucketError, Object};
-use crate::error::ArchiveError;
+use crate::error::{ArchiveError, or_damage};
 use crate::head::Head;
 use crate::names::{Lineage, NUMBER_LIMIT};
+use crate::read_back::{ReadBack, ReadStep};
+use crate::retention::{cutoff_position, expirable_lineages, expired_chunks};
+
+/// The outcome of [`Archive::expire`].
+pub(crate) enum Expired {
+    /// Nothing is left to delete.
+    Nothing,
+    /// Bases have expired. The caller runs this job to delete them, and then calls again.
+    Bases(BaseExpiry),
+    /// Expired chunks were deleted, and more may remain.
+    Chunks,
+}
+
+/// Steps 1 and 2. Dropping the job cancels it.
+pub(crate) struct BaseExpiry {
+    cutoff: ReadBack,
+}
+
+/// The outcome of [`BaseExpiry::step`].
+pub(crate) enum ExpiryStep {
+    More,
+    /// The older bases were deleted, or the job no longer applies.
+    Done,
+    /// The cutoff was corrupt and was deleted instead. The caller must check whether a usable base remains.
+    DeletedCorruptCutoff,
+}
+
+/// The lineages from which this leader may delete, and all their bases. Both are sorted oldest first.
+struct Expirable {
+    lineages: Vec<Lineage>,
+    bases: Vec<Base>,
+}
+
+impl BaseExpiry {
+    /// Reads one object of the cutoff. After the last one, deletes the older bases.
+    pub(crate) fn step(&mut self, archive: &Archive, head: &Head) -> Result<ExpiryStep, ArchiveError> {
+        // A failed request or a wrong encryption key is returned as an error, because the base may be intact.
+        match or_damage(self.cutoff.step(archive))? {
+            Ok(ReadStep::More) => Ok(ExpiryStep::More),
+            Ok(ReadStep::AllIntact) => {
+                archive.delete_before(self.cutoff.base(), head)?;
+                Ok(ExpiryStep::Done)
+            }
+            Err(_corrupt_or_missing) => {
+                // Objects also appear to be missing while the backup volume is unmounted or replaced.
+                if !archive.has_head(head)? {
+                    return Ok(ExpiryStep::Done);
+                }
+                // This base cannot be restored. If it stayed, every run would select it as the cutoff again.
+                archive.delete_base(self.cutoff.base())?;
+                Ok(ExpiryStep::DeletedCorruptCutoff)
+            }
+        }
+    }
+}
 
 impl Archive {
-    /// The lineages that may expire, the oldest first, and their bases: this one, and the cluster's closed ones before it.
-    pub(crate) fn expirable(&self, head: &Head) -> Result<(Vec<Lineage>, Vec<Base>), ArchiveError> {
-        let (own, tips) = (head.lineage, self.tips(&self.lineages()?)?);
-        let last = tips.iter().find(|tip| tip.lineage == own).and_then(Tip::object);
-        let related = tips
-            .iter()
-            .rev()
-            .filter(|tip| last.is_some_and(|it| tip.is_of(&it.writer)));
-        let (mut lineages, mut bases) = (Vec::new(), Vec::new());
-        // Nothing expires while a copy of the cluster writes here too: both need the history from before the fork.
-        if related.clone().all(|tip| tip.is_open == (tip.lineage == own)) && self.has_head(head)? {
-            lineages.extend(related.map(|tip| tip.lineage).filter(|lineage| *lineage <= own));
+    /// Finds the cutoff. Returns a job for steps 1 and 2 if older bases exist, and otherwise does a part of step 3.
+    pub(crate) fn expire(
+        &self,
+        head: &Head,
+        now: SystemTime,
+        retention: Duration,
+    ) -> Result<Expired, ArchiveError> {
+        let Expirable { lineages, mut bases } = self.expirable(head)?;
+        let Some(position) = cutoff_position(&bases, now, retention) else {
+            return Ok(Expired::Nothing);
+        };
+        let age = now.duration_since(bases[position].name.point.time);
+        assert!(
+            age.is_ok_and(|age| age >= retention),
+            "the cutoff {:?} must predate the retention period of {retention:?}",
+            bases[position].name
+        );
+
+        if position == 0 {
+            // No base precedes the cutoff, so earlier chunks are useless whether or not the cutoff is intact.
+            return self.delete_logs(&lineages, &bases);
         }
+        let cutoff = ReadBack::new(bases.swap_remove(position));
+        Ok(Expired::Bases(BaseExpiry { cutoff }))
+    }
+
+    /// Lists what this leader may delete from. The result is empty if its ownership of the backup is in doubt.
+    fn expirable(&self, head: &Head) -> Result<Expirable, ArchiveError> {
+        let tips = self.tips(&self.lineages()?)?;
+        let mut lineages = Vec::new();
+        if let Some(candidates) = expirable_lineages(head.lineage, &tips)
+            && self.has_head(head)?
+        {
+            lineages = candidates;
+        }
+
+        let mut bases = Vec::new();
         for lineage in &lineages {
             bases.extend(self.bases(*lineage)?);
         }
-        Ok((lineages, bases))
+        Ok(Expirable { lineages, bases })
     }
 
-    pub(crate) fn delete_before(&self, kept: &Base, head: &Head) -> Result<(), ArchiveError> {
-        let (_, bases) = self.expirable(head)?;
-        let is_kept = |base: &Base| base.name == kept.name && base.end().is_ok();
-        let Some(at) = bases.iter().position(is_kept) else {
+    /// Step 2.
+    fn delete_before(&self, cutoff: &Base, head: &Head) -> Result<(), ArchiveError> {
+        // Step 1 can take minutes. In that time the cutoff may have lost an object, or this leader its ownership.
+        let bases = self.expirable(head)?.bases;
+        let is_complete_cutoff = |base: &Base| base.name == cutoff.name && base.end().is_ok();
+        let Some(position) = bases.iter().position(is_complete_cutoff) else {
             return Ok(());
         };
-        bases[..at].iter().try_for_each(|base| self.delete_base(base))
+
+        for base in &bases[..position] {
+            self.delete_base(base)?;
+        }
+        Ok(())
     }
 
-    /// Deletes one folder of the logs before the first of the `kept` bases. Returns false if there is nothing left.
-    pub(crate) fn delete_logs(&self, lineages: &[Lineage], kept: &[Base]) -> Result<bool, ArchiveError> {
-        let first = kept[0].name.lineage;
-        for lineage in lineages.iter().filter(|lineage| **lineage < first) {
-            if self.delete_log(*lineage, 0..NUMBER_LIMIT)? {
-                return Ok(true);
+    /// Step 3, for one directory of chunks. `kept` contains all remaining bases, starting with the cutoff.
+    fn delete_logs(&self, lineages: &[Lineage], kept: &[Base]) -> Result<Expired, ArchiveError> {
+        let cutoff = kept.first().expect("the cutoff is always kept");
+        assert!(
+            cutoff.end().is_ok(),
+            "log chunks expire only before a complete base"
+        );
+        let cutoff_lineage = cutoff.name.lineage;
+
+        // Earlier lineages have no base left, so none of their chunks can be replayed.
+        for lineage in lineages.iter().filter(|lineage| **lineage < cutoff_lineage) {
+            if let Expired::Chunks = self.delete_log(*lineage, 0..NUMBER_LIMIT)? {
+                return Ok(Expired::Chunks);
             }
         }
-        // A later base can name an earlier log object, if its writer was behind. The object before the earliest one
-        // stays too: it may be the end of the log. And object 0 keeps a late writer from claiming the lineage again.
-        let later = kept.iter().filter(|base| base.name.lineage == first);
-        let needed = later.map(|base| base.name.log.object).min().unwrap_or(0);
-        self.delete_log(first, 1..needed.saturating_sub(1).max(1))
+        self.delete_log(cutoff_lineage, expired_chunks(cutoff_lineage, kept))
     }
 
-    /// Deletes a base, its metadata first, so that an interruption leaves it unfinished rather than damaged.
+    /// Deletes the chunks in `numbers` from the oldest directory that has any. The limit keeps each step short.
+    fn delete_log(&self, lineage: Lineage, numbers: Range<u64>) -> Result<Expired, ArchiveError> {
+        let directory_starts = self.log_folders(lineage)?;
+        for start in directory_starts.into_iter().filter(|start| *start < numbers.end) {
+            let chunks = self.log_folder(lineage, start)?;
+            let mut expired = chunks.range(numbers.clone()).map(|(_, chunk)| chunk);
+            let Some(newest) = expired.next_back() else {
+                continue;
+            };
+
+            // The newest chunk may be the one that marks the lineage as closed. If a crash left only older chunks,
+            // the lineage would appear to be in use, which blocks expiry and makes restores ambiguous.
+            self.delete_in_any_order(expired)?;
+            self.delete_and_confirm(newest)?;
+            return Ok(Expired::Chunks);
+        }
+        Ok(Expired::Nothing)
+    }
+
+    /// Deletes a base. The object that marks it as finished sorts last and is deleted first, so a crash leaves an
+    /// unfinished base rather than a finished one with missing parts.
     pub(crate) fn delete_base(&self, base: &Base) -> Result<(), ArchiveError> {
         let mut objects = base.pieces.values().rev();
-        objects
-            .next()
-            .map_or(Ok(()), |end| self.delete_and_confirm(end))?;
-        Ok(self
-            .bucket
-            .delete(&Vec::from_iter(objects.map(|it| it.name.clone())))?)
+        if let Some(last) = objects.next() {
+            self.delete_and_confirm(last)?;
+        }
+        self.delete_in_any_order(objects)
     }
 
-    /// Deletes an object and verifies that it is gone, so that an ignored deletion is not silently retried forever.
+    fn delete_in_any_order<'a>(&self, objects: impl Iterator<Item = &'a Object>) -> Result<(), ArchiveError> {
+        let names = Vec::from_iter(objects.map(|object| object.name.clone()));
+        Ok(self.bucket.delete(&names)?)
+    }
+
+    /// Deletes an object and confirms that it is gone. With a bucket that ignores deletions, expiry would otherwise
+    /// repeat forever without reporting an error.
     fn delete_and_confirm(&self, object: &Object) -> Result<(), ArchiveError> {
         self.bucket.delete(std::slice::from_ref(&object.name))?;
-        let (problem, is_lasting) = (NOT_DELETED.to_owned(), false);
-        let is_gone = self.bucket.read(std::slice::from_ref(object))? == [None];
-        is_gone
-            .then_some(())
-            .ok_or(BucketError { problem, is_lasting }.into())
-    }
 
-    /// Deletes one folder's objects in `numbers`, the newest last, so that a closed lineage stays closed if
-    /// interrupted.
-    fn delete_log(&self, lineage: Lineage, numbers: Range<u64>) -> Result<bool, ArchiveError> {
-        let folders = self.log_folders(lineage)?;
-        for first in folders.into_iter().filter(|first| *first < numbers.end) {
-            let objects = self.log_folder(lineage, first)?;
-            let mut expired = objects.range(numbers.clone()).map(|(_, object)| object);
-            if let Some(last) = expired.next_back() {
-                self.bucket
-                    .delete(&Vec::from_iter(expired.map(|it| it.name.clone())))?;
-                self.delete_and_confirm(last)?;
-                return Ok(true);
-            }
+        let is_gone = self.bucket.read(std::slice::from_ref(object))? == [None];
+        if !is_gone {
+            return Err(ArchiveError::Bucket(BucketError {
+                problem: NOT_DELETED.to_owned(),
+                is_lasting: false,
+            }));
         }
-        Ok(false)
+        Ok(())
     }
 }
 

@@ -1,36 +1,45 @@
-//! A continuous backup: a cluster's snapshots and log as objects in a [`Bucket`], from which any kept moment can be
-//! restored.
+//! Continuous backup: stores a cluster's snapshots and log as objects in a [`Bucket`], for point-in-time recovery.
 //!
 //! ```text
-//! lineage-000001/bases/…     full copies of the state, each a snapshot with its segments, in parts
-//! lineage-000001/log/…       numbered objects with committed entries; each continues the one before it
-//! lineage-000002/…           the same, after a restore or after entries were lost
+//! lineage-000001/bases/…     full backups, each split into parts
+//! lineage-000001/log/…       numbered chunks of committed entries; each continues the previous one
+//! lineage-000002/…           the next history, after a restore or a gap in the log
 //! ```
 //!
-//! A *base* is a full copy of the state. A *point* is a log index with its revision and time. To *ship* entries is to
-//! upload them, and a write is *safe* once it can be restored from the backup.
+//! A *lineage* is one cluster history without gaps. A *base* is a full backup. A restore loads a base and replays the
+//! *log chunks* after it. A *restore point* is a log index with its revision and time. To *ship* entries is to upload
+//! them, and a write is *safe* once it can be restored.
 //!
-//! Always true:
+//! # Invariants
 //!
-//! - Objects are created and deleted, never overwritten.
-//! - A lineage is one history without a gap. Its next log object has one name, which only one writer can create, and
-//!   a writer continues an object only if its own log has that object's last entries. So two clusters never share a
-//!   lineage, even if one is a copy of the other.
-//! - A lineage is open until its successor closes it. No cluster closes a lineage to which another is still adding
-//!   objects, and none deletes another cluster's lineage.
-//! - A base counts once its last object exists, which is written after all others were read back, and after the log
-//!   has reached it.
-//! - Each object has a checksum that covers its name. No content of an object can make this crate panic.
-//! - A restore gives the state that was asked for, or an error.
+//! - Objects are created and deleted, but never overwritten. Conditional creation is the only lock between writers.
+//! - Only one writer can create a lineage's next chunk, and only if its own log has the lineage's last entries.
+//!   Otherwise a cluster and its clone could mix their histories.
+//! - A lineage is open until a successor closes it. A successor first waits for the previous writer's heartbeats to
+//!   stop, so a cluster restored for a test does not take over a running cluster's backup.
+//! - A base counts only once its last object exists. That object is written after all parts were read back and the log
+//!   has reached the base, so a crash during an upload leaves nothing that a restore would use.
+//! - Expiry keeps the newest base from before the retention period and everything after it, so the whole period stays
+//!   restorable. It never deletes another cluster's lineage, which may hold the only copy of that cluster's writes.
+//! - Each object's checksum covers its name, which detects misplaced objects. No object's contents can cause a panic.
+//! - A restore produces the requested state or an error.
 //!
-//! Reading order: `archiver` is one member's part, whose `loops` run the rest. `shipper` writes the log, `base_manager` the bases,
-//! and `expiry` deletes old ones if `agreement` allows it. `check` and `verifier` confirm that the latest state can be
-//! restored, `tracker` says what is safe, and `timeline` dates the entries. `replay` restores the lineage that `history`
-//! finds, and `survey` lists and verifies. Below them are `archive`, `provenance`, `names`, `objects`, `envelope` and `keys`.
-//! `docs/internals/formats/archive.md` describes the formats.
+//! # Reading order
 //!
-//! Left out: threads, clocks and the protocols of the clouds. This crate is a part of `quorate`. What that crate does not
-//! re-export may change in any release.
+//! | Topic | Modules |
+//! |---|---|
+//! | Running the backup on a member | `archiver`, `loops`, `policy` |
+//! | Uploading the log | `shipper`, `head`, `timeline` |
+//! | Uploading full backups | `base_manager`, `read_back` |
+//! | Deleting old history | `agreement` (whether), `retention` (what), `expiry` (in which order) |
+//! | Determining which writes are safe | `check`, `verifier`, `tracker` |
+//! | Restoring, listing and verifying | `replay`, `history`, `provenance`, `survey` |
+//! | Storing objects | `archive`, `names`, `objects`, `envelope`, `keys` |
+//!
+//! See `docs/internals/design/backup.md` for the design and `docs/internals/formats/archive.md` for the formats.
+//!
+//! The caller provides threads, clocks and storage backends, so the simulator runs this code unmodified. This crate is
+//! a part of `quorate`. Items that `quorate` does not re-export may change in any release.
 
 #![forbid(unsafe_code)]
 
@@ -54,7 +63,9 @@ mod names;
 mod objects;
 mod policy;
 mod provenance;
+mod read_back;
 mod replay;
+mod retention;
 mod shipper;
 mod survey;
 mod timeline;

@@ -1,107 +1,84 @@
-//! Uploads bases (full copies of the state) and deletes expired ones, apart from the
-//! [`Shipper`](crate::shipper::Shipper) because this is slow. It also runs the periodic checks in `check`.
+//! Schedules a leader's slow backup work: checking the bucket, uploading full backups and deleting expired history.
 //!
-//! - A base is due if the lineage has none from which the log leads to its end, if the log since the last one is large,
-//!   or if the last one is old and something has changed.
-//! - A base is finished only once its writer's log has reached it in the lineage. So it is of that lineage's history,
-//!   even if a copy of the cluster writes there too.
-//! - The newest base that is older than the retention stays, with everything after it. So each moment of the retention
-//!   can be restored, and the latest state never expires. The lineages of other clusters never expire.
-//! - Nothing expires while the members' settings differ (`agreement`).
-//! - A step moves one part of a base at most. If the bucket fails, only that step is repeated.
+//! A *lineage* is one cluster history without gaps, stored as *bases* (full backups) and a log. The *head* is the end of
+//! the uploaded log. A *check* determines whether a restore from the newest base would reach the head. Uploads and
+//! expiry are *jobs* that advance in short steps, so that checks can run in between.
+//!
+//! Invariants:
+//!
+//! - At most one job exists, and only while there is a check result for its lineage.
+//! - Expiry starts only if [`BaseManager::may_expire`] holds, and is canceled when the members stop agreeing on their
+//!   backup settings.
+//! - A bucket error retries only the failed step. Any other error discards the job.
+//! - All state is in memory. Both kinds of job can be abandoned after any step, so a crash only repeats work.
+//!
+//! See `docs/internals/design/backup.md`.
 
 mod upload;
 
-use std::io;
-use std::iter::Peekable;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
-use prost::Message as _;
-use quorate_node::codec::frame::ClusterId;
-use quorate_node::storage::Outgoing;
-use quorate_raft::{Index, SnapshotMeta};
-
+pub(crate) use self::upload::Snapshot;
+use self::upload::{Snapshots, Upload, UploadStep};
 use crate::agreement::Expiry;
-use crate::archive::{Archive, Base};
+use crate::archive::Archive;
 use crate::check::Check;
-use crate::error::{ArchiveError, or_damage};
+use crate::error::ArchiveError;
+use crate::expiry::{BaseExpiry, Expired, ExpiryStep};
 use crate::head::Head;
-use crate::names::{BaseName, Cursor, Piece};
-use crate::objects::{Answer, BaseEnd, LogObject, Part, Point, distance};
+use crate::objects::distance;
 use crate::policy::Policy;
+use crate::retention::abandoned_uploads;
 use crate::verifier::{VerifiedBackup, Verifier};
 
-/// Returns a snapshot that reaches an index. If there is none, it begins to save one.
-pub(crate) type Snapshots<'a> = dyn FnMut(Index) -> Result<Option<Snapshot>, ArchiveError> + 'a;
-
-/// A snapshot that is to become a base.
-#[derive(Debug)]
-pub(crate) struct Snapshot {
-    /// The id of the cluster.
-    pub(crate) cluster: ClusterId,
-    /// The kind of the machine.
-    pub(crate) kind: Option<String>,
-    /// Its header.
-    pub(crate) meta: SnapshotMeta,
-    /// The index, the revision and the time of its state.
-    pub(crate) point: Point,
-    /// Its files.
-    pub(crate) files: Outgoing,
-    /// A random number for the base's name, which keeps two uploads of the same state apart.
-    pub(crate) id: u64,
-}
-
-/// Writes and expires the bases of one member's lineage.
+/// Checks, uploads and expires the bases of the lineage that this member writes.
 pub(crate) struct BaseManager {
     archive: Archive,
     policy: Policy,
     check: Option<Check>,
     verifier: Verifier,
     expiry: Expiry,
-    /// The present job, and the time at which it began.
-    job: Option<(Job, SystemTime)>,
-    /// The time at which it last deleted what had expired, unless it has finished a base since.
+    job: Option<Job>,
+    /// When expiry last found nothing left to delete. Cleared when a base is finished.
     expired_at: Option<SystemTime>,
     failure: Option<Failure>,
 }
 
-/// The last error of the work, and the pause after it.
-struct Failure {
-    error: ArchiveError,
-    at: SystemTime,
-    pause: Duration,
-}
-
-/// The outcome of a step of work.
+/// The outcome of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// The next step can follow at once.
+    /// The next step can follow immediately.
     More,
-    /// Nothing is due, or the job waits for a snapshot or for the log.
+    /// Nothing is due, or the job is waiting for a snapshot, the log or a retry.
     Pause,
 }
 
-/// A job of several steps.
 enum Job {
-    /// It waits for a snapshot that covers this end of the uploaded log.
-    Save(Head),
-    /// It writes the parts of a base.
-    Write {
-        base: Base,
-        end: BaseEnd,
-        answers: Peekable<Box<dyn Iterator<Item = io::Result<Vec<Bytes>>>>>,
-        /// The part whose creation has failed.
-        pending: Option<Vec<u8>>,
-    },
-    /// It reads those parts back, and then writes the end.
-    Finish { base: Base, end: BaseEnd, read: usize },
-    /// It reads the parts of the first base that is kept, and then deletes the bases before that.
-    Expire { kept: Base, read: usize },
+    Upload(Upload),
+    Expire(BaseExpiry),
+}
+
+enum JobStatus {
+    Running(Work),
+    Done,
+}
+
+/// The work that has priority.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Due {
+    Upload,
+    Expiry,
+    Nothing,
+}
+
+/// The most recent error, and the delay before the next attempt.
+struct Failure {
+    error: ArchiveError,
+    at: SystemTime,
+    backoff: Duration,
 }
 
 impl BaseManager {
-    /// A manager that knows nothing of the bucket yet.
     pub(crate) fn new(archive: Archive, policy: Policy) -> Self {
         Self {
             archive,
@@ -115,92 +92,104 @@ impl BaseManager {
         }
     }
 
-    /// What is known of the bucket.
     pub(crate) fn last_check(&self) -> Option<Check> {
         self.check.clone()
     }
 
-    /// Gives up the present job, and makes the next check begin anew, because others may have changed the bucket.
+    /// The most recent error, while uploads or expiry are failing.
+    pub(crate) fn error(&self) -> Option<ArchiveError> {
+        self.failure.as_ref().map(|failure| failure.error.clone())
+    }
+
+    /// Cancels the job and discards everything known about the bucket, which other writers may have changed.
     pub(crate) fn forget(&mut self) {
-        (self.check, self.job, self.expired_at, self.failure) = (None, None, None, None);
+        self.check = None;
+        self.job = None;
+        self.expired_at = None;
+        self.failure = None;
         self.verifier = Verifier::default();
     }
 
-    /// Allows or pauses the deletion of expired history. A pause also cancels a deletion that is being prepared.
+    /// Allows or pauses the deletion of expired history.
     pub(crate) fn set_expiry(&mut self, expiry: Expiry) {
         self.expiry = expiry;
-        self.job
-            .take_if(|(job, _)| expiry == Expiry::Paused && matches!(job, Job::Expire { .. }));
+        // A running job is based on a retention period that is no longer confirmed.
+        if expiry == Expiry::Paused {
+            self.cancel_expiry();
+        }
     }
 
-    /// Checks the bucket, if that is due. It forgets everything if `head` is no longer the end of its lineage.
+    /// Called while disk space is low. An upload pins its snapshot's files, so a slow bucket could fill the disk.
+    pub(crate) fn abort_slow_upload(&mut self, now: SystemTime) {
+        if let Some(Job::Upload(upload)) = &self.job
+            && upload.pins_snapshot_too_long(now)
+        {
+            self.job = None;
+            self.fail(ArchiveError::local(LOW_DISK_SPACE), now);
+        }
+    }
+
+    /// Retries soon, because the cause of the failure may be gone.
+    pub(crate) fn reset_backoff(&mut self) {
+        if let Some(failure) = &mut self.failure {
+            failure.backoff = MIN_BACKOFF;
+        }
+    }
+
+    /// Checks the bucket if a check is due. `inherited` identifies the objects that an earlier leader verified.
     pub(crate) fn check(
         &mut self,
         head: &Head,
         now: SystemTime,
         inherited: Option<VerifiedBackup>,
     ) -> Result<(), ArchiveError> {
-        if self
+        // A base of the previous lineage cannot restore the new one.
+        let is_other_lineage = self
             .check
             .as_ref()
-            .is_some_and(|last| last.lineage != head.lineage)
-        {
+            .is_some_and(|check| check.lineage != head.lineage);
+        if is_other_lineage {
             self.forget();
         }
-        if self
-            .check
-            .as_ref()
-            .is_none_or(|last| last.is_due(head, now, &self.policy))
-        {
+
+        let previous = self.check.as_ref();
+        if previous.is_none_or(|check| check.is_due(head, now, &self.policy)) {
             self.check = self
                 .archive
-                .check(head, now, self.check.as_ref(), &mut self.verifier, inherited)?;
+                .check(head, now, previous, &mut self.verifier, inherited)?;
         }
+
+        // No result means that the bucket contradicts `head`, on which the job was based.
         if self.check.is_none() {
             self.forget();
         }
         Ok(())
     }
 
-    /// The last error, while the work is failing.
-    pub(crate) fn error(&self) -> Option<ArchiveError> {
-        self.failure.as_ref().map(|failure| failure.error.clone())
-    }
-
-    /// Cancels a slow upload of a base. Called when disk space is low, because the open snapshot pins its files.
-    pub(crate) fn abort_slow_upload(&mut self, now: SystemTime) {
-        let is_slow = |(job, begun): &mut (Job, _)| {
-            matches!(job, Job::Write { .. }) && distance(now, *begun) > SNAPSHOT_TIMEOUT
-        };
-        if self.job.take_if(is_slow).is_some() {
-            self.fail(ArchiveError::local(LOW_DISK_SPACE), now);
-        }
-    }
-
-    /// Makes the pause as short as the first one, because the cause of the failure may be gone.
-    pub(crate) fn reset_backoff(&mut self) {
-        self.failure.iter_mut().for_each(|it| it.pause = MIN_BACKOFF);
-    }
-
-    /// Does one step of work, if any is due. After a failure it pauses, twice as long each time.
+    /// Performs one step of an upload or of expiry, with exponential backoff after errors.
     pub(crate) fn work(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
         let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());
         if let Some(failure) = &mut self.failure {
-            // Retry soon, because nothing can be restored without a base. Only after bucket errors, though: other
-            // errors restart the job, which may upload the whole base again.
-            if !has_base && matches!(failure.error, ArchiveError::Bucket(_)) {
-                failure.pause = failure.pause.min(MIN_BACKOFF * 16);
+            // New writes cannot be restored without a base, so retry soon, unless each retry repeats the whole upload.
+            if !has_base && is_resumable(&failure.error) {
+                failure.backoff = failure.backoff.min(MAX_BACKOFF_WITHOUT_BASE);
             }
-            if distance(now, failure.at) < failure.pause {
+            if distance(now, failure.at) < failure.backoff {
                 return Work::Pause;
             }
         }
+
         match self.step(head, now, snapshots) {
             Ok(work) => {
-                // A step that succeeds ends an error of the bucket. Any other may come again later in the job.
-                let is_done = self.job.is_none();
-                self.failure
-                    .take_if(|it| is_done || matches!(it.error, ArchiveError::Bucket(_)));
+                // A restarted job may fail again at the same step. Clearing its error before the job ends would
+                // reset the backoff and hide the health warning.
+                let has_resumed = self
+                    .failure
+                    .as_ref()
+                    .is_some_and(|failure| is_resumable(&failure.error));
+                if has_resumed || self.job.is_none() {
+                    self.failure = None;
+                }
                 work
             }
             Err(error) => {
@@ -211,11 +200,11 @@ impl BaseManager {
     }
 
     fn fail(&mut self, error: ArchiveError, at: SystemTime) {
-        let pause = self
-            .failure
-            .take()
-            .map_or(MIN_BACKOFF, |last| (last.pause * 2).min(MAX_BACKOFF));
-        self.failure = Some(Failure { error, at, pause });
+        let backoff = match &self.failure {
+            Some(previous) => (previous.backoff * 2).min(MAX_BACKOFF),
+            None => MIN_BACKOFF,
+        };
+        self.failure = Some(Failure { error, at, backoff });
     }
 
     fn step(
@@ -224,146 +213,170 @@ impl BaseManager {
         now: SystemTime,
         snapshots: &mut Snapshots<'_>,
     ) -> Result<Work, ArchiveError> {
+        // Until this lineage has been checked, it is unknown whether it has a usable base.
         let Some(check) = self.check.as_ref().filter(|check| check.lineage == head.lineage) else {
             return Ok(Work::Pause);
         };
-        let is_due = self.is_base_due(check, head, now);
-        // A copy of the cluster must not delete history before the original has noticed it.
-        let may_expire = distance(now, check.first) >= head.inherited_lease * 2
-            && self.expiry == Expiry::Allowed
-            && !check.is_verifying()
-            && self
-                .expired_at
-                .is_none_or(|at| distance(now, at) >= self.policy.check_every);
-        // Neither job may starve the other: expiry goes first, unless there is no base or the last step failed.
-        let is_due = is_due && (!may_expire || check.base.is_none() || self.failure.is_some());
-        self.job
-            .take_if(|(job, _)| is_due && matches!(job, Job::Expire { .. }));
-        let Some((mut job, begun)) = self.job.take() else {
-            return match (is_due, may_expire) {
-                (true, _) => self.begin_base(head, now),
-                (false, true) => self.begin_expiry(head, now),
-                (false, false) => Ok(Work::Pause),
+        let due = self.due_work(check, head, now);
+        if due == Due::Upload {
+            self.cancel_expiry();
+        }
+
+        let Some(mut job) = self.job.take() else {
+            return match due {
+                Due::Upload => self.begin_base(head, now),
+                Due::Expiry => self.begin_expiry(head, now),
+                Due::Nothing => Ok(Work::Pause),
             };
         };
-        if matches!(job, Job::Save(_)) && distance(now, begun) > SNAPSHOT_TIMEOUT {
-            return Err(ArchiveError::local(NO_SNAPSHOT));
+        let status = match &mut job {
+            Job::Upload(upload) => self.advance_upload(upload, head, now, snapshots),
+            Job::Expire(expiry) => self.advance_expiry(expiry, head),
+        };
+
+        match status {
+            Ok(JobStatus::Done) => Ok(Work::More),
+            Ok(JobStatus::Running(work)) => {
+                self.job = Some(job);
+                Ok(work)
+            }
+            Err(error) => {
+                if is_resumable(&error) {
+                    self.job = Some(job);
+                }
+                Err(error)
+            }
         }
-        let outcome = self.advance(&mut job, head, snapshots);
-        if matches!(outcome, Ok(Some(_)) | Err(ArchiveError::Bucket(_))) {
-            self.job = Some((job, begun));
-        }
-        outcome.map(|work| work.unwrap_or(Work::More))
     }
 
-    fn is_base_due(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
-        check.base.is_none_or(|(base, bytes)| {
-            let is_old = distance(now, base.point.time) >= self.policy.base_every(self.expiry)
-                && head.last > base.point.index;
-            let since = head.next.bytes.saturating_sub(base.log.bytes);
-            // Each check lists these objects, and a restore reads them.
-            let objects = head.next.object.saturating_sub(base.log.object);
-            is_old
-                || since >= self.policy.base_after_bytes.max(bytes.saturating_mul(2))
-                || objects >= CHUNKS_PER_BASE.max(bytes / BASE_BYTES_PER_CHUNK)
-        })
+    /// Chooses between uploading and expiry, so that neither starves the other.
+    fn due_work(&self, check: &Check, head: &Head, now: SystemTime) -> Due {
+        // No new write can be restored until there is a usable base.
+        let Some(base) = check.base else {
+            return Due::Upload;
+        };
+        let is_outdated = self
+            .policy
+            .is_base_outdated(base.name, base.bytes, head, self.expiry, now);
+
+        if is_outdated && self.failure.is_some() {
+            // A bucket that rejects deletions must still receive new bases.
+            Due::Upload
+        } else if self.may_expire(check, head, now) {
+            // Under heavy load a base can always be due, so expiry would never run if it came second.
+            Due::Expiry
+        } else if is_outdated {
+            Due::Upload
+        } else {
+            Due::Nothing
+        }
     }
 
-    /// Does the next step of a job. Returns `None` if that was the last one.
-    fn advance(
+    /// Decides whether to start deleting expired history.
+    fn may_expire(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
+        // This cluster may be a clone that has taken over the original's lineage. A running original writes within
+        // one lease, notices the clone and starts a second lineage, which blocks expiry for both.
+        let original_had_time = distance(now, check.first) >= head.inherited_lease * 2;
+        // A mistyped retention period on one member must not delete history when that member becomes leader.
+        let members_agree = self.expiry == Expiry::Allowed;
+        // Older history is the fallback if the newest base or its log turns out to be unusable.
+        let is_verified = !check.is_verifying();
+        // Each run lists every lineage, and requests are billed.
+        let is_scheduled = self
+            .expired_at
+            .is_none_or(|at| distance(now, at) >= self.policy.check_every);
+
+        original_had_time && members_agree && is_verified && is_scheduled
+    }
+
+    fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
+        // Neither delete from nor add to another cluster's backup that has replaced this one.
+        if !self.archive.has_head(head)? {
+            return Ok(Work::Pause);
+        }
+
+        // Restores ignore unfinished bases, so a crash during this cleanup only leaves some of it for the next upload.
+        let bases = self.archive.bases(head.lineage)?;
+        for base in abandoned_uploads(&bases) {
+            assert!(!base.is_finished(), "only expiry may delete a finished base");
+            self.archive.delete_base(base)?;
+        }
+
+        self.job = Some(Job::Upload(Upload::new(*head, self.policy.object_bytes, now)));
+        Ok(Work::More)
+    }
+
+    fn advance_upload(
         &mut self,
-        job: &mut Job,
+        upload: &mut Upload,
         head: &Head,
+        now: SystemTime,
         snapshots: &mut Snapshots<'_>,
-    ) -> Result<Option<Work>, ArchiveError> {
-        match job {
-            Job::Save(head) => match snapshots(head.last)? {
-                Some(snapshot) => *job = self.begin_writing(head, snapshot),
-                None => return Ok(Some(Work::Pause)),
-            },
-            Job::Write {
-                base,
-                end,
-                answers,
-                pending,
-            } => {
-                if pending.is_none() && answers.peek().is_none() {
-                    *job = Job::Finish {
-                        base: self.list_uploaded_parts(base)?,
-                        end: end.clone(),
-                        read: 0,
-                    };
-                } else {
-                    let part = pending.take().map_or_else(|| self.next_part(answers), Ok)?;
-                    self.add(base, Piece::Part, pending.insert(part))?;
-                    *pending = None;
-                }
+    ) -> Result<JobStatus, ArchiveError> {
+        match upload.step(&self.archive, head, now, snapshots)? {
+            UploadStep::More => Ok(JobStatus::Running(Work::More)),
+            UploadStep::Waiting => Ok(JobStatus::Running(Work::Pause)),
+            UploadStep::Done { base, verifier } => {
+                self.verifier = *verifier;
+                let check = self.check.as_mut().expect("jobs run only after a check");
+                check.note_base(base);
+                self.expired_at = None;
+                Ok(JobStatus::Done)
             }
-            Job::Finish { base, end, read } => match self.read_part(base, read)? {
-                true => {}
-                false if base.name.point.index > head.last => return Ok(Some(Work::Pause)),
-                false => {
-                    let (name, bytes) = self.finish_base(base.clone(), end, head)?;
-                    self.verifier = Verifier::of_uploaded(base);
-                    self.check
-                        .iter_mut()
-                        .for_each(|check| check.note_base(name, bytes));
-                    self.expired_at = None;
-                    return Ok(None);
-                }
-            },
-            Job::Expire { kept, read } => match or_damage(self.read_part(kept, read))? {
-                Ok(true) => {}
-                Ok(false) => {
-                    // The next steps delete the log.
-                    self.archive.delete_before(kept, head)?;
-                    return Ok(None);
-                }
-                Err(_) if !self.archive.has_head(head)? => return Ok(None),
-                Err(_) => {
-                    // An earlier base takes its place, and a check finds out whether a new one is due.
-                    self.archive.delete_base(kept)?;
-                    self.forget();
-                    return Ok(None);
-                }
-            },
         }
-        Ok(Some(Work::More))
     }
 
-    /// Finds the newest base that is older than the retention, and begins to delete what is before it.
     fn begin_expiry(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
-        let (lineages, mut bases) = self.archive.expirable(head)?;
-        // Stop at the first base within the retention, so that a later one dated by a slow clock cannot expire it. Skip
-        // bases dated far in the future, which would otherwise block expiry forever.
-        let is_far = |base: &&Base| distance(now, base.name.point.time) >= self.policy.retention;
-        let far = bases.iter().take_while(is_far).count();
-        let is_old = |base: &Base| base.name.point.time < now && base.end().is_ok();
-        match bases[..far].iter().rposition(is_old) {
-            // No base expires, so this one need not be read.
-            Some(0) if self.archive.delete_logs(&lineages, &bases)? => return Ok(Work::More),
-            None | Some(0) => {}
-            Some(at) => {
-                let kept = bases.swap_remove(at);
-                self.job = Some((Job::Expire { kept, read: 0 }, now));
-                return Ok(Work::More);
+        assert_eq!(
+            self.expiry,
+            Expiry::Allowed,
+            "expiry must not start while it is paused"
+        );
+        match self.archive.expire(head, now, self.policy.retention)? {
+            Expired::Bases(job) => {
+                self.job = Some(Job::Expire(job));
+                Ok(Work::More)
+            }
+            Expired::Chunks => Ok(Work::More),
+            Expired::Nothing => {
+                self.expired_at = Some(now);
+                Ok(Work::Pause)
             }
         }
-        self.expired_at = Some(now);
-        Ok(Work::Pause)
+    }
+
+    fn advance_expiry(&mut self, job: &mut BaseExpiry, head: &Head) -> Result<JobStatus, ArchiveError> {
+        assert_eq!(self.expiry, Expiry::Allowed, "pausing expiry must cancel its job");
+        match job.step(&self.archive, head)? {
+            ExpiryStep::More => Ok(JobStatus::Running(Work::More)),
+            // `expired_at` is unchanged, so expiry stays due and deletes the log of those bases next.
+            ExpiryStep::Done => Ok(JobStatus::Done),
+            ExpiryStep::DeletedCorruptCutoff => {
+                // The last check may rely on the deleted base.
+                self.forget();
+                Ok(JobStatus::Done)
+            }
+        }
+    }
+
+    fn cancel_expiry(&mut self) {
+        if matches!(self.job, Some(Job::Expire(_))) {
+            self.job = None;
+        }
     }
 }
 
-/// The number of unfinished bases that stay until they expire. Another leader may be about to finish one of them.
-const UNFINISHED_KEPT: usize = 2;
-/// The log objects after which a small base is replaced: those of two busy hours, or the heartbeats of two days.
-const CHUNKS_PER_BASE: u64 = 4096;
-/// A larger base is replaced once the number of later log objects reaches its size divided by this.
-const BASE_BYTES_PER_CHUNK: u64 = 8 << 10;
+/// Whether a job can retry the failed step. After other errors, such as a failed read of the snapshot, continuing
+/// could omit data from the base.
+fn is_resumable(error: &ArchiveError) -> bool {
+    matches!(error, ArchiveError::Bucket(_))
+}
+
+/// Equal to the interval at which a paused manager is polled.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
+/// Long, because each attempt may upload a whole base.
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
-const NO_SNAPSHOT: &str =
-    "timed out waiting for the member to save a snapshot for a full backup: check the member's disk";
+/// Short, so that writes become restorable soon after a bucket outage ends.
+const MAX_BACKOFF_WITHOUT_BASE: Duration = Duration::from_secs(4);
 const LOW_DISK_SPACE: &str =
     "aborted a slow full backup because the member is low on disk space: free up space on its data disk";

@@ -1,67 +1,162 @@
-//! The loop that manages full backups.
+//! Runs the [`BaseManager`] on a leader, and chooses the snapshots that become *bases* (full backups).
+//!
+//! The manager checks that the backup is restorable, uploads bases and deletes expired history. The *head* is the end
+//! of the uploaded log. The *tracker* is the state shared with the other backup loops and the health checks.
+//!
+//! Invariants:
+//!
+//! - The permission to delete expired history is refreshed before every step, so a member that reports a different
+//!   retention period also stops an expiry job that has already started.
+//! - The bucket is accessed only if this member leads, has a head and knows the cluster time when the step starts.
+//! - No job or check result is carried over into another term, because other leaders may have changed the bucket.
+//! - The tracker is unlocked during I/O, so a hanging bucket cannot block the health checks.
 
-use super::*;
+use std::time::Duration;
 
-/// The loop that checks the bucket, and writes and expires bases.
+use quorate_node::health::TICK;
+use quorate_node::storage::StorageError;
+use quorate_raft::{EntryId, Term};
+
+use super::Schedule;
+use crate::archiver::Archiver;
+use crate::base_manager::{BaseManager, Snapshot, Work};
+use crate::error::ArchiveError;
+use crate::objects::Point;
+use crate::tracker::Task;
+
+/// The loop that checks the bucket, and uploads and expires full backups.
 pub struct BaseLoop {
-    bases: BaseManager,
-    checking: Schedule,
-    /// The number for the name of the next base.
-    next_id: u64,
-    /// True if the member has damaged records, of which no base can be made. It only serves to retry soon after their
-    /// repair.
-    has_corrupt_records: bool,
+    manager: BaseManager,
+    /// The term in which this member was leading at the previous step.
+    term: Option<Term>,
+    /// Delays checks after a failure. Otherwise the manager decides when a check is due.
+    check_retry: Schedule,
+    /// A counter with a random start, which gives each upload its own object names.
+    base_id: u64,
+    /// Whether the member's storage had corrupt records at the previous step.
+    had_corrupt_records: bool,
 }
 
 impl BaseLoop {
-    /// The loop of a member that has not led yet.
+    /// Creates the loop without accessing the bucket.
     pub fn new(member: &Archiver) -> Self {
         Self {
-            bases: BaseManager::new(member.setup.archive.clone(), member.setup.policy),
-            checking: Schedule::of(None),
-            next_id: member.setup.random,
-            has_corrupt_records: false,
+            manager: BaseManager::new(member.setup.archive.clone(), member.setup.policy),
+            term: None,
+            check_retry: Schedule::IMMEDIATE,
+            base_id: member.setup.random,
+            had_corrupt_records: false,
         }
     }
 
-    /// Makes a check and a step of work, if they are due. `save` asks the machine for a snapshot.
+    /// Runs a check and one step of an upload or expiry, if due. Returns the delay before the next step.
+    ///
+    /// `save` requests a snapshot. It is called repeatedly, and must have no effect while one is being saved.
     pub fn step(&mut self, member: &Archiver, save: &dyn Fn()) -> Duration {
-        let (bases, tracker) = (&mut self.bases, member.tracker.lock());
-        let (term, head) = (tracker.term(), tracker.head());
+        let tracker = member.tracker.lock();
+        let term = tracker.term();
+        let head = tracker.head();
         let inherited = tracker.verified;
-        bases.set_expiry(tracker.agreement.expiry(member.uptime()));
+        self.manager.set_expiry(tracker.agreement.expiry(member.uptime()));
         drop(tracker);
-        if self.checking.term != term {
-            bases.forget();
-            self.checking = Schedule::of(term);
+
+        if self.term != term {
+            self.term = term;
+            self.manager.forget();
+            self.check_retry = Schedule::IMMEDIATE;
         }
-        let records = member.snapshots.records();
-        if records.as_ref().is_some_and(|it| it.is_scarce()) {
-            bases.abort_slow_upload(member.now());
+        // This comes before the early returns: an upload still pins its snapshot while the head is unknown.
+        self.observe_storage(member);
+
+        // Without the cluster time, one fast local clock could expire history within the retention period.
+        if member.present().is_none() {
+            return TICK;
         }
-        let has_corrupt_records = records.is_some_and(|it| it.segments().usage().damaged_records > 0);
-        if std::mem::replace(&mut self.has_corrupt_records, has_corrupt_records) && !has_corrupt_records {
-            bases.reset_backoff();
-        }
-        let (Some(term), Some(head), Some(_)) = (term, head, member.present()) else {
+        // Without a head, this member has not established that the backup belongs to its cluster.
+        let Some(head) = head else {
             return TICK;
         };
-        if member.uptime() >= self.checking.due {
-            let error = bases.check(&head, member.now(), inherited).err();
-            match error {
-                Some(_) => self.checking.fail(member.uptime()),
-                None => self.checking.succeed(Duration::ZERO),
+        let term = term.expect("only a leader has a head");
+
+        if self.check_retry.is_due(member.uptime()) {
+            let outcome = self.manager.check(&head, member.now(), inherited);
+            match outcome {
+                Ok(()) => self.check_retry = Schedule::IMMEDIATE,
+                Err(_) => self.check_retry.back_off(member.uptime()),
             }
-            member.record(term, Task::Check(bases.last_check()), error);
+            member.record(term, Task::Check(self.manager.last_check()), outcome.err());
         }
-        let work = bases.work(&head, member.now(), &mut |index| {
-            self.next_id = self.next_id.wrapping_add(1);
-            member.snapshot(EntryId::new(index, term), self.next_id, save)
+
+        let work = self.manager.work(&head, member.now(), &mut |index| {
+            self.base_id = self.base_id.wrapping_add(1);
+            let snapshot = open_snapshot(member, EntryId::new(index, term), self.base_id)?;
+            if snapshot.is_none() {
+                save();
+            }
+            Ok(snapshot)
         });
-        member.record(term, Task::Work(bases.last_check()), bases.error());
+        member.record(term, Task::Work(self.manager.last_check()), self.manager.error());
         match work {
             Work::More => Duration::ZERO,
             Work::Pause => TICK,
         }
     }
+
+    fn observe_storage(&mut self, member: &Archiver) {
+        let records = member.snapshots.records();
+        // An upload pins its snapshot's files, so a slow bucket could fill the disk and stop writes.
+        let is_low_on_space = records.as_ref().is_some_and(|records| records.is_scarce());
+        if is_low_on_space {
+            self.manager.abort_slow_upload(member.now());
+        }
+
+        // Uploads fail on corrupt records. By the time those are repaired, the backoff may have grown to minutes.
+        let has_corrupt_records =
+            records.is_some_and(|records| records.segments().usage().damaged_records > 0);
+        if self.had_corrupt_records && !has_corrupt_records {
+            self.manager.reset_backoff();
+        }
+        self.had_corrupt_records = has_corrupt_records;
+    }
+}
+
+/// Opens the newest snapshot that can become a base, if there is one.
+fn open_snapshot(member: &Archiver, required: EntryId, id: u64) -> Result<Option<Snapshot>, ArchiveError> {
+    let candidates = member.recent_snapshots.lock().clone();
+    for candidate in candidates {
+        if !can_become_base(candidate.last, required) {
+            continue;
+        }
+
+        let time = member
+            .time_at(candidate.started_at)
+            .ok_or(ArchiveError::Stopped)?;
+        let files = match member.snapshots.send(candidate.last) {
+            Ok(files) => files,
+            // The snapshot is unfinished or deleted, or was saved without a copy of the application's database.
+            Err(StorageError::NoSnapshot { .. } | StorageError::NoCopy { .. }) => continue,
+            Err(error) => return Err(ArchiveError::local(error)),
+        };
+        return Ok(Some(Snapshot {
+            cluster: member.setup.identity.cluster,
+            kind: member.setup.kind.clone(),
+            meta: member
+                .snapshots
+                .meta(candidate.last)
+                .map_err(ArchiveError::local)?,
+            point: Point::new(candidate.last.index, candidate.revision, time),
+            files,
+            id,
+        }));
+    }
+    Ok(None)
+}
+
+/// `required` combines the leader's term with the index after which a restore from the base replays the log.
+fn can_become_base(snapshot: EntryId, required: EntryId) -> bool {
+    // With an older snapshot, a restore would lack the entries in between.
+    let reaches_log = snapshot.index >= required.index;
+    // In an earlier term this member may have been lagging, so the base would give an old state a recent timestamp.
+    let was_current = snapshot.term >= required.term;
+    reaches_log && was_current
 }

@@ -1,34 +1,74 @@
-//! The loop that saves backup progress.
+//! Saves a member's backup progress in its data directory. Every member does this, because any may become leader.
+//!
+//! - The *timeline* records when the writes that are not yet backed up were applied. Without it, a restart would reset
+//!   the reported backup lag and lose the timestamps that point-in-time recovery needs.
+//! - The *predecessor* is the cluster from whose backup this one was restored. Without it, this cluster is not allowed
+//!   to take over the backup location.
+//!
+//! Invariants:
+//!
+//! - Each file is replaced atomically, so a crash leaves the old or the new version. Neither contains log entries: an
+//!   old timeline only makes timestamps less precise, and peers report the predecessor again.
+//! - A failed write is retried at the next step and is not fatal. The disk's own health checks report the fault.
+//! - No lock is held during a write, so a slow disk cannot block uploads or health checks.
 
-use super::*;
+use std::time::Duration;
 
-/// The loop that saves the timeline and the predecessor, with what it has saved.
+use quorate_node::health::TICK;
+use quorate_node::storage::archived::Archived;
+use quorate_node::storage::predecessor::Predecessor;
+use quorate_wal::Disk;
+
+use super::SHIP_EVERY;
+use crate::archiver::Archiver;
+use crate::tracker::Tracker;
+
+/// The loop that saves backup progress in the data directory.
 #[derive(Default)]
 pub struct SaveLoop {
-    timeline: Option<Archived>,
-    predecessor: Option<Predecessor>,
+    /// `None` before the first write, and after a failed one.
+    saved_timeline: Option<Archived>,
+    is_predecessor_saved: bool,
 }
 
 impl SaveLoop {
-    /// Saves the timeline if it has changed. A new loop always does, which is of use when the member stops.
+    /// Saves what has changed, and returns the delay before the next step. The first step of a new loop always saves,
+    /// which a member uses at shutdown.
     pub fn step(&mut self, member: &Archiver) -> Duration {
-        let place = Tracker::url_checksum(&member.setup.url);
+        let url_checksum = Tracker::url_checksum(&member.setup.url);
         let disk = member.setup.disk.as_ref();
-        let present = member.tracker.lock().timeline.save(place);
-        // The restored member may lose its directory before the cluster has begun its lineage.
-        let restored_from = member.tracker.lock().predecessor.filter(|it| it.end.is_some());
-        if self.predecessor.is_none() {
-            self.predecessor = restored_from.filter(|it| it.write(disk).is_ok());
+        let timeline = member.tracker.lock().timeline.save(url_checksum);
+        let predecessor = member.tracker.lock().predecessor;
+
+        if let Some(predecessor) = predecessor {
+            self.save_predecessor(predecessor, disk);
         }
-        // The time alone is no reason to save, so that an idle member writes nothing.
-        if let Some(saved) = &mut self.timeline {
-            saved.current = present.current;
+        self.save_timeline(timeline, disk)
+    }
+
+    /// Every member keeps a copy, because the member that ran the restore may lose its disk before the takeover.
+    fn save_predecessor(&mut self, predecessor: Predecessor, disk: &dyn Disk) {
+        // A file without an end marks its member as the survivor of a recovery from quorum loss, so it is not copied.
+        let is_from_restore = predecessor.end.is_some();
+        if is_from_restore && !self.is_predecessor_saved {
+            self.is_predecessor_saved = predecessor.write(disk).is_ok();
         }
-        if self.timeline.as_ref() == Some(&present) {
-            return TICK;
+    }
+
+    fn save_timeline(&mut self, timeline: Archived, disk: &dyn Disk) -> Duration {
+        if let Some(saved) = &mut self.saved_timeline {
+            // This timestamp advances at every tick. Comparing it would make an idle member write continuously.
+            saved.current = timeline.current;
+            if *saved == timeline {
+                return TICK;
+            }
         }
-        // Disk errors are left to the health checks. Without saved points, entry times are imprecise after a restart.
-        self.timeline = present.write(disk).ok().map(|()| present);
+
+        self.saved_timeline = match timeline.write(disk) {
+            Ok(()) => Some(timeline),
+            Err(_) => None,
+        };
+        // The longer delay limits the disk syncs that compete with the Raft log.
         SHIP_EVERY
     }
 }

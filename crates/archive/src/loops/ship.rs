@@ -1,63 +1,103 @@
-//! The loop that uploads the log.
+//! Decides when a member uploads ("ships") its log to the backup, and which entries are eligible.
+//!
+//! The [`Shipper`] performs the upload. Its *head* is the end of the uploaded log in a *lineage* (one cluster history).
+//! The *tracker* is the state shared with the other backup loops and the health checks. A *restore point* is a log index
+//! with its revision and time.
+//!
+//! Invariants:
+//!
+//! - Only a leader that stores data ships. A follower only checks that it can access the backup.
+//! - Only entries that are committed and durable on this member are shipped, because an upload cannot be retracted.
+//! - Nothing is shipped until the cluster time is known and the entries of earlier terms are applied.
+//! - The tracker is unlocked during I/O, so a hanging bucket cannot block the health checks.
 
-use super::*;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-/// The loop that ships the log.
+use quorate_node::health::TICK;
+use quorate_node::storage::KnownPeers;
+use quorate_raft::{MemberKind, RoleKind, Status, Term};
+
+use super::{SHIP_EVERY, Schedule};
+use crate::archive::Archive;
+use crate::archiver::{Archiver, Setup};
+use crate::error::ArchiveError;
+use crate::objects::Writer;
+use crate::shipper::{Shipment, Shipper, Source};
+use crate::tracker::{Task, Tracker};
+
+/// The loop that uploads the log.
 pub struct ShipLoop {
     shipper: Shipper,
+    /// The term in which this member was leading at the previous step.
+    term: Option<Term>,
+    /// The next upload on a leader, or the next access check on a follower.
     schedule: Schedule,
 }
 
 impl ShipLoop {
-    /// The loop of a member that has not led yet.
+    /// Creates the loop without accessing the bucket.
     pub fn new(member: &Archiver) -> Self {
-        let shipper = Shipper::new(member.setup.archive.clone(), member.setup.policy);
-        let schedule = Schedule::of(None);
-        Self { shipper, schedule }
+        Self {
+            shipper: Shipper::new(member.setup.archive.clone(), member.setup.policy),
+            term: None,
+            schedule: Schedule::IMMEDIATE,
+        }
     }
 
-    /// The number of the lineage that it writes.
+    /// The number of the lineage that this member is writing.
     #[must_use]
     pub fn lineage(&self) -> Option<u64> {
         self.shipper.head().map(|head| head.lineage.0)
     }
 
-    /// Finds the end of the lineage, or writes one object, if that is due.
+    /// Finds the end of the uploaded log or appends one chunk, if due. Returns the delay before the next step.
     pub fn step(&mut self, member: &Archiver, status: &Status) -> Duration {
-        let is_witness = status.configuration.kind(status.id) == MemberKind::Witness;
-        let (now, mut tracker) = (member.uptime(), member.tracker.lock());
-        tracker.lead((status.role == RoleKind::Leader && !is_witness).then_some(status.term));
-        if self.schedule.term != tracker.term() {
-            self.shipper.lead();
-            (self.schedule, tracker.access_error) = (Schedule::of(tracker.term()), None);
-        }
-        let (Some(term), Some(present)) = (tracker.term(), member.present()) else {
-            if self.schedule.term.is_none()
-                && !is_witness
-                && tracker.timeline.had_backup()
-                && now >= self.schedule.due
-            {
-                drop(tracker);
+        // A witness stores neither commands nor state, so it has nothing to upload even while it leads.
+        let stores_data = status.configuration.kind(status.id) != MemberKind::Witness;
+        let may_ship = status.role == RoleKind::Leader && stores_data;
+        let now = member.uptime();
+        let mut tracker = member.tracker.lock();
+        self.set_term(&mut tracker, may_ship.then_some(status.term));
+
+        let present = member.present();
+        let Some(term) = self.term else {
+            // An empty directory is normal before the first backup.
+            let expects_backup = stores_data && tracker.timeline.had_backup();
+            drop(tracker);
+            if expects_backup && self.schedule.is_due(now) {
                 self.check_access(member);
             }
             return TICK;
         };
+        // The cluster time is unknown, and the local clock alone could give restore points wrong timestamps.
+        let Some(present) = present else {
+            return TICK;
+        };
+        // The tracker drops its head when a check finds that the bucket contradicts it.
         if tracker.head().is_none() {
             self.shipper.forget();
         }
-        let is_due = now >= self.schedule.due || member.is_urgent.load(Ordering::Relaxed);
-        let is_current = tracker
+
+        let is_due = self.schedule.is_due(now) || member.is_urgent.load(Ordering::Relaxed);
+        // A new leader's state may lack committed writes. If it were recorded as current, a restore to this time
+        // would silently omit them.
+        let has_caught_up = tracker
             .term_start_index(status)
-            .is_some_and(|it| present.index >= it);
-        if !is_due || !is_current || self.shipper.is_idle(present.index, now) {
+            .is_some_and(|index| present.index >= index);
+        if !is_due || !has_caught_up || self.shipper.is_idle(present.index, now) {
             return TICK;
         }
-        let dated = tracker.head().map(|head| head.reached.index);
-        let points = tracker.timeline.points(dated, present);
-        let (predecessor, had_backup) = (tracker.predecessor, tracker.timeline.had_backup());
+
+        let last_shipped_point = tracker.head().map(|head| head.reached.index);
+        let points = tracker.timeline.points(last_shipped_point, present);
+        let predecessor = tracker.predecessor;
+        let had_backup = tracker.timeline.had_backup();
         drop(tracker);
-        let outcome = self.shipper.step(&Source {
-            writer: &member.writer(status),
+
+        let source = Source {
+            writer: &writer_identity(&member.setup, status),
             predecessor,
             log: &member.log,
             // Beyond the durable index, this member's disk may still hold entries other than the committed ones.
@@ -65,32 +105,81 @@ impl ShipLoop {
             points: &points,
             had_backup,
             now,
-        });
-        let (head, mut pause) = (self.shipper.head(), TICK);
+        };
+        self.ship(member, term, &source)
+    }
+
+    /// Publishes the term in which this member leads, and discards the state of its previous term or role.
+    fn set_term(&mut self, tracker: &mut Tracker, term: Option<Term>) {
+        tracker.lead(term);
+        if self.term != term {
+            self.term = term;
+            self.shipper.lead();
+            self.schedule = Schedule::IMMEDIATE;
+            tracker.access_error = None;
+        }
+    }
+
+    fn ship(&mut self, member: &Archiver, term: Term, source: &Source<'_>) -> Duration {
+        let outcome = self.shipper.step(source);
+        let head = self.shipper.head();
+
+        let mut delay = TICK;
         match outcome {
-            Err(_) => self.schedule.fail(member.uptime()),
-            Ok(Shipment::All) => self.schedule.succeed(now + SHIP_EVERY),
-            Ok(Shipment::Partial) if head.is_some() => pause = Duration::ZERO,
+            Err(_) => self.schedule.back_off(member.uptime()),
+            Ok(Shipment::All) => self.schedule = Schedule::at(source.now + SHIP_EVERY),
+            // Drain a backlog at full speed. A step that lost its head made no progress, and retrying it could spin.
+            Ok(Shipment::Partial) if head.is_some() => delay = Duration::ZERO,
             Ok(Shipment::Partial | Shipment::Nothing) => {}
         }
         member.record(term, Task::Ship(head), outcome.err());
-        pause
+        delay
     }
 
-    /// Looks for the backup as a follower. Unlike a bucket's URL, a path can lead to another folder on each machine.
     fn check_access(&mut self, member: &Archiver) {
-        let archive = &member.setup.archive;
-        let error = match archive.bucket.is_file_system().then(|| archive.lineages()) {
-            Some(Ok(lineages)) => lineages
-                .is_empty()
-                .then(|| ArchiveError::Setting(EMPTY_DIRECTORY.to_owned())),
-            Some(Err(error)) => error.is_lasting().then_some(error),
-            None => None,
-        };
+        let error = follower_access_error(&member.setup.archive);
         match error {
-            Some(_) => self.schedule.fail(member.uptime()),
-            None => self.schedule.succeed(member.uptime() + ACCESS_CHECK_EVERY),
+            Some(_) => self.schedule.back_off(member.uptime()),
+            None => self.schedule = Schedule::at(member.uptime() + ACCESS_CHECK_EVERY),
         }
         member.tracker.lock().access_error = error;
     }
 }
+
+/// Detects a missing or unshared backup volume, which would otherwise go unnoticed until this follower becomes leader.
+fn follower_access_error(archive: &Archive) -> Option<ArchiveError> {
+    // Unlike a path, an object storage URL refers to the same location on every machine.
+    if !archive.bucket.is_file_system() {
+        return None;
+    }
+    match archive.lineages() {
+        Ok(lineages) if lineages.is_empty() => Some(ArchiveError::Setting(EMPTY_DIRECTORY.to_owned())),
+        Err(error) if error.is_lasting() => Some(error),
+        // A transient error on a follower does not affect the backup.
+        Ok(_) | Err(_) => None,
+    }
+}
+
+/// The identity recorded in each chunk. Clusters with the same settings have the same cluster ID, so a leader
+/// recognizes its cluster's chunks by a data directory ID that both identities contain.
+fn writer_identity(setup: &Setup, status: &Status) -> Writer {
+    let mut directories = vec![setup.identity.incarnation];
+    // If the peers cannot be read, fewer chunks are recognized, but never those of another cluster.
+    if let Ok(peers) = KnownPeers::open(Arc::clone(&setup.disk), "") {
+        // A former member may have written the last chunk. Former members sort last, so the limit drops them first.
+        let mut nodes = peers.nodes();
+        nodes.sort_by_key(|node| !status.configuration.is_member(*node));
+        let others = nodes.iter().filter_map(|node| peers.incarnation_of(*node));
+        directories.extend(others.take(MAX_DIRECTORIES - 1));
+    }
+    Writer {
+        cluster: setup.identity.cluster,
+        directories,
+    }
+}
+
+/// The same interval at which a leader checks a backup directory.
+const ACCESS_CHECK_EVERY: Duration = Duration::from_secs(15);
+/// Limits the directory IDs in each chunk to 2 KiB, however many members have been replaced.
+const MAX_DIRECTORIES: usize = 128;
+const EMPTY_DIRECTORY: &str = "the backup directory is empty: mount the same backup volume on all members";

@@ -1,84 +1,91 @@
-//! Tracks which writes are *safe* (restorable from the backup), the backup's lag, and the health warnings about it.
+//! Decides which writes a member reports as *safe* (restorable from the backup). It performs no I/O.
 //!
-//! - Only a leader finds out that a write is safe: it is shipped, and a recent [`Check`] has found all that a restore
-//!   needs before it. The others learn that from its reports of health, if they have the same URL.
-//! - A write that was safe stops being so when a check no longer finds what it needs.
-//! - An error is reported at once if it needs an operator, and otherwise only if it persists.
+//! The result determines the reported backup lag and how much of its log a follower retains. Reporting a write as safe
+//! too early would hide possible data loss, and allow the compaction of entries that the next leader must upload.
+//!
+//! The *head* is the end of the uploaded log. A *base* is a full backup. A [`Check`] determines whether a restore from
+//! a base would reach the head. The [`Timeline`] stores the safe index and the times of the writes after it.
+//!
+//! Invariants:
+//!
+//! - On a leader, a write becomes safe only when it is uploaded and a check covers it.
+//! - A follower takes the safe index only from the leader, and not if the leader reports a different backup URL.
+//! - A leader lowers its safe index when it finds that the backup has lost data.
+//! - Results from an earlier term are ignored.
+//!
+//! See `docs/internals/design/backup.md`.
 
 mod warnings;
 
 use std::time::{Duration, SystemTime};
 
-use quorate_node::health::{BackupReport, Cause, Effect, Finding, Span, Verdict};
+use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{EntryId, Index, NodeId, Status, Term};
 
+pub use self::warnings::BackupProblem;
+use self::warnings::WARN_AFTER;
 use crate::agreement::{Agreement, BackupSettings};
 use crate::check::Check;
 use crate::error::ArchiveError;
 use crate::head::Head;
-use crate::objects::distance;
 use crate::shipper::Shipper;
 use crate::timeline::Timeline;
 use crate::verifier::VerifiedBackup;
 
-/// One member's knowledge of the backup.
+/// One member's view of the backup.
 #[derive(Debug)]
 pub(crate) struct Tracker {
-    /// The writes that are not safe.
     pub(crate) timeline: Timeline,
-    /// The cluster whose place this one may take. Members that have joined it learn that from the reports.
+    /// The cluster from which this one was restored or recovered, and whose backup location it may take over.
     pub(crate) predecessor: Option<Predecessor>,
-    /// The reason why this member, as a follower, does not find the backup at its path.
+    /// Why this member, as a follower, cannot access the backup directory.
     pub(crate) access_error: Option<ArchiveError>,
-    /// The problem that the last tick reported.
+    /// The problem reported at the last tick.
     pub(crate) problem: Option<BackupProblem>,
-    /// The other members' settings.
+    /// The other members' backup settings.
     pub(crate) agreement: Agreement,
-    /// The objects that the current or the previous leader has verified.
+    /// Identifies the objects that the current or previous leader verified, to avoid a download after failover.
     pub(crate) verified: Option<VerifiedBackup>,
-    /// An early entry of the present term. A new leader ships nothing until it has applied this entry.
-    inherited: EntryId,
+    /// The end of the local log when it was first seen to contain an entry of its latest term.
+    term_start: EntryId,
     url: String,
     leading: Option<LeaderState>,
-    /// The last time at which this member has found that the backup lacks a part of the history.
-    gap: Option<SystemTime>,
+    /// When this member last found that a previously restorable backup had no usable base.
+    gap_seen_at: Option<SystemTime>,
 }
 
-/// The reason for a member's [`Cause::BackupBehind`] finding.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackupProblem {
-    /// This follower cannot find the backup at its own path. The leader may still be writing it.
-    NotVisible(ArchiveError),
-    /// One of the leader's tasks is failing, but no write is overdue yet.
-    Failing(ArchiveError),
-    /// Writes are overdue. Contains the leader's error, if there is one.
-    Lagging(Option<ArchiveError>),
-}
-
-/// The work of a member as the leader of a term.
+/// The state that is valid only for one term of leadership.
 #[derive(Debug)]
 struct LeaderState {
     term: Term,
     head: Option<Head>,
     check: Option<Check>,
-    /// The error of each [`Task`], and the time since which that task has been failing.
-    errors: [Option<(ArchiveError, SystemTime)>; 3],
+    // Each task has its own failure, so that the success of one does not hide the error of another.
+    ship_failure: Option<Failure>,
+    check_failure: Option<Failure>,
+    work_failure: Option<Failure>,
 }
 
-/// The kinds of a leader's steps. Each fails and recovers by itself.
+#[derive(Debug)]
+struct Failure {
+    error: ArchiveError,
+    /// When the task started failing, possibly with a different error.
+    since: SystemTime,
+}
+
+/// A step that a leader has performed, with the resulting state.
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
-    /// A step of the shipper, with its head afterwards.
+    /// Uploading the log.
     Ship(Option<Head>),
-    /// A check by the `BaseManager`, with its latest check result afterwards.
+    /// Checking the bucket.
     Check(Option<Check>),
-    /// An upload or expiry step of the `BaseManager`, with its latest check result afterwards.
+    /// Uploading a base or deleting expired history.
     Work(Option<Check>),
 }
 
 impl Tracker {
-    /// The tracker of a member that does not lead.
     pub(crate) fn new(
         url: String,
         settings: BackupSettings,
@@ -92,36 +99,33 @@ impl Tracker {
             problem: None,
             agreement: Agreement::new(Self::url_checksum(&url), settings),
             verified: None,
-            inherited: EntryId::ZERO,
+            term_start: EntryId::ZERO,
             url,
             leading: None,
-            gap: None,
+            gap_seen_at: None,
         }
     }
 
-    /// The number by which members tell whether they have the same URL.
+    /// Identifies a backup location in health reports and on disk. It must not change between releases.
     pub(crate) fn url_checksum(url: &str) -> u32 {
         crc32c::crc32c(url.trim_end_matches('/').as_bytes())
     }
 
-    /// Begins the work as the leader of a term, or ends it.
+    /// Sets the term in which this member leads, or `None` if it does not lead.
     pub(crate) fn lead(&mut self, term: Option<Term>) {
         if self.term() != term {
-            self.leading = term.map(|term| LeaderState {
-                term,
-                head: None,
-                check: None,
-                errors: Default::default(),
-            });
+            self.leading = term.map(LeaderState::new);
         }
     }
 
-    /// An index that covers all that earlier leaders have committed. The commit index does not, early in a term.
+    /// An index above everything that earlier leaders committed, which the commit index is not early in a term.
+    /// Returns `None` until the local log has an entry of the current term.
     pub(crate) fn term_start_index(&mut self, status: &Status) -> Option<Index> {
-        if self.inherited.term != status.last.term {
-            self.inherited = status.last;
+        // The index is fixed once per term. Under load, the applied index might never reach the moving end of the log.
+        if self.term_start.term != status.last.term {
+            self.term_start = status.last;
         }
-        (self.inherited.term == status.term).then_some(self.inherited.index)
+        (self.term_start.term == status.term).then_some(self.term_start.index)
     }
 
     /// The term in which this member leads.
@@ -129,71 +133,63 @@ impl Tracker {
         self.leading.as_ref().map(|leading| leading.term)
     }
 
-    /// The end of the lineage that this member writes. The shipper must forget its own if this is `None`.
+    /// The leader's head. If this is `None`, the shipper must discard its own copy and read the bucket again.
     pub(crate) fn head(&self) -> Option<Head> {
         self.leading.as_ref()?.head
     }
 
-    /// The index after which this member should keep its log.
+    /// The index after which this member should retain its log, so that it can continue the backup without a gap.
     pub(crate) fn needs_after(&self) -> Index {
-        Shipper::needs_after(self.head().map_or(self.timeline.safe(), |head| head.last))
+        let shipped = self.head().map_or(self.timeline.safe(), |head| head.last);
+        Shipper::needs_after(shipped)
     }
 
-    /// True if this member can be expected to make more writes safe within moments.
+    /// Whether pending writes are likely to become safe shortly. A shutdown waits for them only in that case, so that
+    /// a broken or lagging backup does not delay it.
     pub(crate) fn is_shipping(&self, now: SystemTime) -> bool {
-        let leading = self
-            .leading
-            .as_ref()
-            .filter(|_| self.timeline.lag(now) < WARN_AFTER);
-        leading.is_some_and(|leading| {
-            let has_base = leading.check.as_ref().is_some_and(|check| check.base.is_some());
-            leading.errors[SHIP].is_none() && (has_base || leading.errors.iter().all(Option::is_none))
-        })
+        let Some(leading) = &self.leading else {
+            return false;
+        };
+        let is_keeping_up = self.timeline.lag(now) < WARN_AFTER && leading.ship_failure.is_none();
+        // An uploaded log is useful only with a base.
+        let expects_base = leading.check_failure.is_none() && leading.work_failure.is_none();
+        is_keeping_up && (leading.has_base() || expects_base)
     }
 
-    /// Records the outcome of a step in `term`, unless that is over.
+    /// Records the outcome of a step that started in `term`, and updates the safe index.
     pub(crate) fn record(&mut self, term: Term, task: Task, error: Option<ArchiveError>, now: SystemTime) {
+        // A slow request can outlast its term, and other leaders may have changed the bucket since.
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else {
             return;
         };
-        if matches!(
+
+        // The location is empty or belongs to another cluster. No check would notice, because checks need a head.
+        let is_backup_gone = matches!(
             error,
             Some(ArchiveError::Vanished | ArchiveError::OtherCluster(_))
-        ) {
+        );
+        if is_backup_gone {
             self.timeline.note_limit(None);
         }
-        let number = match task {
-            Task::Ship(head) => {
-                leading.head = head;
-                SHIP
-            }
-            Task::Check(check) => {
-                // A check that ends without a result has found the head outdated.
-                leading.head.take_if(|_| check.is_none() && error.is_none());
-                leading.check = check;
-                CHECK
-            }
-            Task::Work(check) => {
-                leading.check = check;
-                WORK
-            }
+        leading.record(task, error, now);
+
+        let Some(check) = &leading.check else {
+            return;
         };
-        let since = leading.errors[number].take().map_or(now, |(_, since)| since);
-        leading.errors[number] = error.map(|error| (error, since));
-        if let Some(check) = &leading.check {
-            self.verified = check.verified;
-        }
-        match (&leading.check, leading.head) {
-            (Some(check), Some(head)) if check.covers(&head, now) => self.timeline.note_safe(head.last, now),
-            (Some(check), _) if check.base.is_none() => {
-                self.timeline.note_limit(check.limit);
-                self.gap = self.timeline.had_backup().then_some(now);
-            }
-            _ => {}
+        self.verified = check.verified;
+        if let Some(head) = leading.head
+            && check.covers(&head, now)
+        {
+            self.timeline.note_safe(head.last, now);
+        } else if check.base.is_none() {
+            // Writes after the limit cannot be restored, even if they were safe before.
+            self.timeline.note_limit(check.limit);
+            // A cluster that is still uploading its first base has lost nothing.
+            self.gap_seen_at = self.timeline.had_backup().then_some(now);
         }
     }
 
-    /// What this member tells the others.
+    /// The backup section of the health report that this member sends to its peers.
     pub(crate) fn report(&self, now: SystemTime) -> BackupReport {
         BackupReport {
             place: Some(Self::url_checksum(&self.url)),
@@ -202,78 +198,100 @@ impl Tracker {
             retention_seconds: Some(self.agreement.own.retention_seconds),
             key: self.agreement.own.key,
             auto_restore: self.agreement.own.auto_restore,
-            verified_objects: self.verified.map_or(0, |it| it.log_objects),
-            verified_digest: self.verified.map(|it| it.digest),
+            verified_objects: self.verified.map_or(0, |verified| verified.log_objects),
+            verified_digest: self.verified.map(|verified| verified.digest),
         }
     }
 
-    /// Takes what the members report, adds the lag to their verdict, and returns this member's findings.
+    /// Reads the peers' health reports from `verdict`, adds the backup lag to it, and returns this member's warnings.
     pub(crate) fn tick(
         &mut self,
         verdict: &mut Verdict,
         leader: Option<NodeId>,
         now: SystemTime,
     ) -> Vec<Finding> {
-        let (place, mut lag) = (Self::url_checksum(&self.url), Duration::ZERO);
-        let others = verdict.members.iter().filter(|(node, _)| **node != verdict.node);
-        for (node, member) in others.filter(|(_, it)| it.backup.place.is_none_or(|its| its == place)) {
+        let reported_lag = self.merge_reports(verdict, leader, now);
+        let lag = reported_lag.max(self.timeline.lag(now));
+        verdict.backup_lag = Some(lag);
+
+        let warnings = self.warnings(verdict, leader, lag, now);
+        self.problem = warnings.problem;
+        warnings.findings
+    }
+
+    /// Adopts what the peers know about the backup, and returns the highest lag that an up-to-date peer reports.
+    fn merge_reports(&mut self, verdict: &Verdict, leader: Option<NodeId>, now: SystemTime) -> Duration {
+        let own_url = Self::url_checksum(&self.url);
+        let mut lag = Duration::ZERO;
+        for (node, member) in &verdict.members {
+            // Progress at another location does not apply to this one. Release 0.2.0 reports no URL, and is trusted.
+            let has_other_url = member.backup.place.is_some_and(|url| url != own_url);
+            if *node == verdict.node || has_other_url {
+                continue;
+            }
+
+            // A member that joined after the restore needs the predecessor if it becomes leader before the takeover.
             self.predecessor = self.predecessor.or(member.backup.predecessor);
-            if leader == Some(*node) {
+
+            // Only the leader checks the bucket. A follower may still report an index that is no longer safe.
+            let is_leader = leader == Some(*node);
+            if is_leader {
                 self.timeline.note_safe(member.archived_index, now);
                 self.verified = member.backup.verified_digest.map(|digest| VerifiedBackup {
                     log_objects: member.backup.verified_objects,
                     digest,
                 });
             }
-            // A member that is new, or that was down, has not seen the oldest of the writes.
-            if leader == Some(*node) || member.archived_index == self.timeline.safe() {
+
+            // If this member is new or was down, it applied the oldest pending write late and underestimates the lag.
+            // A follower with a different safe index is measuring the age of a different write.
+            if is_leader || member.archived_index == self.timeline.safe() {
                 lag = lag.max(member.backup.lag);
             }
         }
-        lag = lag.max(self.timeline.lag(now));
-        verdict.backup_lag = Some(lag);
-
-        let (problem, behind) = self.backup_behind(verdict, leader, lag, now).unzip();
-        self.problem = problem;
-        let url = &self.url;
-        let gap = self.gap.filter(|at| distance(now, *at) < GAP_SHOWN_FOR);
-        let rivals = self.leading.as_ref().and_then(|it| it.check.as_ref());
-        let rivals = rivals.and_then(|check| Some((check.lineage.0, check.rival?.0)));
-        let details = [
-            (Cause::BackupBehind, behind),
-            (
-                Cause::BackupGap,
-                gap.map(|_| {
-                    format!("detected a gap in the backup at {url}: some revisions cannot be restored")
-                }),
-            ),
-            (
-                Cause::BackupShared,
-                rivals.map(|(own, other)| {
-                    format!(
-                        "shares the backup location {url} with another cluster: this cluster writes \
-                         backup lineage (timeline) {own}, and the other cluster wrote lineage {other}"
-                    )
-                }),
-            ),
-        ];
-        let finding = |(cause, detail): (_, Option<String>)| {
-            Some(Finding::new(verdict.node, cause, Effect::Warning, detail?))
-        };
-        let mut findings = Vec::from_iter(details.into_iter().filter_map(finding));
-        // A member has one finding for each cause, and a failing backup is the more urgent one.
-        if self.leading.is_some() && findings.iter().all(|it| it.cause != Cause::BackupBehind) {
-            findings.extend(self.agreement.finding(verdict.node));
-        }
-        findings
+        lag
     }
 }
 
-/// Indexes into `LeaderState::errors`, the most serious first.
-const SHIP: usize = 0;
-const CHECK: usize = 1;
-const WORK: usize = 2;
-/// A lag or an error that lasts this long becomes a health warning.
-const WARN_AFTER: Duration = Duration::from_secs(10);
-/// Long enough for an alert. The gap itself stays until it expires.
-const GAP_SHOWN_FOR: Duration = Duration::from_secs(3600);
+impl LeaderState {
+    fn new(term: Term) -> Self {
+        Self {
+            term,
+            head: None,
+            check: None,
+            ship_failure: None,
+            check_failure: None,
+            work_failure: None,
+        }
+    }
+
+    fn has_base(&self) -> bool {
+        self.check.as_ref().is_some_and(|check| check.base.is_some())
+    }
+
+    fn record(&mut self, task: Task, error: Option<ArchiveError>, now: SystemTime) {
+        let failure = match task {
+            Task::Ship(head) => {
+                self.head = head;
+                &mut self.ship_failure
+            }
+            Task::Check(check) => {
+                // A check ends with neither a result nor an error if the bucket contradicts the head.
+                let is_head_outdated = check.is_none() && error.is_none();
+                if is_head_outdated {
+                    self.head = None;
+                }
+                self.check = check;
+                &mut self.check_failure
+            }
+            Task::Work(check) => {
+                self.check = check;
+                &mut self.work_failure
+            }
+        };
+
+        // If each retry reset the time, a recurring error would never last long enough to be reported.
+        let since = failure.as_ref().map_or(now, |failure| failure.since);
+        *failure = error.map(|error| Failure { error, since });
+    }
+}
