@@ -35,7 +35,7 @@ impl Keys {
 
     /// The bytes of the object with this name and these contents.
     pub(crate) fn seal(&self, name: &str, contents: &[u8]) -> Result<Bytes, ArchiveError> {
-        let mut body = zstd::bulk::compress(contents, LEVEL).map_err(ArchiveError::local)?;
+        let mut body = zstd::bulk::compress(contents, COMPRESSION_LEVEL).map_err(ArchiveError::local)?;
         let mut object = [
             MAGIC,
             &VERSION.to_le_bytes(),
@@ -123,8 +123,8 @@ fn checksum(name: &str, bytes: &[u8]) -> [u8; 4] {
 fn decompress(body: &[u8]) -> Option<Bytes> {
     let mut contents = Vec::with_capacity(body.len());
     let decoder = zstd::stream::read::Decoder::with_buffer(body).ok()?;
-    let length = decoder.take(MOST_BYTES).read_to_end(&mut contents).ok()?;
-    ((length as u64) < MOST_BYTES).then(|| contents.into())
+    let length = decoder.take(MAX_CONTENT_BYTES).read_to_end(&mut contents).ok()?;
+    ((length as u64) < MAX_CONTENT_BYTES).then(|| contents.into())
 }
 
 const MAGIC: &[u8] = b"QUORARC\n";
@@ -134,9 +134,9 @@ const ENCRYPTED: u8 = 1;
 const SALT_BYTES: usize = 32;
 const CHECK_BYTES: usize = 8;
 /// The fastest level that still finds repetitions. Higher ones would take CPU time from the requests.
-const LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 /// More than the largest entry, which fits into a file of the log.
-const MOST_BYTES: u64 = (1 << 30) + (64 << 20);
+const MAX_CONTENT_BYTES: u64 = (1 << 30) + (64 << 20);
 
 #[cfg(test)]
 mod tests {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_every_cut_and_another_name_are_damage() {
+    fn bit_flips_truncation_and_renaming_are_detected() {
         for keys in [Keys::default(), keys(OLD)] {
             let object = keys.seal("a", b"contents").unwrap();
             assert_eq!(keys.open("a", &object).unwrap(), "contents");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_right_key_opens_an_object_and_a_new_checksum_does_not_help() {
+    fn decryption_requires_the_original_key_and_object_name() {
         let (none, old) = (Keys::default(), keys(OLD));
         let object = old.seal("a", b"a secret").unwrap();
         assert!(!object.windows(6).any(|window| window == b"secret"));
@@ -189,7 +189,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_bytes_with_a_right_checksum_cause_no_panic(
+        fn arbitrary_bytes_with_a_valid_checksum_do_not_panic(
             kind in 0..3_u8,
             rest in proptest::collection::vec(0..=255_u8, 0..80),
         ) {

@@ -33,7 +33,7 @@ impl History<'_> {
     }
 
     /// True if a person who asks for this moment may mean this lineage.
-    pub(crate) fn may_be_meant(&self, moment: Moment) -> bool {
+    pub(crate) fn matches(&self, moment: Moment) -> bool {
         match (moment, self.first().zip(self.end())) {
             (Moment::Latest, _) => self.is_current,
             (Moment::Time(time), Some((first, end))) => {
@@ -57,19 +57,21 @@ impl History<'_> {
             Moment::Revision(revision) => {
                 end.reached().index == end.last() && end.reached().revision.max(base.revision) < revision
             }
-            Moment::Latest | Moment::Time(_) => moment.is_after(base.time) && !self.lasts(end.last(), moment),
+            Moment::Latest | Moment::Time(_) => {
+                moment.is_well_after(base.time) && !self.was_latest_at(end.last(), moment)
+            }
         })
     }
 
     /// True if a later base or the end of the log shows that `last` was still the last entry at this time.
-    pub(crate) fn lasts(&self, last: Index, moment: Moment) -> bool {
+    pub(crate) fn was_latest_at(&self, last: Index, moment: Moment) -> bool {
         let is_saved_later =
-            |base: &Base| base.name.point.index == last && !moment.is_after(base.name.point.time);
+            |base: &Base| base.name.point.index == last && !moment.is_well_after(base.name.point.time);
         let is_the_end = self.end().is_some_and(|end| {
             // Release 0.2.0 writes nothing while idle, and sets no deadline (`lease`) for its next object. So its last
             // state also counts for times after `as_of`, when it was last known to be current.
             let is_unbounded = end.lease.is_none() && self.tip.is_some_and(|tip| tip.is_open);
-            end.last() == last && (is_unbounded || !moment.is_after(end.as_of))
+            end.last() == last && (is_unbounded || !moment.is_well_after(end.as_of))
         });
         matches!(moment, Moment::Time(_)) && (is_the_end || self.bases.iter().any(is_saved_later))
     }
@@ -94,7 +96,7 @@ pub(crate) fn not_kept(goal: Goal, histories: &[History<'_>]) -> ArchiveError {
         Moment::Time(_) => ends.sort_by_key(|point| point.time),
         Moment::Latest | Moment::Revision(_) => ends.sort_by_key(|point| point.revision),
     }
-    let (before, after) = ends.split_at(ends.partition_point(|point| goal.moment.follows(point)));
+    let (before, after) = ends.split_at(ends.partition_point(|point| goal.moment.includes(point)));
     ArchiveError::NotKept(match (before.last(), after.first()) {
         (Some(before), Some(after)) => format!("{goal}; the nearest restore points are {before} and {after}"),
         (Some(before), None) => format!("{goal}; the latest restore point is {before}"),

@@ -28,7 +28,7 @@ impl KeyLine {
             Self::KeyWithText
         } else if has_spaces {
             Self::Title
-        } else if is_random(line) && (has_key || !has_telling_word(line)) {
+        } else if looks_random(line) && (has_key || !has_placeholder_word(line)) {
             Self::Key
         } else {
             Self::Guessable
@@ -41,7 +41,7 @@ pub(crate) fn embedded_keys(line: &str) -> impl Iterator<Item = &str> {
     let words = line.split(|it: char| it.is_whitespace() || "#\"',;:".contains(it));
     let value = line.split_once('=').map(|(_, value)| value);
     let candidates = line.split_whitespace().chain(words).chain(value);
-    candidates.filter(|word| word.len() >= SHORTEST && is_random(word) && !has_telling_word(word))
+    candidates.filter(|word| word.len() >= MIN_KEY_BYTES && looks_random(word) && !has_placeholder_word(word))
 }
 
 /// True for a line of the form `LABEL=REFERENCE` or `LABEL: REFERENCE`, but not for a title such as
@@ -85,13 +85,13 @@ fn is_template(line: &str) -> bool {
 
 /// True if the text has a word that is common in names, paths and placeholders. Fewer than one in a million random keys
 /// contains one.
-fn has_telling_word(text: &str) -> bool {
+fn has_placeholder_word(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    TELLING_WORDS.iter().any(|word| text.contains(word))
+    PLACEHOLDER_WORDS.iter().any(|word| text.contains(word))
 }
 
 /// True for hexadecimal digits, and for one word in which small letters, capitals and digits take turns as by chance.
-pub(crate) fn is_random(line: &str) -> bool {
+pub(crate) fn looks_random(line: &str) -> bool {
     let kind = |byte: &u8| byte.is_ascii_alphanumeric().then_some(byte >> 5);
     let kinds = Vec::from_iter(line.as_bytes().iter().filter_map(kind));
     let turns = kinds.windows(2).filter(|pair| pair[0] != pair[1]).count();
@@ -101,7 +101,7 @@ pub(crate) fn is_random(line: &str) -> bool {
 }
 
 /// The minimum length of a key.
-pub(crate) const SHORTEST: usize = 32;
+pub(crate) const MIN_KEY_BYTES: usize = 32;
 const SECRET_LABELS: [&str; 3] = ["key", "pass", "secret"];
 const LINK_PREFIXES: [&str; 5] = ["http://", "https://", "s3://", "gs://", "az://"];
 const LOCATOR_PREFIXES: [&str; 10] = [
@@ -125,7 +125,7 @@ const TEMPLATE_BRACKETS: [(&str, &str); 7] = [
     ("<%", "%>"),
     ("<path:", ">"),
 ];
-const TELLING_WORDS: [&str; 10] = [
+const PLACEHOLDER_WORDS: [&str; 10] = [
     "backup",
     "change",
     "encrypt",

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use crate::key_line::{KeyLine, SHORTEST, embedded_keys, is_random};
+use crate::key_line::{KeyLine, MIN_KEY_BYTES, embedded_keys, looks_random};
 
 /// The keys of an archive. The first one encrypts, and any of them decrypts. Without one, nothing is encrypted.
 #[derive(Clone, Default, derive_more::Debug)]
@@ -115,7 +115,7 @@ fn read_lines(file: &[u8], text: &str) -> Result<KeyFile, KeysError> {
             continue;
         }
         let embedded = Vec::from_iter(embedded_keys(line).map(Vec::from));
-        let mistake = if line.len() < SHORTEST {
+        let mistake = if line.len() < MIN_KEY_BYTES {
             if is_utf8 {
                 return Err(KeysError::ShortLine(number));
             }
@@ -168,13 +168,13 @@ fn read(file: &[u8]) -> Result<KeyFile, KeysError> {
     for text in [as_read.trim_start_matches('\u{feff}'), &text] {
         let long = lines_of(text)
             .into_iter()
-            .filter(|line| !is_blank(line) && line.len() >= SHORTEST);
+            .filter(|line| !is_blank(line) && line.len() >= MIN_KEY_BYTES);
         others.extend(long.filter(|line| is_utf8 || line.is_ascii()).map(Vec::from));
     }
     if !is_utf8 {
         // Lines may have been added before and after random bytes, or after any file of release 0.2.0.
         let is_key = |line: &&[u8]| {
-            str::from_utf8(line).is_ok_and(|it| it.trim().len() >= SHORTEST && is_random(it.trim()))
+            str::from_utf8(line).is_ok_and(|it| it.trim().len() >= MIN_KEY_BYTES && looks_random(it.trim()))
         };
         let lines = || file.split_inclusive(|byte| *byte == b'\n');
         let before: usize = lines().take_while(is_key).map(<[u8]>::len).sum();
@@ -182,14 +182,14 @@ fn read(file: &[u8]) -> Result<KeyFile, KeysError> {
         let (rest, raw) = (&file[before..], &file[before..file.len() - after]);
         let key = raw.strip_suffix(b"\n").filter(|_| after > 0).unwrap_or(raw);
         let unprintable = key.iter().filter(|byte| !matches!(byte, 0 | b' '..=b'~')).count();
-        if key.len() >= SHORTEST && unprintable >= key.len() / 4 && (keys.is_empty() || key[0] != b'#') {
+        if key.len() >= MIN_KEY_BYTES && unprintable >= key.len() / 4 && (keys.is_empty() || key[0] != b'#') {
             keys.insert(if before > 0 { keys.len() } else { 0 }, key.to_vec());
         }
-        let earlier = [file, rest, raw, key, rest.get(..SHORTEST).unwrap_or(rest)];
+        let earlier = [file, rest, raw, key, rest.get(..MIN_KEY_BYTES).unwrap_or(rest)];
         others.extend(
             earlier
                 .into_iter()
-                .filter(|it| it.len() >= SHORTEST)
+                .filter(|it| it.len() >= MIN_KEY_BYTES)
                 .map(Vec::from),
         );
     }
@@ -211,7 +211,7 @@ mod tests {
     const TITLE: &str = "Backup key of the production cluster";
 
     #[test]
-    fn only_a_key_encrypts_and_whatever_has_encrypted_decrypts() {
+    fn first_random_key_encrypts_and_legacy_keys_still_decrypt() {
         let (hex, new, raw) = (HEX.as_bytes(), BASE64.as_bytes(), &Vec::from_iter(140..172)[..]);
         let utf16 = Vec::from_iter(
             format!("\u{feff}{HEX}\r\n")

@@ -137,7 +137,7 @@ mod tests {
         "lineage-000002/bases/00000000000000000090-41-1800000000123-7-5000-00000000000000ff.end-3";
 
     #[test]
-    fn names_are_those_of_the_first_version() {
+    fn version_1_names_are_parsed() {
         let lineage = Lineage::parse("lineage-000002").unwrap();
         let object = "lineage-000002/log/000000012/000000012345";
         assert_eq!(lineage.parse_log_object(object), Some(12_345));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_do_not_count() {
+    fn non_canonical_names_are_rejected() {
         let lineage = Lineage(2);
         assert_eq!(Lineage::parse("lineage-2"), None);
         assert_eq!(

@@ -24,11 +24,11 @@ pub(crate) struct Timeline {
     current_at: u64,
     safe: Index,
     /// The highest index that was ever safe. The points up to it are forgotten.
-    dropped: Index,
+    highest_safe: Index,
     /// The time at which the first write became safe.
     began: Option<SystemTime>,
     /// If the backup has lost writes that were safe, the time from which writes are missing.
-    lacks_from: Option<SystemTime>,
+    lost_since: Option<SystemTime>,
 }
 
 impl Timeline {
@@ -40,10 +40,10 @@ impl Timeline {
         if is_current {
             self.current_at = point.millis();
         }
-        if point.index <= self.points.back().map_or(self.dropped, |last| last.index) {
+        if point.index <= self.points.back().map_or(self.highest_safe, |last| last.index) {
             return;
         }
-        if self.points.len() >= MOST_POINTS {
+        if self.points.len() >= MAX_POINTS {
             // The first one stays, because it gives the lag. So does the last one, because their number is odd.
             let old = self.points.split_off(0);
             let thinned = (2..old.len()).step_by(2).map(|at| Point {
@@ -58,8 +58,8 @@ impl Timeline {
     /// Notes that the state after `index` can be restored from the backup.
     pub(crate) fn note_safe(&mut self, index: Index, now: SystemTime) {
         self.safe = self.safe.max(index);
-        if index > Index::ZERO && index >= self.dropped {
-            (self.dropped, self.lacks_from) = (index, None);
+        if index > Index::ZERO && index >= self.highest_safe {
+            (self.highest_safe, self.lost_since) = (index, None);
             self.began.get_or_insert(now);
             self.points.retain(|point| point.index > index);
         }
@@ -68,8 +68,8 @@ impl Timeline {
     /// Notes that nothing later than this state can be restored, or nothing at all.
     pub(crate) fn note_limit(&mut self, last: Option<Point>) {
         self.safe = self.safe.min(last.map_or(Index::ZERO, |last| last.index));
-        if self.safe < self.dropped {
-            self.lacks_from = last.map(|last| last.time).or(self.began);
+        if self.safe < self.highest_safe {
+            self.lost_since = last.map(|last| last.time).or(self.began);
         }
     }
 
@@ -86,7 +86,7 @@ impl Timeline {
     /// The time of the oldest write that is not safe.
     pub(crate) fn oldest(&self) -> Option<SystemTime> {
         let first = self.points.front().map(|point| point.time);
-        self.lacks_from.into_iter().chain(first).min()
+        self.lost_since.into_iter().chain(first).min()
     }
 
     /// The age of that write, or zero.
@@ -101,7 +101,7 @@ impl Timeline {
             vague_since,
             ..present
         }]));
-        if dated.is_some_and(|dated| dated < self.dropped) {
+        if dated.is_some_and(|dated| dated < self.highest_safe) {
             points[0].vague_since = Some(0);
         }
         points
@@ -125,7 +125,7 @@ impl Timeline {
         };
         Archived {
             place,
-            safe: self.dropped.0,
+            safe: self.highest_safe.0,
             began: self.began.map_or(0, millis_of),
             current: self.current_at,
             points: self.points.iter().map(point).collect(),
@@ -142,7 +142,7 @@ impl From<Archived> for Timeline {
         Self {
             points: saved.points.into_iter().map(point).collect(),
             safe: Index(saved.safe),
-            dropped: Index(saved.safe),
+            highest_safe: Index(saved.safe),
             current_at: saved.current,
             began: (saved.began > 0).then(|| time_at(saved.began)),
             ..Self::default()
@@ -151,18 +151,18 @@ impl From<Archived> for Timeline {
 }
 
 /// Enough for an hour at four points a second. After that the older ones are thinned out.
-const MOST_POINTS: usize = 16_385;
+const MAX_POINTS: usize = 16_385;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_lag_is_the_age_of_the_oldest_write_that_is_not_safe_after_any_wait_restart_or_loss() {
+    fn lag_stays_correct_after_thinning_restart_and_backup_loss() {
         let (mut timeline, secs) = (Timeline::default(), Duration::from_secs);
         let at = |n| Point::new(Index(n), n, secs(n));
         (1..100_000).for_each(|n| timeline.note(at(n), Some(Index(n))));
-        assert!(timeline.points.len() <= MOST_POINTS);
+        assert!(timeline.points.len() <= MAX_POINTS);
         assert_eq!(timeline.points[2].vague_since, Some(timeline.points[1].millis()));
         assert_eq!(timeline.lag(at(100_000).time), secs(99_999));
         timeline.note_safe(Index(99_990), at(99_992).time);

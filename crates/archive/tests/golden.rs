@@ -18,12 +18,12 @@ use quorate_segments::{Options, Position, Segments};
 use quorate_wal::{Disk, MemDisk};
 
 #[test]
-fn a_plain_backup_of_the_first_version_is_restored() {
+fn unencrypted_version_1_backup_is_restored() {
     check("plain-v1", None, &Keys::default(), ArchiveError::NotEncrypted);
 }
 
 #[test]
-fn an_encrypted_backup_with_segments_of_the_first_version_is_restored() {
+fn encrypted_version_1_backup_with_segments_is_restored() {
     check(
         "encrypted-v1",
         Some(Options::default()),
@@ -37,10 +37,10 @@ fn check(name: &str, segments: Option<Options>, keys: &Keys, with_another_key: A
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name);
-    let open = |keys| Archive::new(Arc::new(Files(root.clone())), keys);
+    let open = |keys| Archive::new(Arc::new(ReadOnlyDirectory(root.clone())), keys);
     assert_eq!(open(key("another")).list(), Err(with_another_key));
-    let (archive, go_on) = (open(keys.clone()), &mut |_| ControlFlow::Continue(()));
-    let survey = archive.verify(go_on).unwrap();
+    let (archive, never_cancel) = (open(keys.clone()), &mut |_| ControlFlow::Continue(()));
+    let survey = archive.verify(never_cancel).unwrap();
     let ([span], []) = (&survey.spans[..], &survey.damage[..]) else {
         panic!("{survey:?}");
     };
@@ -52,7 +52,11 @@ fn check(name: &str, segments: Option<Options>, keys: &Keys, with_another_key: A
         Moment::Latest,
     ] {
         let mut replayed = archive
-            .replay(moment.into(), &mut Subject(State::default(), segments), go_on)
+            .replay(
+                moment.into(),
+                &mut HashMachine(State::default(), segments),
+                never_cancel,
+            )
             .unwrap();
         let state = replayed.machine().0;
         text += &format!("{} of {}: {state:x?}\n", replayed.last(), replayed.replay.members);
@@ -76,7 +80,7 @@ fn key(name: &str) -> Keys {
 
 /// The machine that has written the backups. With segments, only some commands raise its revision.
 #[derive(Clone, Copy)]
-struct Subject(State, Option<Options>);
+struct HashMachine(State, Option<Options>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
@@ -86,7 +90,7 @@ struct State {
     hashes: [u64; 8],
 }
 
-impl Workspace<Self> for Subject {
+impl Workspace<Self> for HashMachine {
     fn machine(&mut self) -> Self {
         *self
     }
@@ -96,7 +100,7 @@ impl Workspace<Self> for Subject {
     }
 }
 
-impl Machine for Subject {
+impl Machine for HashMachine {
     type Command = Bytes;
     type Response = ();
     type Query = ();
@@ -149,9 +153,9 @@ impl Machine for Subject {
 }
 
 /// A folder that is only read.
-struct Files(PathBuf);
+struct ReadOnlyDirectory(PathBuf);
 
-impl Bucket for Files {
+impl Bucket for ReadOnlyDirectory {
     fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
         Ok(Vec::from_iter(
             objects

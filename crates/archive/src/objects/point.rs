@@ -1,0 +1,73 @@
+//! Restore points and their timestamps.
+
+use std::time::{Duration, SystemTime};
+
+use quorate_raft::Index;
+
+/// A restore point: a Raft log index with the corresponding revision and timestamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[non_exhaustive]
+#[display("revision {} ({})", self.revision, self.rfc3339())]
+pub struct Point {
+    /// The index of the last Raft log entry included in this restore point.
+    pub index: Index,
+    /// The revision at this restore point. For a custom state machine, the revision equals the log index.
+    pub revision: u64,
+    /// A time by which a member had applied the entry, according to the clocks of a majority of the voting members.
+    pub time: SystemTime,
+    /// Set if the point is *vague*: the entries since the previous point may be much older than `time`, for example
+    /// because the member was lagging. The value is their earliest possible time, in milliseconds since 1970.
+    pub(crate) vague_since: Option<u64>,
+}
+
+impl Point {
+    /// Creates a restore point. `since_1970` is the time since the Unix epoch, and is rounded up to whole
+    /// milliseconds.
+    #[must_use]
+    pub fn new(index: Index, revision: u64, since_1970: Duration) -> Self {
+        let millis = u64::try_from(since_1970.as_micros().div_ceil(1000));
+        Self::at(index, revision, millis.unwrap_or(u64::MAX))
+    }
+
+    pub(crate) fn at(index: Index, revision: u64, millis: u64) -> Self {
+        Self {
+            index,
+            revision,
+            time: time_at(millis),
+            vague_since: None,
+        }
+    }
+
+    pub(crate) fn millis(&self) -> u64 {
+        millis_of(self.time)
+    }
+
+    /// Formats the timestamp as RFC 3339 in UTC, for example `2026-01-31T12:00:00.250Z`.
+    #[must_use]
+    pub fn rfc3339(&self) -> String {
+        rfc3339(self.time)
+    }
+}
+
+pub(crate) fn time_at(millis: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND))
+}
+
+pub(crate) fn millis_of(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Formats `time` as RFC 3339 in UTC, for example `2026-01-31T12:00:00.250Z`.
+#[must_use]
+pub fn rfc3339(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time_at(millis_of(time))).to_string()
+}
+
+/// The absolute difference of two times, so that a clock that was set back neither delays work nor hides lag.
+pub(crate) fn distance(now: SystemTime, then: SystemTime) -> Duration {
+    now.duration_since(then).unwrap_or_else(|early| early.duration())
+}
+
+/// The end of the year 9999. Later times cannot be printed.
+const LAST_MILLISECOND: u64 = 253_402_300_799_999;
