@@ -1,10 +1,18 @@
-//! Parses a key file, tolerating comments, PEM blocks, byte order marks and UTF-16.
+//! Parses a backup key file, and decides which key encrypts and which keys are tried for decryption.
 //!
-//! - Only a key encrypts: a line of random characters, or random bytes. A title or the frame of a PEM file is public.
-//! - A line above the first key that may be meant as a key is an error, because skipping it would leave a retired key in
-//!   use. That includes a key with a comment after it: earlier releases read such a line differently, so they could not
-//!   decrypt what this one wrote with the same file.
-//! - Everything decrypts that an earlier release would have encrypted with: any long line, and a whole file that is no UTF-8.
+//! A file has one key per line, the raw bytes of one key, or both. An operator rotates keys by adding a line at the
+//! top. Comments, titles, PEM blocks, byte order marks and UTF-16 are tolerated.
+//!
+//! Invariants:
+//!
+//! - Only random text or random bytes encrypt. A title or a PEM header is public, and would protect nothing.
+//! - A member rejects a file in which a line above the first key may have been meant as a key. Skipping that line would
+//!   leave a retired key in use. This includes a key followed by a comment: earlier releases read such a line
+//!   differently, and could not decrypt what this release wrote with the same file.
+//! - Anything that an earlier release may have encrypted with still decrypts. Release 0.2.0 used any long line, or the
+//!   whole file if it was not UTF-8. An unnecessary candidate costs a key derivation, but a missing one makes a backup
+//!   unreadable.
+//! - Errors and debug output never contain key material.
 
 use std::sync::Arc;
 
@@ -18,13 +26,13 @@ pub struct Keys(pub(crate) Arc<[Vec<u8>]>);
 /// The reason why a file cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeysError {
-    /// It is empty, or too short to be safe.
+    /// The file is empty, or too short to contain a key.
     #[error(
         "each line must contain an encryption key of at least 32 characters: generate a key with \
          `openssl rand -hex 32`"
     )]
     Short,
-    /// It has nothing that is fit to encrypt.
+    /// The file contains no random key.
     #[error(
         "the file does not start with a random key: put the output of `openssl rand -hex 32` on the first \
          line. If a backup was already encrypted with this file, keep the existing contents below the new \
@@ -67,140 +75,236 @@ impl Keys {
     /// # Errors
     /// If there is no key, or one is too short to be safe.
     pub fn parse(file: &[u8]) -> Result<Self, KeysError> {
-        let KeyFile { mut keys, others, .. } = read(file)?;
-        keys.extend(others);
-        Ok(Self(keys.into()))
+        // Weak keys and mistakes are accepted, because a backup may already have been encrypted with them.
+        Ok(KeyFile::parse(file)?.into_keys())
     }
 
-    /// As [`Self::parse`], for a member.
+    /// Like [`Self::parse`], but for a member, which also encrypts.
     ///
     /// # Errors
-    /// Also if nothing in the file is fit to encrypt, or it is unclear which key should.
+    /// Also if the file has no random key, or if it is unclear which key should encrypt.
     pub fn for_writing(file: &[u8]) -> Result<Self, KeysError> {
-        let parsed = read(file)?;
+        let parsed = KeyFile::parse(file)?;
         if let Some(mistake) = parsed.mistake {
             return Err(mistake);
         }
-        parsed.keys.first().ok_or(KeysError::NoKey)?;
-        Self::parse(file)
+        // A decryption-only candidate, such as a title, would otherwise come first and encrypt.
+        if parsed.random_keys.is_empty() {
+            return Err(KeysError::NoKey);
+        }
+        Ok(parsed.into_keys())
     }
 }
 
 /// The contents of a key file.
+#[derive(Default)]
 struct KeyFile {
-    /// The keys that are fit to encrypt, in their order.
-    keys: Vec<Vec<u8>>,
-    /// Everything else that may decrypt.
-    others: Vec<Vec<u8>>,
+    /// The keys that may encrypt, in file order.
+    random_keys: Vec<Vec<u8>>,
+    /// Everything else that may have encrypted an existing backup.
+    decryption_only: Vec<Vec<u8>>,
     /// The first line above all keys that may have been meant as a key.
     mistake: Option<KeysError>,
 }
 
-/// Classifies the lines of `text`, which is the decoded `file`.
-fn read_lines(file: &[u8], text: &str) -> Result<KeyFile, KeysError> {
-    let is_utf8 = str::from_utf8(file).is_ok();
-    let is_text = !text.contains(char::REPLACEMENT_CHARACTER);
-    let mut parsed = KeyFile {
-        keys: Vec::new(),
-        others: Vec::new(),
-        mistake: None,
-    };
-    let mut is_framed = false;
-    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        if is_framed || line.starts_with("-----BEGIN") {
-            is_framed = !line.starts_with("-----END");
-            continue;
-        }
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let embedded = Vec::from_iter(embedded_keys(line).map(Vec::from));
-        let mistake = if line.len() < MIN_KEY_BYTES {
-            if is_utf8 {
-                return Err(KeysError::ShortLine(number));
-            }
-            is_text.then_some(KeysError::ShortLine(number))
-        } else if !is_utf8 && !line.is_ascii() {
-            // These are random bytes, or text in an encoding such as Latin-1.
-            (!embedded.is_empty()).then_some(KeysError::KeyWithText(number))
-        } else {
-            match KeyLine::of(line) {
-                KeyLine::Key => {
-                    parsed.keys.push(Vec::from(line));
-                    None
-                }
-                KeyLine::Title => None,
-                KeyLine::KeyWithText => Some(KeysError::KeyWithText(number)),
-                KeyLine::Reference => Some(KeysError::Reference(number)),
-                KeyLine::Guessable => Some(KeysError::Guessable(number)),
-            }
-        };
-        if parsed.keys.is_empty() {
-            parsed.mistake = parsed.mistake.or(mistake);
-        }
-        parsed
-            .others
-            .extend(embedded.into_iter().filter(|key| key != line.as_bytes()));
-    }
-    Ok(parsed)
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    Utf8,
+    /// Not UTF-8, but valid text once zero bytes and byte order marks are removed.
+    Utf16,
+    /// Raw bytes, or text in an encoding such as Latin-1.
+    Binary,
 }
 
-fn read(file: &[u8]) -> Result<KeyFile, KeysError> {
-    let is_utf8 = str::from_utf8(file).is_ok();
-    // Keys are ASCII. To read UTF-16, drop its zero bytes and its byte order mark, whose bytes never occur in UTF-8.
-    let unpadded = Vec::from_iter(
-        file.iter()
-            .copied()
-            .filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)),
-    );
-    // A UTF-8 byte order mark can be in the middle, if a line was prepended to the file.
-    let text = String::from_utf8_lossy(&unpadded).replace('\u{feff}', "");
-    // Trim Unicode whitespace too, as release 0.2.0 did.
-    let lines_of = |text: &str| Vec::from_iter(text.lines().map(|line| line.trim().to_owned()));
-    let is_blank = |line: &String| line.is_empty() || line.starts_with('#');
-    let KeyFile {
-        mut keys,
-        mut others,
-        mistake,
-    } = read_lines(file, &text)?;
-    // The lines as release 0.2.0 has read them, and as they are meant.
-    let as_read = str::from_utf8(file).unwrap_or_default();
-    for text in [as_read.trim_start_matches('\u{feff}'), &text] {
-        let long = lines_of(text)
-            .into_iter()
-            .filter(|line| !is_blank(line) && line.len() >= MIN_KEY_BYTES);
-        others.extend(long.filter(|line| is_utf8 || line.is_ascii()).map(Vec::from));
-    }
-    if !is_utf8 {
-        // Lines may have been added before and after random bytes, or after any file of release 0.2.0.
-        let is_key = |line: &&[u8]| {
-            str::from_utf8(line).is_ok_and(|it| it.trim().len() >= MIN_KEY_BYTES && looks_random(it.trim()))
-        };
-        let lines = || file.split_inclusive(|byte| *byte == b'\n');
-        let before: usize = lines().take_while(is_key).map(<[u8]>::len).sum();
-        let after: usize = lines().rev().take_while(is_key).map(<[u8]>::len).sum();
-        let (rest, raw) = (&file[before..], &file[before..file.len() - after]);
-        let key = raw.strip_suffix(b"\n").filter(|_| after > 0).unwrap_or(raw);
-        let unprintable = key.iter().filter(|byte| !matches!(byte, 0 | b' '..=b'~')).count();
-        if key.len() >= MIN_KEY_BYTES && unprintable >= key.len() / 4 && (keys.is_empty() || key[0] != b'#') {
-            keys.insert(if before > 0 { keys.len() } else { 0 }, key.to_vec());
-        }
-        let earlier = [file, rest, raw, key, rest.get(..MIN_KEY_BYTES).unwrap_or(rest)];
-        others.extend(
-            earlier
-                .into_iter()
-                .filter(|it| it.len() >= MIN_KEY_BYTES)
-                .map(Vec::from),
-        );
-    }
-    (keys.len() + others.len() > 0)
-        .then_some(KeyFile {
-            keys,
-            others,
-            mistake,
-        })
-        .ok_or(KeysError::Short)
+/// The effect of one line on the choice of the encryption key.
+enum LineRole {
+    Key,
+    Ignored,
+    /// An error for a member, unless a key precedes the line.
+    Mistake(KeysError),
 }
+
+impl KeyFile {
+    fn parse(file: &[u8]) -> Result<Self, KeysError> {
+        let text = normalize(file);
+        let original_text = str::from_utf8(file).ok();
+        let encoding = match original_text {
+            Some(_) => Encoding::Utf8,
+            None if text.contains(char::REPLACEMENT_CHARACTER) => Encoding::Binary,
+            None => Encoding::Utf16,
+        };
+
+        let mut parsed = Self::default();
+        parsed.add_text_keys(&text, encoding)?;
+        if let Some(original_text) = original_text {
+            // Release 0.2.0 removed only a leading byte order mark, so its keys can differ from the normalized lines.
+            parsed.add_long_lines(original_text.trim_start_matches(BYTE_ORDER_MARK), encoding);
+        }
+        parsed.add_long_lines(&text, encoding);
+        if encoding != Encoding::Utf8 {
+            parsed.add_binary_keys(file);
+        }
+
+        if parsed.random_keys.is_empty() && parsed.decryption_only.is_empty() {
+            return Err(KeysError::Short);
+        }
+        Ok(parsed)
+    }
+
+    fn into_keys(self) -> Keys {
+        let mut keys = self.random_keys;
+        keys.extend(self.decryption_only);
+        assert!(
+            !keys.is_empty(),
+            "accepting a key file without keys would turn encryption off"
+        );
+        Keys(keys.into())
+    }
+
+    /// Adds the keys on the lines of `text`, and records the first mistake.
+    fn add_text_keys(&mut self, text: &str, encoding: Encoding) -> Result<(), KeysError> {
+        let mut is_in_pem_block = false;
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            // The lines of a PEM block look random, but can be a fixed header or a public certificate.
+            if is_in_pem_block || line.starts_with("-----BEGIN") {
+                is_in_pem_block = !line.starts_with("-----END");
+                continue;
+            }
+            if is_blank_or_comment(line) {
+                continue;
+            }
+
+            match classify_line(line, number, encoding)? {
+                LineRole::Key => self.random_keys.push(Vec::from(line)),
+                LineRole::Mistake(mistake) if self.random_keys.is_empty() => {
+                    self.mistake.get_or_insert(mistake);
+                }
+                // Below a key, a faulty line must be allowed to stay, because older objects may need it.
+                LineRole::Mistake(_) | LineRole::Ignored => {}
+            }
+
+            // An operator may have added a label or a comment to a key after it was used.
+            let embedded = embedded_keys(line).filter(|key| *key != line);
+            self.decryption_only.extend(embedded.map(Vec::from));
+        }
+        Ok(())
+    }
+
+    /// Adds every line that an earlier release may have used as a key, including titles and the lines of PEM blocks.
+    fn add_long_lines(&mut self, text: &str, encoding: Encoding) {
+        // `trim` also removes Unicode whitespace, as release 0.2.0 did.
+        for line in text.lines().map(str::trim) {
+            let is_candidate = !is_blank_or_comment(line) && line.len() >= MIN_KEY_BYTES;
+            if is_candidate && is_text_line(line, encoding) {
+                self.decryption_only.push(Vec::from(line));
+            }
+        }
+    }
+
+    /// Adds the keys of a file that is not UTF-8. Text keys may have been added above and below its original bytes.
+    fn add_binary_keys(&mut self, file: &[u8]) {
+        let lines = file.split_inclusive(|byte| *byte == b'\n');
+        let prefix_len = leading_text_key_bytes(lines.clone());
+        let suffix_len = leading_text_key_bytes(lines.rev());
+        assert!(
+            prefix_len + suffix_len < file.len(),
+            "a file that consists of text keys is valid UTF-8"
+        );
+
+        let without_prefix = &file[prefix_len..];
+        let middle = &file[prefix_len..file.len() - suffix_len];
+        // A newline before an appended key is a separator. At the end of the file, it is one of the random bytes.
+        let key = if suffix_len > 0 {
+            middle.strip_suffix(b"\n").unwrap_or(middle)
+        } else {
+            middle
+        };
+
+        // A comment in a legacy encoding must not take precedence over a real key. Without another key, a leading `#`
+        // is taken as a random byte.
+        let is_comment = key.starts_with(b"#") && !self.random_keys.is_empty();
+        if looks_like_random_bytes(key) && !is_comment {
+            // The key at the top of the file encrypts.
+            let position = if prefix_len > 0 { self.random_keys.len() } else { 0 };
+            self.random_keys.insert(position, key.to_vec());
+        }
+
+        // Release 0.2.0 used the whole file, so try each form that the file may have had before it was edited. The last
+        // form is a 32-byte key to which text was appended without a newline.
+        let first_bytes = without_prefix.get(..MIN_KEY_BYTES).unwrap_or(without_prefix);
+        for candidate in [file, without_prefix, middle, key, first_bytes] {
+            if candidate.len() >= MIN_KEY_BYTES {
+                self.decryption_only.push(candidate.to_vec());
+            }
+        }
+    }
+}
+
+/// Classifies the line with this `number`. An error rejects the whole file, even for a restore.
+fn classify_line(line: &str, number: usize, encoding: Encoding) -> Result<LineRole, KeysError> {
+    if line.len() < MIN_KEY_BYTES {
+        return match encoding {
+            // The line may be a password or a truncated key.
+            Encoding::Utf8 => Err(KeysError::ShortLine(number)),
+            // Release 0.2.0 may have used this whole file as a key, so a restore must accept it.
+            Encoding::Utf16 => Ok(LineRole::Mistake(KeysError::ShortLine(number))),
+            // Random bytes can contain newlines.
+            Encoding::Binary => Ok(LineRole::Ignored),
+        };
+    }
+
+    if !is_text_line(line, encoding) {
+        // A key followed by a Latin-1 comment must not be skipped as if it were random bytes.
+        if embedded_keys(line).next().is_some() {
+            return Ok(LineRole::Mistake(KeysError::KeyWithText(number)));
+        }
+        return Ok(LineRole::Ignored);
+    }
+
+    Ok(match KeyLine::of(line) {
+        KeyLine::Key => LineRole::Key,
+        KeyLine::Title => LineRole::Ignored,
+        KeyLine::KeyWithText => LineRole::Mistake(KeysError::KeyWithText(number)),
+        KeyLine::Reference => LineRole::Mistake(KeysError::Reference(number)),
+        KeyLine::Guessable => LineRole::Mistake(KeysError::Guessable(number)),
+    })
+}
+
+/// Decodes a file so that its text keys stay the same when an editor saves it in another encoding.
+fn normalize(file: &[u8]) -> String {
+    // Text keys are ASCII. To read UTF-16, drop its zero bytes and its byte order mark, whose bytes never occur in
+    // UTF-8.
+    let mut bytes = file.to_vec();
+    bytes.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+    // A UTF-8 byte order mark can be in the middle, if a line was prepended to the file.
+    String::from_utf8_lossy(&bytes).replace(BYTE_ORDER_MARK, "")
+}
+
+fn is_blank_or_comment(line: &str) -> bool {
+    line.is_empty() || line.starts_with('#')
+}
+
+/// Returns `true` if the line was decoded reliably. [`normalize`] garbles non-ASCII characters in other encodings.
+fn is_text_line(line: &str, encoding: Encoding) -> bool {
+    encoding == Encoding::Utf8 || line.is_ascii()
+}
+
+/// The total length of the lines before the first one that is not a random text key.
+fn leading_text_key_bytes<'a>(lines: impl Iterator<Item = &'a [u8]>) -> usize {
+    let is_key = |text: &str| text.len() >= MIN_KEY_BYTES && looks_random(text);
+    let keys = lines.take_while(|line| str::from_utf8(line).map(str::trim).is_ok_and(is_key));
+    keys.map(<[u8]>::len).sum()
+}
+
+/// Distinguishes a raw key from guessable text with a few accented letters. About five in eight random bytes are
+/// unprintable, so requiring a quarter leaves a wide margin. Zero bytes do not count, because UTF-16 text is full of
+/// them.
+fn looks_like_random_bytes(key: &[u8]) -> bool {
+    let unprintable = key.iter().filter(|byte| !matches!(byte, 0 | b' '..=b'~')).count();
+    key.len() >= MIN_KEY_BYTES && unprintable >= key.len() / 4
+}
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 #[cfg(test)]
 mod tests {
@@ -212,17 +316,19 @@ mod tests {
 
     #[test]
     fn first_random_key_encrypts_and_legacy_keys_still_decrypt() {
-        let (hex, new, raw) = (HEX.as_bytes(), BASE64.as_bytes(), &Vec::from_iter(140..172)[..]);
+        let hex = HEX.as_bytes();
+        let new = BASE64.as_bytes();
+        let raw = &Vec::from_iter(140..172)[..];
         let utf16 = Vec::from_iter(
             format!("\u{feff}{HEX}\r\n")
                 .encode_utf16()
                 .flat_map(u16::to_le_bytes),
         );
-        let (latin1, title) = ([b"# cl\xe9\n", hex].concat(), TITLE.as_bytes());
-        let (frame, slug) = (
-            b"-----BEGIN OPENSSH PRIVATE KEY-----",
-            b"quorate-production-backup-key-2026",
-        );
+        let latin1 = [b"# cl\xe9\n", hex].concat();
+        let title = TITLE.as_bytes();
+        let frame = b"-----BEGIN OPENSSH PRIVATE KEY-----";
+        let slug = b"quorate-production-backup-key-2026";
+
         // The lines of a file, the key that encrypts, and what release 0.2.0 has used.
         for (lines, first, old) in [
             (&[hex, new][..], Some(hex), hex),
