@@ -1,16 +1,28 @@
-//! The calls that an archive needs of a folder or a bucket.
+//! The storage interface of a continuous backup, implemented by directories, cloud object stores and the simulator.
+//!
+//! An *object* is an immutable byte string with a name. A *folder* is a directory, or a name prefix in an object store.
+//! The backup's safety depends on these guarantees from every implementation:
+//!
+//! - Creation never overwrites. This is the backup's only lock: writers compete for the name of the next log chunk, and
+//!   at most one wins. Otherwise a deposed leader or a cloned cluster could replace writes that were already backed up.
+//! - A created object is durable, because members may then discard its entries from their own logs.
+//! - A failed request is an error, never an empty listing or a missing object. Otherwise an outage would look like an
+//!   unused backup location, and members without data would bootstrap an empty cluster instead of restoring.
+//! - Every call returns within a bounded time, so that a hung request is reported and retried.
+//!
+//! Contents need not be protected here: each object carries its own checksum.
 
 use bytes::Bytes;
 
-/// A place for named objects. Names are relative, with `/` between folders. Every call ends within a bounded time.
+/// A store of named objects. Names are relative to the backup location, with `/` between folders.
 pub trait Bucket: Send + Sync {
-    /// Stores an object durably, unless one has this name.
+    /// Stores an object durably, unless an object with this name exists.
     ///
     /// # Errors
     /// If the outcome is unknown: the object may exist then, or may appear later.
     fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError>;
 
-    /// Reads objects, possibly several at once. A missing one is `None`.
+    /// Reads objects, possibly concurrently. Returns one result per object, in order, with `None` for a missing one.
     ///
     /// # Errors
     /// If any of them cannot be fetched.
@@ -22,30 +34,36 @@ pub trait Bucket: Send + Sync {
     /// If the list cannot be fetched, or the bucket itself does not exist.
     fn list(&self, folder: &str) -> Result<Listing, BucketError>;
 
-    /// Deletes objects, in any order. A missing one is no error.
+    /// Deletes objects, in any order. A missing object is not an error, so an interrupted call can be retried.
     ///
     /// # Errors
     /// If some of them may still exist.
     fn delete(&self, names: &[String]) -> Result<(), BucketError>;
 
-    /// True for a file system. An empty root may be a mount point there, and so proves nothing.
+    /// Returns `true` for a file system. There, an empty root may be the mount point of a volume that is not mounted,
+    /// so it does not prove that no backup exists.
     fn is_file_system(&self) -> bool;
 
-    /// Creates a folder in the root. A file system creates no object in one that is missing, so that nothing is
-    /// written beneath a mount that has gone.
+    /// Creates a top-level folder. On a file system, [`Self::create`] fails if that folder is missing. Otherwise, after
+    /// the volume is unmounted, objects would be written to the local disk below the mount point.
     ///
     /// # Errors
-    /// If it may not exist.
+    /// If the folder may not exist.
     fn create_folder(&self, name: &str) -> Result<(), BucketError>;
 
-    /// True if [`Self::create`] replaces objects, as some imitations of S3 do. It tries that with a name of the caller's own.
+    /// Tests whether [`Self::create`] overwrites objects, as some S3-compatible services do.
+    ///
+    /// `name` must be unique to the caller. If another member deleted the probe between the two writes, a correct
+    /// store would fail the test.
     ///
     /// # Errors
-    /// If that is still unknown.
+    /// If either write fails, which leaves the answer unknown.
     fn overwrites(&self, name: &str) -> Result<bool, BucketError> {
+        // Either outcome will do: the probe may remain from an earlier call that crashed.
         self.create(name, Bytes::from_static(b"1"))?;
         let second = self.create(name, Bytes::from_static(b"2"))?;
-        // If the object stays, it does no harm.
+
+        // A leftover probe is harmless, because readers ignore names that are not part of the backup format.
         _ = self.delete(&[name.to_owned()]);
         Ok(second == Creation::Created)
     }
@@ -63,7 +81,7 @@ pub enum Creation {
 /// The contents of a folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The whole names of its folders, without a `/` at the end.
+    /// The names of its subfolders, relative to the root and without a trailing `/`.
     pub folders: Vec<String>,
     /// Its objects.
     pub objects: Vec<Object>,
@@ -72,11 +90,12 @@ pub struct Listing {
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// Its whole name.
+    /// The name, relative to the root.
     pub name: String,
-    /// Its size.
+    /// The stored size in bytes.
     pub bytes: u64,
-    /// An opaque value that changes when the object is rewritten, such as its entity tag.
+    /// An opaque value that changes when the object is rewritten, such as its entity tag. It lets the leader notice
+    /// that a verified object was replaced, without downloading the object again.
     pub version: String,
 }
 

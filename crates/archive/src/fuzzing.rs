@@ -1,41 +1,65 @@
-//! The decoders of this crate, for the fuzz target.
+//! The fuzz target for everything that this crate parses: object names, key files and object contents.
+//!
+//! These inputs come from a bucket or an operator. The target checks two invariants:
+//!
+//! - No input causes a panic. Otherwise one bad object could crash each member in turn as it becomes the leader.
+//! - Whatever is accepted survives a round trip through its encoder, so that readers and writers agree on its meaning.
 
+use bytes::Bytes;
 use prost::Message as _;
 
 use crate::keys::Keys;
 use crate::names::{BaseName, Lineage};
 use crate::objects::{BaseEnd, LogObject, Part};
 
-/// Reads `data` as a key file, as each kind of name, and as the contents of each kind of object in a sound envelope.
+/// Parses `data` as each kind of name, as a key file, and as the contents of each kind of object.
 ///
 /// # Panics
-/// If something is accepted, and is not written as it was read.
+/// If an accepted input does not survive a round trip.
 pub fn decode(data: &[u8]) {
-    let (name, lineage) = (String::from_utf8_lossy(data), Lineage(1));
-    let _ = (Lineage::parse(&name), lineage.parse_log_folder(&name));
-    if let Some(number) = lineage.parse_log_object(&name) {
-        assert_eq!(lineage.log_object(number), name);
-    }
-    if let Some((base, piece)) = BaseName::parse(lineage, &name) {
-        assert_eq!(base.of(piece), name);
-    }
+    check_names(&String::from_utf8_lossy(data));
     let _ = Keys::for_writing(data);
+    check_contents(round_trip_envelope(data));
+}
+
+/// An object must have only one accepted name. Otherwise a stray copy could be restored or deleted instead of it.
+fn check_names(name: &str) {
+    let lineage = Lineage(1);
+    let _ = Lineage::parse(name);
+    let _ = lineage.parse_log_folder(name);
+
+    if let Some(number) = lineage.parse_log_object(name) {
+        assert_eq!(lineage.log_object(number), name, "non-canonical log chunk name");
+    }
+    if let Some((base, piece)) = BaseName::parse(lineage, name) {
+        assert_eq!(base.of(piece), name, "non-canonical full backup name");
+    }
+}
+
+/// Adds and removes the envelope (compression and checksum). Treating `data` as a stored object instead would almost
+/// always fail the checksum, and never reach the decoders.
+fn round_trip_envelope(data: &[u8]) -> Bytes {
     let keys = Keys::default();
-    let opened = keys
-        .seal("name", data)
-        .and_then(|object| keys.open("name", &object));
-    let contents = opened.expect("any contents can be stored");
-    assert_eq!(contents, data);
-    if let Some(object) = LogObject::decode(contents.clone()) {
-        let _ = (
-            object.last(),
-            object.bytes_through(),
-            object.reached().to_string(),
-        );
-        assert_eq!(LogObject::decode(object.encode().into()), Some(object));
+    let object = keys.seal("name", data).expect("any contents can be sealed");
+    let contents = keys.open("name", &object).expect("a sealed object can be opened");
+    assert_eq!(contents, data, "the envelope changed the contents");
+    contents
+}
+
+/// Compares decoded values rather than bytes, because protobuf has several encodings of the same value.
+fn check_contents(contents: Bytes) {
+    if let Some(chunk) = LogObject::decode(contents.clone()) {
+        // These would overflow or fail to format if the decoder accepted numbers that are out of range.
+        let _ = chunk.last();
+        let _ = chunk.bytes_through();
+        let _ = chunk.reached().to_string();
+
+        let decoded = LogObject::decode(chunk.encode().into());
+        assert_eq!(decoded, Some(chunk), "encoding changed a log chunk");
     }
     if let Some(end) = BaseEnd::decode(contents.clone()) {
-        assert_eq!(BaseEnd::decode(end.encode().into()), Some(end));
+        let decoded = BaseEnd::decode(end.encode().into());
+        assert_eq!(decoded, Some(end), "encoding changed a full backup's metadata");
     }
     let _ = Part::decode(contents);
 }

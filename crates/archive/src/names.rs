@@ -1,7 +1,8 @@
-//! The names of a backup's objects. They are enough to choose a base and to notice a missing object.
+//! Formats and parses the names of backup objects, and so decides which objects belong to the backup.
 //!
-//! A lineage is one history without a gap. A base is a full copy of the state at a [`Point`]: an index with its
-//! revision and time.
+//! A *lineage* is one uninterrupted history of a cluster. It has numbered *log chunks* with committed entries, and
+//! *bases*: full backups at a [`Point`], which is a log index with its revision and time. The names carry enough
+//! information to choose a base and to notice a missing object without downloading anything.
 //!
 //! ```text
 //! lineage-000001/log/000000012/000000012345
@@ -9,7 +10,13 @@
 //! lineage-000001/bases/INDEX-REVISION-MILLISECONDS-LOG_OBJECT-LOG_BYTES-ID.end-4
 //! ```
 //!
-//! A name counts only if it is exactly what this module would write. All other objects are left alone.
+//! Invariants:
+//!
+//! - A name is accepted only if formatting the parsed value reproduces it exactly. Otherwise `lineage-2`, or a chunk in
+//!   the wrong folder, would be an alias of a real name, and unrelated files could be restored or deleted.
+//! - A chunk's name depends only on its lineage and number. Competing writers therefore try to create the same name,
+//!   and the bucket lets only one succeed.
+//! - Parsed decimal numbers are below [`NUMBER_LIMIT`].
 
 use quorate_raft::Index;
 
@@ -19,32 +26,35 @@ use crate::objects::Point;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lineage(pub(crate) u64);
 
-/// A place in the log of a lineage.
+/// A position in the log of a lineage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Cursor {
-    /// The number of the next object.
+    /// The number of the next chunk.
     pub(crate) object: u64,
-    /// The bytes of the entries in all objects before it.
+    /// The total size of the entries in all earlier chunks.
     pub(crate) bytes: u64,
 }
 
-/// The common part of the names of a base's objects. Bases are ordered by their points.
+/// The common part of the names of a base's objects. Restore and retention depend on the field order, which sorts
+/// bases by lineage and then by log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BaseName {
     pub(crate) lineage: Lineage,
     pub(crate) point: Point,
-    /// The objects from here on have all entries after the point, and possibly some before it.
+    /// The chunks from here on have all entries after the point, and possibly some before it.
     pub(crate) log: Cursor,
-    /// A random number, because the snapshots of two members differ even at the same point.
+    /// A random number. The snapshots of two members differ even at the same point, so their parts must not be mixed.
     pub(crate) id: u64,
 }
 
-/// One object of a base.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// One object of a base. `End` must sort last, because readers check the last piece to see if a base is finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(crate) enum Piece {
     /// The part with this number, from 0.
+    #[display("part-{_0}")]
     Part(u64),
     /// The metadata of a base with this many parts. It is written last, and marks the base as finished.
+    #[display("end-{_0}")]
     End(u64),
 }
 
@@ -66,15 +76,19 @@ impl Lineage {
         format!("{}/log", self.folder())
     }
 
-    /// The folder of a log object. With folders, two short listings find the end of the log.
+    /// The folder of a chunk. With folders, two short listings find the end of a long log.
     pub(crate) fn log_folder(self, object: u64) -> String {
         format!("{}/{:09}", self.log(), object / OBJECTS_IN_A_FOLDER)
     }
 
-    /// The lowest number of an object in this folder.
+    /// Returns the lowest chunk number that this folder can hold.
     pub(crate) fn parse_log_folder(self, folder: &str) -> Option<u64> {
-        let first = number(folder.rsplit_once('/')?.1)?.checked_mul(OBJECTS_IN_A_FOLDER)?;
-        (first < NUMBER_LIMIT && self.log_folder(first) == folder).then_some(first)
+        let first = number(last_component(folder)?)?.checked_mul(OBJECTS_IN_A_FOLDER)?;
+        // The multiplication can exceed the limit, and callers add the folder's size to the result.
+        if first >= NUMBER_LIMIT {
+            return None;
+        }
+        (self.log_folder(first) == folder).then_some(first)
     }
 
     pub(crate) fn log_object(self, object: u64) -> String {
@@ -82,27 +96,29 @@ impl Lineage {
     }
 
     pub(crate) fn parse_log_object(self, name: &str) -> Option<u64> {
-        number(name.rsplit_once('/')?.1).filter(|object| self.log_object(*object) == name)
+        let object = number(last_component(name)?)?;
+        (self.log_object(object) == name).then_some(object)
     }
 }
 
 impl BaseName {
+    /// The name of one of this base's objects.
     pub(crate) fn of(&self, piece: Piece) -> String {
-        let (folder, id) = (self.lineage.bases(), self.id);
-        let (index, revision, millis) = (self.point.index.0, self.point.revision, self.point.millis());
+        let folder = self.lineage.bases();
+        let index = self.point.index.0;
+        let revision = self.point.revision;
+        let millis = self.point.millis();
         let Cursor { object, bytes } = self.log;
-        let (word, number) = match piece {
-            Piece::Part(number) => ("part", number),
-            Piece::End(parts) => ("end", parts),
-        };
-        format!("{folder}/{index:020}-{revision}-{millis}-{object}-{bytes}-{id:016x}.{word}-{number}")
+        let id = self.id;
+        format!("{folder}/{index:020}-{revision}-{millis}-{object}-{bytes}-{id:016x}.{piece}")
     }
 
     pub(crate) fn parse(lineage: Lineage, name: &str) -> Option<(Self, Piece)> {
-        let fields: Vec<&str> = name.rsplit_once('/')?.1.split(['-', '.']).collect();
+        let fields: Vec<&str> = last_component(name)?.split(['-', '.']).collect();
         let [index, revision, millis, object, bytes, id, word, count] = fields[..] else {
             return None;
         };
+
         let base = Self {
             lineage,
             point: Point::at(Index(number(index)?), number(revision)?, number(millis)?),
@@ -114,19 +130,25 @@ impl BaseName {
         };
         let piece = match word {
             "part" => Piece::Part(number(count)?),
-            _ => Piece::End(number(count)?),
+            "end" => Piece::End(number(count)?),
+            _ => return None,
         };
         (base.of(piece) == name).then_some((base, piece))
     }
+}
+
+fn last_component(path: &str) -> Option<&str> {
+    path.rsplit_once('/').map(|(_, last)| last)
 }
 
 fn number(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|number| *number < NUMBER_LIMIT)
 }
 
-/// Numbers from a bucket are below this, so that counting on from them cannot overflow.
+/// The exclusive limit for numbers read from a bucket. It leaves half the range free, so that a forged name cannot
+/// cause an overflow when the next number is computed.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 63;
-/// The number of objects that cloud storage services list in one response.
+/// The number of objects that cloud storage services list in one response. It is part of the format.
 pub(crate) const OBJECTS_IN_A_FOLDER: u64 = 1000;
 
 #[cfg(test)]

@@ -1,7 +1,21 @@
-//! The contents of objects, and their encoding as protobuf. Fields may be added with new tags.
+//! The contents of backup objects, and the evidence in them that tells clusters and their histories apart.
 //!
-//! A *lineage* is one history without a gap. It consists of numbered log objects, which hold committed entries, and of
-//! *bases*: full copies of the state, from which a restore begins.
+//! A *lineage* is one uninterrupted history of a cluster. It consists of numbered *log chunks* ([`LogObject`]) with
+//! committed entries, and of *bases*: full backups, each stored as [`Part`]s and a [`BaseEnd`]. A [`Point`] is a log
+//! index with its revision and time.
+//!
+//! Mixing two histories in one lineage would restore a state that never existed. Three comparisons prevent that:
+//!
+//! | Comparison | Distinguishes |
+//! |---|---|
+//! | [`Writer::cluster`] | Clusters with different settings |
+//! | [`Writer::directories`] | Clusters that were bootstrapped separately with the same settings |
+//! | [`Recent`] | Clones of one cluster, once their logs have diverged |
+//!
+//! Invariants of the chunks that a cluster writes:
+//!
+//! - Entries have consecutive indexes, and each chunk starts where the previous one ends.
+//! - The last chunk alone is enough to continue the lineage, so earlier chunks can expire.
 
 mod point;
 mod wire;
@@ -18,17 +32,17 @@ pub use self::point::{Point, rfc3339};
 pub(crate) use self::point::{distance, millis_of, time_at};
 use crate::names::Lineage;
 
-/// The member that has written an object.
+/// The identity of the cluster that wrote a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Writer {
-    /// The id of its cluster.
+    /// The cluster ID. Clusters with the same settings have the same ID.
     pub(crate) cluster: ClusterId,
-    /// The random names of the members' data directories, as far as it knows them. They tell apart two clusters whose
-    /// settings give them the same id.
+    /// The random IDs of the members' data directories, as far as the writing member knows them.
     pub(crate) directories: Vec<Incarnation>,
 }
 
-/// An object of the log. The first one of a lineage has no entries, nor has a heartbeat, nor the one that closes it.
+/// A log chunk. Three kinds have no entries: chunk 0, which claims the lineage; an idle cluster's heartbeat; and the
+/// chunk with which a successor closes the lineage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogObject {
     pub(crate) writer: Writer,
@@ -39,50 +53,57 @@ pub(crate) struct LogObject {
     pub(crate) start: Point,
     /// The points among the entries, in order.
     pub(crate) points: Vec<Point>,
-    /// The bytes of the entries in all earlier objects of the lineage. They help to decide when a new base is due.
+    /// The total size of the entries in all earlier chunks. It helps to decide when a new base is due.
     pub(crate) bytes_before: u64,
-    /// Checksums of the last entries up to this object's end. Some may be from earlier objects, or predate the lineage.
+    /// Checksums of the last entries up to this chunk's end. They extend into earlier chunks, because a heartbeat or a
+    /// single no-op entry would not be enough to detect a diverged log.
     pub(crate) recent: Recent,
-    /// A time at which its last point was the cluster's latest state. A restore to that time needs no later object.
+    /// A time at which its last point was the cluster's latest state. A restore to that time needs no later chunk.
     pub(crate) as_of: SystemTime,
-    /// The time within which a living cluster writes the next object. Release 0.2.0 promises none. A successor waits
-    /// this long for another object before it takes the writer for stopped.
+    /// The time within which a running cluster writes its next chunk. A successor waits this long before taking over,
+    /// so that it does not mistake an idle cluster for a lost one. `None` in chunks of release 0.2.0.
     pub(crate) lease: Option<Duration>,
-    /// The lineage that follows, if this object ends its own.
+    /// The successor's lineage, if this chunk closes its own.
     pub(crate) closed_for: Option<Lineage>,
-    /// The highest revision of the lineages before this one. A restore needs it even after those have expired.
+    /// The highest revision of all earlier lineages, so that a restore does not reuse revisions after those have
+    /// expired.
     pub(crate) highest_before: u64,
-    /// True if release 0.2.0 has written to this lineage, so that all earlier ones count as closed.
+    /// Whether release 0.2.0 has written to this lineage. That release writes no closing chunks, so all earlier
+    /// lineages count as closed.
     pub(crate) closes_earlier: bool,
 }
 
-/// The checksums of the last entries up to some index. They tell copies of a cluster apart, which ids do not: both
-/// can elect a leader of the same term.
+/// The checksums of the last entries up to some index. Comparing index and term is not enough for clones of a cluster:
+/// each can elect a leader in the same term, and commit different commands at the same index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recent {
     /// The newest first.
     sums: [u32; COMPARED],
+    /// The number of valid elements in `sums`. The rest are zero, so that the derived equality is correct.
     known: usize,
 }
 
-/// The last object of a base.
+/// The metadata of a base. It is written last, so a crash during an upload never leaves a base that looks finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BaseEnd {
     pub(crate) cluster: ClusterId,
-    /// The kind of the machine. The server has none. A restore refuses a base of another kind.
+    /// The type of the state machine, or `None` for the server. It stops a restore from loading another application's
+    /// data.
     pub(crate) kind: Option<String>,
     pub(crate) meta: SnapshotMeta,
-    /// The number of the machine's chunks, if segments follow them.
+    /// The number of the state machine's snapshot chunks, if the records of segment files follow them.
     pub(crate) listed_chunks: Option<u32>,
 }
 
-/// A part of a base: some answers of [`Outgoing::into_answers`](quorate_node::storage::Outgoing::into_answers).
+/// A part of a base: consecutive responses of a recorded snapshot transfer. See
+/// [`Outgoing::into_answers`](quorate_node::storage::Outgoing::into_answers).
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Part {
     #[prost(message, repeated, tag = "1")]
     pub(crate) answers: Vec<Answer>,
 }
 
+/// One response of a snapshot transfer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Answer {
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -92,22 +113,28 @@ pub(crate) struct Answer {
 impl Writer {
     /// True if both are members of one cluster, or of copies of one.
     pub(crate) fn is_related_to(&self, other: &Self) -> bool {
-        self.cluster == other.cluster && self.directories.iter().any(|own| other.directories.contains(own))
+        if self.cluster != other.cluster {
+            return false;
+        }
+
+        // One shared directory is enough. Requiring all would lock a cluster out of its backup after it replaced a
+        // member.
+        self.directories.iter().any(|own| other.directories.contains(own))
     }
 }
 
 impl Recent {
-    /// Takes the first checksums, which are those of the newest entries.
+    /// Keeps the newest [`COMPARED`] checksums.
     pub(crate) fn of(newest_first: impl IntoIterator<Item = u32>) -> Self {
         let mut recent = Self::default();
-        for (place, sum) in recent.sums.iter_mut().zip(newest_first) {
-            *place = sum;
+        for (slot, sum) in recent.sums.iter_mut().zip(newest_first) {
+            *slot = sum;
             recent.known += 1;
         }
         recent
     }
 
-    /// The checksums after these further entries.
+    /// The checksums after `entries` have been appended to the log.
     pub(crate) fn after(&self, entries: &[Entry]) -> Self {
         let newer = entries.iter().rev().map(Self::checksum);
         Self::of(newer.chain(self.sums().iter().copied()))
@@ -117,7 +144,8 @@ impl Recent {
         &self.sums[..self.known]
     }
 
-    /// The checksum of an entry's term and command. Other payloads are left out: releases may encode them differently.
+    /// The checksum of an entry's term and command. Other payloads are excluded because releases may encode them
+    /// differently, which would make an upgraded member's log look diverged.
     pub(crate) fn checksum(entry: &Entry) -> u32 {
         let term = crc32c::crc32c(&entry.id.term.0.to_le_bytes());
         match &entry.payload {
@@ -128,22 +156,23 @@ impl Recent {
 }
 
 impl LogObject {
-    /// The index of its last entry.
+    /// The index of the last entry, or `after` if there are none.
     pub(crate) fn last(&self) -> Index {
         Index(self.after.0 + self.entries.len() as u64)
     }
 
-    /// The last point up to its last entry.
+    /// The last point up to the last entry. In a chunk that was cut at its size limit, further entries can follow it.
     pub(crate) fn reached(&self) -> Point {
         self.points.last().copied().unwrap_or(self.start)
     }
 
-    /// The bytes of the entries in this object and all earlier ones.
+    /// The total size of the entries in this chunk and all earlier ones.
     pub(crate) fn bytes_through(&self) -> u64 {
         self.bytes_before + weight_of(&self.entries)
     }
 
-    /// An object without entries that continues this one.
+    /// An empty chunk that continues this one. It keeps the writer and `as_of`, so a successor that closes the lineage
+    /// with it neither becomes its owner nor claims that its state was current for longer.
     pub(crate) fn next(&self) -> Self {
         Self {
             writer: self.writer.clone(),
@@ -157,5 +186,6 @@ impl LogObject {
     }
 }
 
-/// The number of entries at the end of a lineage that are compared with a member's log.
+/// The number of entries at the end of a lineage that are compared with a member's log. Clones can end with a few
+/// identical entries, such as no-ops after elections, so one is too few. Each costs four bytes per chunk.
 pub(crate) const COMPARED: usize = 16;

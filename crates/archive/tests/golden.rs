@@ -1,4 +1,9 @@
-//! Backups in the first version of the format. They must stay readable, so their files never change.
+//! Restores checked-in backups in format version 1, to prove that existing backups stay readable.
+//!
+//! A round-trip test would still pass if the encoder and decoder changed together. These backups must therefore never
+//! be regenerated. Each directory in `golden/` is a backup, and the text file beside it has the expected restorable
+//! range and states. A state includes a running hash of all commands, so a skipped, repeated or reordered command fails
+//! the test.
 
 #![expect(clippy::unwrap_used, reason = "a failure ends the test")]
 
@@ -32,40 +37,44 @@ fn encrypted_version_1_backup_with_segments_is_restored() {
     );
 }
 
-/// Compares what a backup gives with the text beside it.
+/// Verifies and restores a backup, and compares the results with its text file.
 fn check(name: &str, segments: Option<Options>, keys: &Keys, with_another_key: ArchiveError) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name);
     let open = |keys| Archive::new(Arc::new(ReadOnlyDirectory(root.clone())), keys);
     assert_eq!(open(key("another")).list(), Err(with_another_key));
-    let (archive, never_cancel) = (open(keys.clone()), &mut |_| ControlFlow::Continue(()));
+
+    let archive = open(keys.clone());
+    let never_cancel = &mut |_| ControlFlow::Continue(());
     let survey = archive.verify(never_cancel).unwrap();
-    let ([span], []) = (&survey.spans[..], &survey.damage[..]) else {
+    assert!(survey.damage.is_empty(), "{survey:?}");
+    let [span] = &survey.spans[..] else {
         panic!("{survey:?}");
     };
     let mut text = format!("{} to {}, with {} bases\n", span.first, span.last, span.bases);
+
+    // The targets need the oldest full backup alone, that backup and part of the log, and the end of the log.
     let middle = span.first.revision + 3;
     for moment in [
         Moment::Time(span.first.time),
         Moment::Revision(middle),
         Moment::Latest,
     ] {
+        let mut workspace = HashMachine {
+            state: State::default(),
+            segments,
+        };
         let mut replayed = archive
-            .replay(
-                moment.into(),
-                &mut HashMachine(State::default(), segments),
-                never_cancel,
-            )
+            .replay(moment.into(), &mut workspace, never_cancel)
             .unwrap();
-        let state = replayed.machine().0;
+        let state = replayed.machine().state;
         text += &format!("{} of {}: {state:x?}\n", replayed.last(), replayed.replay.members);
-        // The writer kept the last hashes in its segments too. A base must bring them back.
-        for records in replayed
-            .replay
-            .segments()
-            .filter(|_| moment == Moment::Time(span.first.time))
-            .iter()
+
+        // The writer also stored its hashes in segment files, which the full backup must restore. `HashMachine` does
+        // not append to them, so they match the state only if no log entry was applied.
+        if moment == Moment::Time(span.first.time)
+            && let Some(records) = replayed.replay.segments()
         {
             let newest = records.from(Position::START).unwrap().last().unwrap().1.unwrap();
             assert_eq!(newest, state.hashes[0].to_be_bytes().repeat(3));
@@ -78,12 +87,18 @@ fn key(name: &str) -> Keys {
     Keys::parse(format!("{name} key, which has enough characters").as_bytes()).unwrap()
 }
 
-/// The machine that has written the backups. With segments, only some commands raise its revision.
+/// A state machine compatible with the one that wrote the backups. With segments, only some commands raise its
+/// revision.
 #[derive(Clone, Copy)]
-struct HashMachine(State, Option<Options>);
+struct HashMachine {
+    state: State,
+    segments: Option<Options>,
+}
 
+/// The field names appear in the expected text.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
+    /// The number of commands that raised the revision.
     raised: u64,
     commands: u64,
     /// Hashes of all commands up to each of the last ones, the newest first.
@@ -113,10 +128,10 @@ impl Machine for HashMachine {
 
     fn apply(&mut self, _id: EntryId, command: Bytes) -> Result<(), ApplyError> {
         let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3) ^ 1;
-        self.0.hashes.rotate_right(1);
-        self.0.hashes[0] = command.iter().fold(self.0.hashes[1], add);
-        self.0.commands += 1;
-        self.0.raised += u64::from(!command[0].is_multiple_of(4));
+        self.state.hashes.rotate_right(1);
+        self.state.hashes[0] = command.iter().fold(self.state.hashes[1], add);
+        self.state.commands += 1;
+        self.state.raised += u64::from(!command[0].is_multiple_of(4));
         Ok(())
     }
 
@@ -132,27 +147,28 @@ impl Machine for HashMachine {
 
     fn restore(&mut self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
         let [mut counts, mut hashes] = chunks.collect::<io::Result<Vec<_>>>()?.try_into().unwrap();
-        (self.0.raised, self.0.commands) = (counts.get_u64(), counts.get_u64());
-        self.0.hashes = std::array::from_fn(|_| hashes.get_u64());
+        self.state.raised = counts.get_u64();
+        self.state.commands = counts.get_u64();
+        self.state.hashes = std::array::from_fn(|_| hashes.get_u64());
         Ok(())
     }
 
     fn segment_options(&self) -> Option<Options> {
-        self.1
+        self.segments
     }
 
     fn attach(&mut self, _: Segments) {}
 
     fn kind(&self) -> Option<String> {
-        self.1.is_none().then(|| "a plain machine".to_owned())
+        self.segments.is_none().then(|| "a plain machine".to_owned())
     }
 
     fn archived_revision(&self, applied: Index) -> u64 {
-        self.1.map_or(applied.0, |_| self.0.raised)
+        self.segments.map_or(applied.0, |_| self.state.raised)
     }
 }
 
-/// A folder that is only read.
+/// A bucket that panics on writes, because verifying or restoring must never modify a backup.
 struct ReadOnlyDirectory(PathBuf);
 
 impl Bucket for ReadOnlyDirectory {
@@ -166,15 +182,14 @@ impl Bucket for ReadOnlyDirectory {
 
     fn list(&self, folder: &str) -> Result<Listing, BucketError> {
         let mut listing = Listing::default();
-        for path in fs::read_dir(self.0.join(folder))
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-        {
+        for entry in fs::read_dir(self.0.join(folder)).unwrap() {
+            let path = entry.unwrap().path();
             let name = path.strip_prefix(&self.0).unwrap().to_str().unwrap().to_owned();
             let bytes = path.metadata().unwrap().len();
-            match path.is_dir() {
-                true => listing.folders.push(name),
-                false => listing.objects.push(Object::unlisted(name, bytes)),
+            if path.is_dir() {
+                listing.folders.push(name);
+            } else {
+                listing.objects.push(Object::unlisted(name, bytes));
             }
         }
         Ok(listing)

@@ -1,4 +1,15 @@
-//! Restore points and their timestamps.
+//! Restore points, which relate log indexes to revisions and times, and the time conversions for storing them.
+//!
+//! A restore to a given time stops at the last point at or before that time.
+//!
+//! Invariants:
+//!
+//! - A point's time is an upper bound for its writes, and so is rounded up. Rounding down could make a restore include
+//!   a write from just after its target.
+//! - Times are whole milliseconds, as stored in the backup, so a point is equal to itself after being read back.
+//! - Times are clamped to the years 1970 to 9999. A wrong clock or a forged object cannot cause a panic in time
+//!   arithmetic or formatting.
+//! - Points are ordered by index first, because clocks can go backwards.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,6 +28,7 @@ pub struct Point {
     pub time: SystemTime,
     /// Set if the point is *vague*: the entries since the previous point may be much older than `time`, for example
     /// because the member was lagging. The value is their earliest possible time, in milliseconds since 1970.
+    /// Without it, a restore to a time in between would silently omit writes that had already been acknowledged.
     pub(crate) vague_since: Option<u64>,
 }
 
@@ -29,6 +41,7 @@ impl Point {
         Self::at(index, revision, millis.unwrap_or(u64::MAX))
     }
 
+    /// Creates a point that is not vague, from milliseconds since the Unix epoch.
     pub(crate) fn at(index: Index, revision: u64, millis: u64) -> Self {
         Self {
             index,
@@ -49,10 +62,12 @@ impl Point {
     }
 }
 
+/// Converts milliseconds since the Unix epoch to a time that can be formatted.
 pub(crate) fn time_at(millis: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(millis.min(LAST_MILLISECOND))
 }
 
+/// Converts a time to milliseconds since the Unix epoch. Earlier times become zero.
 pub(crate) fn millis_of(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -61,7 +76,8 @@ pub(crate) fn millis_of(time: SystemTime) -> u64 {
 /// Formats `time` as RFC 3339 in UTC, for example `2026-01-31T12:00:00.250Z`.
 #[must_use]
 pub fn rfc3339(time: SystemTime) -> String {
-    humantime::format_rfc3339_millis(time_at(millis_of(time))).to_string()
+    let clamped = time_at(millis_of(time));
+    humantime::format_rfc3339_millis(clamped).to_string()
 }
 
 /// The absolute difference of two times, so that a clock that was set back neither delays work nor hides lag.

@@ -1,4 +1,17 @@
-//! The protobuf encoding of objects.
+//! Encodes backup objects as protobuf, and decides whether decoded contents are well-formed.
+//!
+//! A [`LogObject`] is a *log chunk*: consecutive committed entries, with *points* that give the revision and time at
+//! some of their indexes. A [`BaseEnd`] is the metadata of a full backup. Their fields are documented on those types
+//! and in `docs/internals/formats/archive.md`.
+//!
+//! Invariants:
+//!
+//! - Tags never change their meaning, because old backups must stay readable. A new field gets a new tag, and the
+//!   decoder must handle its absence. Release 0.2.0 wrote only tags 1 to 8 of a chunk.
+//! - Malformed contents decode to `None`, never to a panic. A valid checksum does not make them trustworthy, because
+//!   anyone who can write to the bucket can compute one.
+//! - A decoded chunk has a start point, consecutive indexes and non-decreasing terms. Whether it continues the previous
+//!   chunk is for the caller to check.
 
 use std::time::Duration;
 
@@ -14,6 +27,15 @@ use crate::names::{Lineage, NUMBER_LIMIT};
 
 impl LogObject {
     pub(crate) fn encode(&self) -> Vec<u8> {
+        // Indexes are not stored, so the decoder would silently renumber entries that do not follow `after`.
+        if let Some(last) = self.entries.last() {
+            assert_eq!(
+                last.id.index,
+                self.last(),
+                "the entries of a log chunk must be consecutive"
+            );
+        }
+
         let mut bodies = BytesMut::with_capacity(usize::try_from(weight_of(&self.entries)).unwrap_or(0));
         let body = |entry: &Entry| {
             stored::encode_payload(&entry.payload, &mut bodies);
@@ -43,30 +65,29 @@ impl LogObject {
 
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
         let wire = WireLog::decode(bytes).ok()?;
-        let are_terms_possible = wire.terms.is_sorted() && wire.terms.len() == wire.bodies.len();
-        (are_terms_possible && wire.after.max(wire.bytes_before) < NUMBER_LIMIT).then_some(())?;
-        let entry = |((index, term), body)| {
-            let (id, payload) = (
-                EntryId::new(Index(index), Term(term)),
-                stored::decode_payload(body).ok()?,
-            );
-            Some(Entry { id, payload })
-        };
-        let entries = (wire.after + 1..).zip(wire.terms).zip(wire.bodies).map(entry);
+        if !wire.is_well_formed() {
+            return None;
+        }
+
+        // Release 0.2.0 wrote no `as_of`, which then decodes as zero. The last point's time is the best substitute.
         let as_of = time_at(wire.points.last()?.millis.max(wire.as_of));
+        // It wrote no lease either, and never marked older lineages (histories) as closed. They would look like
+        // competing histories unless its chunks closed them implicitly.
+        let closes_earlier = wire.closes_earlier || wire.lease.is_none();
+
+        let after = Index(wire.after);
+        let entries = decode_entries(after, wire.terms, wire.bodies)?;
         let mut points = wire.points.into_iter().map(Point::from);
-        let (names, _) = wire.directories.as_chunks();
+        let start = points.next()?;
+
         Some(Self {
             writer: Writer {
                 cluster: ClusterId(wire.cluster),
-                directories: names
-                    .iter()
-                    .map(|name| Incarnation(u128::from_le_bytes(*name)))
-                    .collect(),
+                directories: decode_directories(&wire.directories),
             },
-            after: Index(wire.after),
-            entries: entries.collect::<Option<_>>()?,
-            start: points.next()?,
+            after,
+            entries,
+            start,
             points: points.collect(),
             bytes_before: wire.bytes_before,
             recent: Recent::of(wire.recent),
@@ -74,9 +95,43 @@ impl LogObject {
             lease: wire.lease.map(|seconds| Duration::from_secs(seconds.into())),
             closed_for: wire.closed_for.map(Lineage),
             highest_before: wire.highest_before,
-            closes_earlier: wire.closes_earlier || wire.lease.is_none(),
+            closes_earlier,
         })
     }
+}
+
+impl WireLog {
+    fn is_well_formed(&self) -> bool {
+        // Terms never decrease in a Raft log, and a restore checks this only between chunks.
+        let are_terms_ordered = self.terms.is_sorted();
+        // Pairing lists of different lengths would silently drop entries.
+        let has_term_per_body = self.terms.len() == self.bodies.len();
+        // The number and size of the entries are added to these fields, which must not overflow.
+        let are_counters_in_range = self.after < NUMBER_LIMIT && self.bytes_before < NUMBER_LIMIT;
+        are_terms_ordered && has_term_per_body && are_counters_in_range
+    }
+}
+
+/// Decodes the entries that follow `after`. One invalid payload rejects them all, because skipping it would lose a
+/// write.
+fn decode_entries(after: Index, terms: Vec<u64>, bodies: Vec<Bytes>) -> Option<Vec<Entry>> {
+    let mut entries = Vec::new();
+    let mut index = after;
+    for (term, body) in terms.into_iter().zip(bodies) {
+        index = index.next();
+        let id = EntryId::new(index, Term(term));
+        let payload = stored::decode_payload(body).ok()?;
+        entries.push(Entry { id, payload });
+    }
+    Some(entries)
+}
+
+/// Decodes data directory IDs. An incomplete ID is ignored, which cannot make a foreign cluster look like the owner.
+fn decode_directories(bytes: &[u8]) -> Vec<Incarnation> {
+    let (ids, _incomplete) = bytes.as_chunks();
+    ids.iter()
+        .map(|id| Incarnation(u128::from_le_bytes(*id)))
+        .collect()
 }
 
 impl BaseEnd {
@@ -105,19 +160,19 @@ impl BaseEnd {
 struct WireLog {
     #[prost(fixed64, tag = "1")]
     cluster: u64,
-    /// 16 bytes for each.
+    /// The IDs of the members' data directories, 16 little-endian bytes each.
     #[prost(bytes, tag = "2")]
     directories: Vec<u8>,
     #[prost(uint64, tag = "3")]
     after: u64,
     #[prost(uint64, tag = "4")]
     bytes_before: u64,
-    /// The start comes first.
+    /// The last point before this chunk, followed by the points within it.
     #[prost(message, repeated, tag = "5")]
     points: Vec<WirePoint>,
     #[prost(uint64, repeated, tag = "6")]
     terms: Vec<u64>,
-    /// As the log stores them.
+    /// The entries' payloads, encoded as in the WAL.
     #[prost(bytes = "bytes", repeated, tag = "7")]
     bodies: Vec<Bytes>,
     #[prost(fixed32, repeated, tag = "8")]
@@ -154,7 +209,7 @@ struct WireEnd {
     cluster: u64,
     #[prost(string, optional, tag = "2")]
     kind: Option<String>,
-    /// As the file of a snapshot stores it.
+    /// The snapshot metadata, encoded as in a snapshot file.
     #[prost(bytes, tag = "3")]
     meta: Vec<u8>,
     #[prost(uint32, optional, tag = "4")]
