@@ -1,4 +1,15 @@
-//! Finds, reads and creates the objects in a bucket. Everything that leaves this module has passed its checksum.
+//! The handle through which backup objects are listed, read and created. It also decides whether a backup exists.
+//!
+//! A backup consists of numbered *lineages*, each an uninterrupted history of one cluster. A lineage has *bases* (full
+//! backups) and numbered *log chunks* ([`LogObject`]) with committed Raft entries. See
+//! `docs/internals/design/backup.md`.
+//!
+//! Invariants:
+//!
+//! - Contents are returned only after their checksum has been verified.
+//! - Listings contain only names of the backup format, so unrelated files are never restored or expired.
+//! - A location is reported as empty only if every listing succeeded.
+//! - Nothing is cached. Other members may create or delete objects between any two calls.
 
 mod base;
 mod reading;
@@ -29,7 +40,7 @@ pub struct Archive {
     pub(crate) keys: Keys,
 }
 
-/// Log objects by their numbers.
+/// Listed log chunks by chunk number.
 pub(crate) type LogListing = BTreeMap<u64, Object>;
 
 impl Archive {
@@ -60,7 +71,9 @@ impl Archive {
         match self.is_empty() {
             Ok(true) => Backup::Absent,
             Ok(false) if may_restore => Backup::Restorable,
+            // The operator decides: an empty cluster would hide the data loss from clients.
             Ok(false) => Backup::Kept,
+            // Reporting `Absent` would let members bootstrap an empty cluster during a storage outage.
             Err(error) => Backup::Unknown(error.to_string()),
         }
     }
@@ -73,16 +86,20 @@ impl Archive {
         Ok(lineages)
     }
 
-    /// True if the lineage has no objects. A failed write to a file system can leave empty folders.
+    /// Returns `true` if the lineage has no objects. Its folder alone is not a backup: a crash or a failed write can
+    /// leave empty directories, which must not block a bootstrap. Any chunk or part of a base counts, even if it cannot
+    /// be restored, because it proves that a cluster has existed.
     fn is_unused(&self, lineage: Lineage) -> Result<bool, ArchiveError> {
         Ok(self.newest_log(lineage)?.is_empty() && self.bases(lineage)?.is_empty())
     }
 
-    /// The log objects of a lineage whose numbers are in `range`.
+    /// Lists the log chunks of a lineage whose numbers are in `range`.
     pub(crate) fn log(&self, lineage: Lineage, range: Range<u64>) -> Result<LogListing, ArchiveError> {
         let mut objects = LogListing::new();
         for first in self.log_folders(lineage)? {
-            if first < range.end && range.start < first + OBJECTS_IN_A_FOLDER {
+            // Each folder costs a request, and a long retention period produces many folders.
+            let overlaps_range = first < range.end && range.start < first + OBJECTS_IN_A_FOLDER;
+            if overlaps_range {
                 objects.extend(self.log_folder(lineage, first)?);
             }
         }
@@ -90,6 +107,7 @@ impl Archive {
         Ok(objects)
     }
 
+    /// Lists the folders of a log in ascending order. Each is identified by the lowest chunk number that it can hold.
     pub(crate) fn log_folders(&self, lineage: Lineage) -> Result<Vec<u64>, ArchiveError> {
         let folders = self.bucket.list(&lineage.log())?.folders;
         let mut firsts = Vec::from_iter(folders.iter().filter_map(|name| lineage.parse_log_folder(name)));
@@ -97,21 +115,30 @@ impl Archive {
         Ok(firsts)
     }
 
+    /// Lists the chunks in the folder that starts at chunk number `first`.
     pub(crate) fn log_folder(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
-        let objects = self.bucket.list(&lineage.log_folder(first))?.objects.into_iter();
-        Ok(objects
-            .filter_map(|it| Some((lineage.parse_log_object(&it.name)?, it)))
-            .collect())
+        let mut chunks = LogListing::new();
+        for object in self.bucket.list(&lineage.log_folder(first))?.objects {
+            if let Some(number) = lineage.parse_log_object(&object.name) {
+                chunks.insert(number, object);
+            }
+        }
+        Ok(chunks)
     }
 
-    /// Stores contents under a name, unless that is taken.
+    /// Compresses, encrypts and stores `contents`, unless an object with this name exists.
+    ///
+    /// After an error or a crash, the object may or may not exist. A retry is safe because it cannot overwrite
+    /// anything, but [`Creation::Exists`] does not tell whose contents were stored.
     pub(crate) fn create(&self, name: String, contents: &[u8]) -> Result<(Creation, Object), ArchiveError> {
         let sealed = self.keys.seal(&name, contents)?;
         let bytes = sealed.len() as u64;
-        Ok((self.bucket.create(&name, sealed)?, Object::unlisted(name, bytes)))
+        let creation = self.bucket.create(&name, sealed)?;
+        Ok((creation, Object::unlisted(name, bytes)))
     }
 
-    /// Reads one object of a log.
+    /// Reads one log chunk. The inner error means that the chunk is lost. The outer error, such as a timeout or a wrong
+    /// key, means that it may be intact.
     pub(crate) fn log_object(&self, object: &Object) -> Result<Result<LogObject, Damage>, ArchiveError> {
         or_damage(self.reading([object]).next_as(LogObject::decode))
     }

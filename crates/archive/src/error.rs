@@ -1,4 +1,15 @@
-//! The reasons why an archive cannot be written or read.
+//! The errors of a continuous backup, and the rules for which of them an operation can continue after.
+//!
+//! A backup consists of objects in a bucket. Reading one can fail in three ways that must not be confused:
+//!
+//! | Failure | What it says about the object | Converted to [`Damage`] by |
+//! |---|---|---|
+//! | It is missing, corrupt or inconsistent | Its data is lost | [`or_damage`] and [`or_unreadable`] |
+//! | It does not match the encryption keys | Another key file can read it | [`or_unreadable`] only |
+//! | Anything else, such as a failed request | Nothing | Neither |
+//!
+//! A caller that receives `Damage` continues without that object, for example with an older full backup. Treating a
+//! timeout or a newer format in the same way would make it skip or replace data that is intact.
 
 use std::fmt;
 
@@ -125,7 +136,7 @@ pub enum ArchiveError {
 }
 
 /// A backup object that is missing, corrupt or otherwise unusable.
-#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[derive(Clone, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
 #[display("{object} {problem}")]
 pub struct Damage {
@@ -133,6 +144,28 @@ pub struct Damage {
     pub object: String,
     /// A description of the problem, phrased to follow the object name, such as "is missing".
     pub problem: &'static str,
+    kind: DamageKind,
+}
+
+/// The reason why an object is unusable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DamageKind {
+    Missing,
+    /// The checksum, header, authentication tag or compressed data is invalid.
+    Corrupt,
+    /// The checksum is valid, but the contents are not what the object's name calls for.
+    Undecodable,
+    /// The parts of a full backup are readable, but do not form a snapshot.
+    InconsistentParts,
+    /// A log chunk was written by another cluster.
+    ForeignWriter,
+    /// A restore found a log chunk that skips or contradicts the entries before it.
+    DiscontiguousEntries,
+    /// A verification found a log chunk that starts after the end of the previous one.
+    DiscontiguousChunk,
+    WrongKey,
+    NeedsKey,
+    NotEncrypted,
 }
 
 impl ArchiveError {
@@ -142,7 +175,8 @@ impl ArchiveError {
     pub fn is_lasting(&self) -> bool {
         match self {
             Self::Bucket(error) => error.is_lasting,
-            // A leader that has just been replaced finds entries that it lacks, too.
+            // `Diverged` also occurs in an ordinary failover, when the deposed leader sees entries that its successor
+            // uploaded. An immediate warning would be a false alarm.
             Self::Diverged | Self::Waiting(_) | Self::Local(_) | Self::Stopped => false,
             Self::Setting(_)
             | Self::Overwrites
@@ -174,23 +208,60 @@ impl Damage {
         self.key_error().is_some()
     }
 
-    /// The error that [`or_unreadable`] has turned into this value, if it was about keys.
+    /// Recovers the original error of a key mismatch, so that the operator is told to fix the key file instead of
+    /// being told that data is lost.
     pub(crate) fn key_error(&self) -> Option<ArchiveError> {
-        match self.problem {
-            WRONG_KEY => Some(ArchiveError::WrongKey),
-            NEEDS_KEY => Some(ArchiveError::NeedsKey),
-            NOT_ENCRYPTED => Some(ArchiveError::NotEncrypted),
-            _ => None,
+        match self.kind {
+            DamageKind::WrongKey => Some(ArchiveError::WrongKey),
+            DamageKind::NeedsKey => Some(ArchiveError::NeedsKey),
+            DamageKind::NotEncrypted => Some(ArchiveError::NotEncrypted),
+            DamageKind::Missing
+            | DamageKind::Corrupt
+            | DamageKind::Undecodable
+            | DamageKind::InconsistentParts
+            | DamageKind::ForeignWriter
+            | DamageKind::DiscontiguousEntries
+            | DamageKind::DiscontiguousChunk => None,
         }
     }
 
-    pub(crate) fn new(object: &str, problem: &'static str) -> Self {
-        let object = object.to_owned();
-        Self { object, problem }
+    pub(crate) fn new(object: &str, kind: DamageKind) -> Self {
+        Self {
+            object: object.to_owned(),
+            problem: kind.description(),
+            kind,
+        }
     }
 
     pub(crate) fn missing(object: &str) -> Self {
-        Self::new(object, "is missing")
+        Self::new(object, DamageKind::Missing)
+    }
+}
+
+impl fmt::Debug for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // `kind` is omitted because `problem` describes it.
+        f.debug_struct("Damage")
+            .field("object", &self.object)
+            .field("problem", &self.problem)
+            .finish()
+    }
+}
+
+impl DamageKind {
+    fn description(self) -> &'static str {
+        match self {
+            Self::Missing => "is missing",
+            Self::Corrupt => "is corrupt",
+            Self::Undecodable => "cannot be decoded",
+            Self::InconsistentParts => "belongs to a full backup whose parts are inconsistent",
+            Self::ForeignWriter => "was written by a different cluster than the preceding objects",
+            Self::DiscontiguousEntries => "is not contiguous with the preceding log entries",
+            Self::DiscontiguousChunk => "is not contiguous with the preceding log chunk",
+            Self::WrongKey => "is encrypted with a key that is not in the key file",
+            Self::NeedsKey => "is encrypted, but no key file was specified",
+            Self::NotEncrypted => "is not encrypted, but a key file was specified",
+        }
     }
 }
 
@@ -200,7 +271,7 @@ impl From<Damage> for ArchiveError {
     }
 }
 
-/// Tells damage, which costs one object, from the errors that end the work.
+/// Separates the loss of one object (the inner error) from failures that abort the operation (the outer error).
 pub(crate) fn or_damage<T>(outcome: Result<T, ArchiveError>) -> Result<Result<T, Damage>, ArchiveError> {
     match outcome {
         Ok(value) => Ok(Ok(value)),
@@ -209,21 +280,19 @@ pub(crate) fn or_damage<T>(outcome: Result<T, ArchiveError>) -> Result<Result<T,
     }
 }
 
-/// As [`or_damage`], but a key mismatch also costs only this object. Never use it to decide on a deletion: the object
-/// is intact, and another key file can read it.
+/// Like [`or_damage`], but a key mismatch is also an inner error. Removing a retired key from the key file then
+/// does not prevent listing or restoring newer data.
+///
+/// Never use the result to decide on a deletion: the object may be intact, and readable with another key file.
 pub(crate) fn or_unreadable<T>(
     name: &str,
     outcome: Result<T, ArchiveError>,
 ) -> Result<Result<T, Damage>, ArchiveError> {
-    let problem = match outcome {
-        Err(ArchiveError::WrongKey) => WRONG_KEY,
-        Err(ArchiveError::NeedsKey) => NEEDS_KEY,
-        Err(ArchiveError::NotEncrypted) => NOT_ENCRYPTED,
+    let kind = match outcome {
+        Err(ArchiveError::WrongKey) => DamageKind::WrongKey,
+        Err(ArchiveError::NeedsKey) => DamageKind::NeedsKey,
+        Err(ArchiveError::NotEncrypted) => DamageKind::NotEncrypted,
         outcome => return or_damage(outcome),
     };
-    Ok(Err(Damage::new(name, problem)))
+    Ok(Err(Damage::new(name, kind)))
 }
-
-const WRONG_KEY: &str = "is encrypted with a key that is not in the key file";
-const NEEDS_KEY: &str = "is encrypted, but no key file was specified";
-const NOT_ENCRYPTED: &str = "is not encrypted, but a key file was specified";

@@ -1,6 +1,15 @@
-//! Checks whether a lineage covers the time or revision that a restore asks for, without replaying its log.
+//! Decides which lineages a restore may use, without I/O and without replaying their logs.
 //!
-//! If no lineage does, [`not_kept`] names the nearest states.
+//! A *lineage* is one uninterrupted history of a cluster in a backup. It has *bases* (full backups) and a log of
+//! *chunks*, whose end is the *tip*. A [`Point`] is a log index with its revision and time, and a [`Moment`] is the
+//! restore target. A lineage is *open* until a successor closes it. After a restore or a clone, several lineages can
+//! have different data for the same revision or time.
+//!
+//! Invariants:
+//!
+//! - If several lineages match the target, the operator must choose.
+//! - A match only selects a lineage to try. The replay still has to prove that it reaches the target.
+//! - An absence of log entries does not prove an absence of writes, because uploads may have been failing.
 
 use std::fmt;
 
@@ -12,90 +21,155 @@ use crate::names::Lineage;
 use crate::objects::{LogObject, Point};
 use crate::replay::{Goal, Moment};
 
-/// A lineage, as a restore finds it.
+/// What is known about a lineage before it is replayed.
 pub(crate) struct History<'a> {
     pub(crate) lineage: Lineage,
-    /// The finished bases, the oldest first.
+    /// The finished bases, oldest first.
     pub(crate) bases: Vec<Base>,
-    /// The end of its log, with the newest object that can be read.
+    /// `None` if the lineage has no log.
     pub(crate) tip: Option<&'a Tip>,
-    /// True if no other lineage has replaced it, or if it is the newest. Its writer may have stopped.
+    /// Whether the lineage is open or is the newest one. Its writer may have stopped.
     pub(crate) is_current: bool,
 }
 
+/// Selects the lineages to try for `moment`. Both `histories` and the result are ordered newest first.
+pub(crate) fn candidates<'a, 'tip>(
+    histories: &'a [History<'tip>],
+    moment: Moment,
+) -> Result<&'a [History<'tip>], ArchiveError> {
+    assert!(
+        histories.is_sorted_by(|newer, older| newer.lineage > older.lineage),
+        "restore candidates must be ordered newest first"
+    );
+
+    let matching = Vec::from_iter(histories.iter().filter(|history| history.matches(moment)));
+    // Choosing the newest could silently restore a test clone's data instead of the production cluster's.
+    if matching.len() > 1 {
+        let names = Vec::from_iter(matching.iter().rev().map(ToString::to_string));
+        return Err(ArchiveError::Ambiguous(names.join("; ")));
+    }
+
+    let Some(matched) = matching.first() else {
+        // A replay may still succeed, for example if a tip is unreadable but the target lies before the damage.
+        return Ok(histories);
+    };
+    // Older lineages remain as a fallback, because the cluster may have been lost before the matching lineage got its
+    // first base.
+    let position = histories.partition_point(|history| history.lineage > matched.lineage);
+    Ok(&histories[position..])
+}
+
 impl History<'_> {
-    fn first(&self) -> Option<Point> {
+    /// The earliest restorable point. Log entries before the oldest base have no state to be applied to.
+    fn first_point(&self) -> Option<Point> {
         self.bases.first().map(|base| base.name.point)
     }
 
-    fn end(&self) -> Option<&LogObject> {
+    fn newest_readable_chunk(&self) -> Option<&LogObject> {
         self.tip?.object()
     }
 
-    /// True if a person who asks for this moment may mean this lineage.
-    pub(crate) fn matches(&self, moment: Moment) -> bool {
-        match (moment, self.first().zip(self.end())) {
+    /// Returns `true` if an operator who asks for `moment` may mean this lineage.
+    fn matches(&self, moment: Moment) -> bool {
+        let bounds = self.first_point().zip(self.newest_readable_chunk());
+        match (moment, bounds) {
             (Moment::Latest, _) => self.is_current,
             (Moment::Time(time), Some((first, end))) => {
-                first.time <= time && (self.is_current || time <= end.as_of)
+                // A current lineage's cluster may have kept running after its last upload. Ignoring it would silently
+                // select a competing lineage.
+                let may_have_been_running = self.is_current || time <= end.as_of;
+                first.time <= time && may_have_been_running
             }
             (Moment::Revision(revision), Some((first, end))) => {
-                (first.revision..=end.reached().revision.max(first.revision)).contains(&revision)
+                // The base is restorable even if the log's last point is older.
+                let last_revision = end.reached().revision.max(first.revision);
+                (first.revision..=last_revision).contains(&revision)
             }
             (_, None) => false,
         }
     }
 
-    /// True if it is certain without a restore that the log after the last base does not reach this moment.
-    /// `base` is the point of that base.
-    pub(crate) fn ends_before(&self, moment: Moment, base: Point) -> bool {
-        let whole = self
-            .tip
-            .and_then(|tip| tip.sound.as_ref().ok().filter(|(it, _)| *it == tip.last));
-        whole.is_some_and(|(_, end)| match moment {
-            // An object at its size limit can have entries after its last point. Their revisions are unknown.
+    /// Returns `true` if the lineage certainly ends before `moment`. This only saves a useless download, so the answer
+    /// is `false` in case of doubt.
+    pub(crate) fn ends_before(&self, moment: Moment, newest_base: Point) -> bool {
+        // A damaged last chunk may have held the target. The replay must report that damage.
+        let Some(end) = self.tip.and_then(Tip::last_chunk) else {
+            return false;
+        };
+
+        match moment {
+            Moment::Latest => false,
             Moment::Revision(revision) => {
-                end.reached().index == end.last() && end.reached().revision.max(base.revision) < revision
+                // A chunk at its size limit can have entries after its last point. Their revisions are unknown.
+                let is_last_revision_known = end.reached().index == end.last();
+                let last_revision = end.reached().revision.max(newest_base.revision);
+                is_last_revision_known && last_revision < revision
             }
-            Moment::Latest | Moment::Time(_) => {
-                moment.is_well_after(base.time) && !self.was_latest_at(end.last(), moment)
+            Moment::Time(_) => {
+                moment.is_well_after(newest_base.time) && !self.was_latest_at(end.last(), moment)
             }
-        })
+        }
     }
 
-    /// True if a later base or the end of the log shows that `last` was still the last entry at this time.
+    /// Returns `true` if `moment` is a time, and the backup shows that no entry had followed `last` by then. This lets
+    /// an idle cluster be restored to a time long after its last write.
     pub(crate) fn was_latest_at(&self, last: Index, moment: Moment) -> bool {
-        let is_saved_later =
-            |base: &Base| base.name.point.index == last && !moment.is_well_after(base.name.point.time);
-        let is_the_end = self.end().is_some_and(|end| {
-            // Release 0.2.0 writes nothing while idle, and sets no deadline (`lease`) for its next object. So its last
-            // state also counts for times after `as_of`, when it was last known to be current.
-            let is_unbounded = end.lease.is_none() && self.tip.is_some_and(|tip| tip.is_open);
-            end.last() == last && (is_unbounded || !moment.is_well_after(end.as_of))
-        });
-        matches!(moment, Moment::Time(_)) && (is_the_end || self.bases.iter().any(is_saved_later))
+        // The time checks below pass for any other target, and would accept a revision that was never reached.
+        if !matches!(moment, Moment::Time(_)) {
+            return false;
+        }
+
+        let base_confirms = |base: &Base| {
+            let point = base.name.point;
+            point.index == last && !moment.is_well_after(point.time)
+        };
+        self.tip_confirms(last, moment) || self.bases.iter().any(base_confirms)
+    }
+
+    /// Returns `true` if the log ends at `last`, and was up to date at `moment`.
+    fn tip_confirms(&self, last: Index, moment: Moment) -> bool {
+        let Some(end) = self.newest_readable_chunk() else {
+            return false;
+        };
+        // `as_of` is when the tip's own state was current. It says nothing about a state at another index.
+        if end.last() != last {
+            return false;
+        }
+
+        // Release 0.2.0, whose chunks have no lease, writes no heartbeats while idle. Its backups could never give this
+        // proof, so they are assumed to be up to date until they are superseded.
+        let is_assumed_current = end.lease.is_none() && self.tip.is_some_and(|tip| tip.is_open);
+        is_assumed_current || !moment.is_well_after(end.as_of)
     }
 }
 
 impl fmt::Display for History<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "lineage {}", self.lineage.0)?;
-        self.end().map_or(Ok(()), |end| {
-            write!(f, " of cluster {} up to {}", end.writer.cluster, end.reached())
-        })
+        if let Some(end) = self.newest_readable_chunk() {
+            write!(f, " of cluster {} up to {}", end.writer.cluster, end.reached())?;
+        }
+        Ok(())
     }
 }
 
-/// The refusal of a moment that no lineage has. It names the nearest states.
+/// Builds the error for a target that no lineage contains. It names the nearest restore points, so that the operator
+/// decides whether one of them is acceptable.
 pub(crate) fn not_kept(goal: Goal, histories: &[History<'_>]) -> ArchiveError {
-    let spans = histories
-        .iter()
-        .filter_map(|it| Some([it.first()?, it.first()?.max(it.end()?.reached())]));
-    let mut ends = Vec::from_iter(spans.flatten());
+    let mut ends = Vec::new();
+    for history in histories {
+        if let Some(first) = history.first_point()
+            && let Some(end) = history.newest_readable_chunk()
+        {
+            ends.push(first);
+            ends.push(first.max(end.reached()));
+        }
+    }
     match goal.moment {
         Moment::Time(_) => ends.sort_by_key(|point| point.time),
         Moment::Latest | Moment::Revision(_) => ends.sort_by_key(|point| point.revision),
     }
+
     let (before, after) = ends.split_at(ends.partition_point(|point| goal.moment.includes(point)));
     ArchiveError::NotKept(match (before.last(), after.first()) {
         (Some(before), Some(after)) => format!("{goal}; the nearest restore points are {before} and {after}"),

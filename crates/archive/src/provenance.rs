@@ -1,16 +1,25 @@
-//! Recognizes log objects that were copied into a lineage from another cluster's backup.
+//! Detects log chunks that were copied into a backup from another cluster's backup.
 //!
-//! Such an object has a valid checksum, and its indexes may happen to fit. A restore that applied it would produce a
-//! state that no cluster ever had.
+//! A restore loads a full backup (a *base*) and applies the *log chunks* after it, which hold committed Raft entries.
+//! All backups number their chunks in the same way, so copying one backup over another mixes them. A foreign chunk has
+//! a valid checksum, and its indexes may happen to fit. Applying it would produce a state that no cluster ever had.
+//!
+//! Each chunk records its [`Writer`]: the cluster ID and the random IDs of the members' data directories. Two writers
+//! are *related* if they have the same cluster ID and at least one directory ID in common.
+//!
+//! Invariant: entries are accepted only from a chain of related writers that starts with the base's cluster ID. A
+//! clone that runs on copies of the data directories is related to the original, and is not detected here.
 
 use quorate_node::codec::frame::ClusterId;
 
-use crate::error::Damage;
+use crate::error::{Damage, DamageKind};
 use crate::objects::{LogObject, Writer};
 
-/// Follows the writers of the log objects after a base.
+/// Tracks the writers of the log chunks after a base.
 pub(crate) struct Provenance {
+    /// The cluster that wrote the base.
     cluster: ClusterId,
+    /// The last writer in the chain.
     previous: Option<Writer>,
 }
 
@@ -23,24 +32,30 @@ impl Provenance {
         }
     }
 
-    /// Accepts the next object, unless another cluster wrote it.
-    ///
-    /// Clusters with the same settings have the same id. But a member only continues a log whose last writer is related
-    /// to it, so consecutive objects of one cluster always name a common data directory.
-    pub(crate) fn admit(&mut self, name: &str, object: LogObject) -> Result<LogObject, Damage> {
-        let is_own = match &self.previous {
-            Some(previous) => previous.is_related_to(&object.writer),
-            None => object.writer.cluster == self.cluster,
-        };
-        if is_own {
-            self.previous = Some(object.writer.clone());
-        } else if !object.entries.is_empty() {
-            // A stray heartbeat changes no state, so it is tolerated.
-            return Err(Damage::new(
-                name,
-                "was written by a different cluster than the preceding objects",
-            ));
+    /// Returns the next chunk, unless it contains entries from another cluster.
+    pub(crate) fn admit(&mut self, name: &str, chunk: LogObject) -> Result<LogObject, Damage> {
+        if self.continues_chain(&chunk.writer) {
+            self.previous = Some(chunk.writer.clone());
+            return Ok(chunk);
         }
-        Ok(object)
+
+        // An idle cluster can write heartbeats (chunks without entries) before it notices that its backup was replaced
+        // by this one. They have nothing to apply, so they are tolerated. Their writer is not recorded: otherwise its
+        // entries would be accepted next, and the rightful cluster's rejected.
+        if chunk.entries.is_empty() {
+            return Ok(chunk);
+        }
+        Err(Damage::new(name, DamageKind::ForeignWriter))
+    }
+
+    fn continues_chain(&self, writer: &Writer) -> bool {
+        match &self.previous {
+            // The cluster ID is not enough, because clusters with the same settings have the same ID. Comparing with
+            // the first writer would be too strict, because all members can be replaced over time. Consecutive writers
+            // are always related: a member continues only a log whose last writer is related to it.
+            Some(previous) => previous.is_related_to(writer),
+            // A base records no directory IDs.
+            None => writer.cluster == self.cluster,
+        }
     }
 }

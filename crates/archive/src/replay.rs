@@ -1,11 +1,15 @@
-//! Restores a state: a base is received as a snapshot from a peer would be, and the log after it is applied.
+//! Restores a state from a continuous backup: chooses where to start, and decides when to fall back to older data.
 //!
-//! - The lineage that has the moment is used, and its newest base up to that moment. If several have it, the caller
-//!   must choose.
-//! - A time is restored only if the backup shows that the state lacks no write from before it.
-//! - If that base is unreadable, or the log does not continue it, an earlier one and more of the log take its place.
-//! - A damaged log object does no harm if the base has all its entries.
-//! - The machine's segments are written to a disk, so the state need not fit into memory.
+//! A backup has *lineages*, each an uninterrupted history of one cluster. A lineage has *bases* (full backups) and a
+//! log of *chunks*, whose end is the *tip*. It is *open* until a successor closes it. A restore loads the newest base
+//! at or before the target (a [`Moment`]) and applies the log after it. See `docs/internals/design/backup.md`.
+//!
+//! Invariants:
+//!
+//! - Falling back to an older base never changes the target. It only replays more of the log.
+//! - Damage that no base can bypass is an error. It never causes a fallback to an older lineage.
+//! - Each attempt gets a new state machine and disk, so a failed attempt leaves nothing in the result.
+//! - Only the [`Workspace`] is written to. After a crash at any step, the restore can be run again.
 
 mod base;
 mod goal;
@@ -21,12 +25,14 @@ use quorate_raft::{Configuration, EntryId};
 use quorate_segments::Segments;
 use quorate_wal::Disk;
 
+use self::base::load_base;
 pub(crate) use self::goal::PRECISION;
 pub use self::goal::{Goal, Moment};
+use self::log::{LogOutcome, apply_log};
 use crate::archive::{Archive, Base, ProgressMeter, Tip, Watch, bytes_of};
 use crate::error::{ArchiveError, or_unreadable};
-use crate::history::{History, not_kept};
-use crate::names::NUMBER_LIMIT;
+use crate::history::{History, candidates, not_kept};
+use crate::names::{Lineage, NUMBER_LIMIT};
 use crate::objects::Point;
 
 /// The machine and the disk into which a state is restored. Each attempt gets new ones.
@@ -34,16 +40,16 @@ pub trait Workspace<M> {
     /// A machine in its initial state.
     fn machine(&mut self) -> M;
 
-    /// An empty disk. Nothing uses the one that the last call has returned.
+    /// Returns an empty disk. The disk from the previous call is no longer in use, and may be erased.
     ///
     /// # Errors
-    /// If there is none.
+    /// If the disk cannot be prepared.
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>>;
 
     /// Opens an empty store for a machine that has one. It is called after [`Self::disk`].
     ///
     /// # Errors
-    /// If that fails.
+    /// If the store cannot be opened.
     fn open_store(&mut self, _machine: &mut M) -> io::Result<()> {
         Ok(())
     }
@@ -90,19 +96,59 @@ impl Archive {
         watch: &mut Watch<'_>,
     ) -> Result<Replayed<M>, ArchiveError> {
         let lineages = self.lineages()?;
-        // Before anything else is read: if the old cluster writes after this, the new one must not take its place.
+        // The tips are read before the data. If the old cluster writes during the restore, its log then extends past
+        // the recorded tip, which stops the restored cluster from taking over a backup that is still in use.
         let tips = self.tips(&lineages)?;
+        let mut histories = self.list_histories(&lineages, &tips)?;
+        // Checked before filtering, so that a wrong lineage number is not reported as an empty backup.
+        if histories.iter().all(|history| history.bases.is_empty()) {
+            return Err(ArchiveError::Empty);
+        }
+        if let Some(wanted) = goal.lineage {
+            histories.retain(|history| history.lineage.0 == wanted);
+        }
+
+        for history in candidates(&histories, goal.moment)? {
+            let Some(mut state) = self.replay_lineage(history, goal.moment, workspace, watch)? else {
+                continue;
+            };
+            assert!(
+                goal.moment.includes(&state.point),
+                "restored {}, which is after {goal}",
+                state.point
+            );
+
+            state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
+            state.highest_revision = Tip::highest_revision(&tips);
+            state.predecessor = predecessor_for(history.lineage, &tips);
+            state.skips_writes = skips_newer_writes(goal, history.lineage, &tips);
+            return Ok(state);
+        }
+        Err(not_kept(goal, &histories))
+    }
+
+    /// Lists the bases of each lineage. Returns the lineages that have data, newest first.
+    fn list_histories<'a>(
+        &self,
+        lineages: &[Lineage],
+        tips: &'a [Tip],
+    ) -> Result<Vec<History<'a>>, ArchiveError> {
         let mut histories = Vec::new();
         for &lineage in lineages.iter().rev() {
-            let (mut bases, tip) = (
-                self.bases(lineage)?,
-                tips.iter().find(|tip| tip.lineage == lineage),
-            );
+            let mut bases = self.bases(lineage)?;
+            // An interrupted upload or deletion must not be reported as damage.
             bases.retain(Base::is_finished);
+            let tip = tips.iter().find(|tip| tip.lineage == lineage);
+            // Empty directories from a failed write would otherwise count as the newest lineage, and make the restore
+            // ambiguous.
             if tip.is_none() && bases.is_empty() {
                 continue;
             }
-            let is_current = histories.is_empty() || tip.is_some_and(|tip| tip.is_open);
+
+            // The newest lineage counts even if it is not open: its tip may be unreadable, or its successor may have
+            // crashed right after closing it.
+            let is_newest = histories.is_empty();
+            let is_current = is_newest || tip.is_some_and(|tip| tip.is_open);
             histories.push(History {
                 lineage,
                 bases,
@@ -110,38 +156,10 @@ impl Archive {
                 is_current,
             });
         }
-        if histories.iter().all(|history| history.bases.is_empty()) {
-            return Err(ArchiveError::Empty);
-        }
-        histories.retain(|history| goal.lineage.is_none_or(|wanted| wanted == history.lineage.0));
-        let meant = Vec::from_iter(histories.iter().filter(|history| history.matches(goal.moment)));
-        if let [_, _, ..] = meant[..] {
-            let names = Vec::from_iter(meant.iter().rev().map(ToString::to_string));
-            return Err(ArchiveError::Ambiguous(names.join("; ")));
-        }
-        let newest = meant.first().map(|history| history.lineage);
-        let candidates = histories
-            .iter()
-            .filter(|it| newest.is_none_or(|newest| it.lineage <= newest));
-        for history in candidates {
-            let Some(mut state) = self.replay_lineage(history, goal.moment, workspace, watch)? else {
-                continue;
-            };
-            state.later_lineages = lineages.last().map_or(0, |last| last.0 - state.lineage);
-            state.highest_revision = Tip::highest_revision(&tips);
-            // The new cluster takes the place of the one that has continued this history.
-            let heir = tips
-                .iter()
-                .rfind(|tip| tip.is_open && tip.lineage >= history.lineage);
-            state.predecessor = heir.or(tips.first()).and_then(Tip::predecessor);
-            state.skips_writes =
-                goal == Goal::default() && tips.iter().any(|tip| tip.lineage > history.lineage);
-            return Ok(state);
-        }
-        Err(not_kept(goal, &histories))
+        Ok(histories)
     }
 
-    /// Restores from the finished bases of one lineage. Returns `None` if that does not have the moment.
+    /// Tries the bases of one lineage, newest first. Returns `None` if the lineage does not contain `moment`.
     fn replay_lineage<M: Machine>(
         &self,
         history: &History<'_>,
@@ -149,48 +167,86 @@ impl Archive {
         workspace: &mut dyn Workspace<M>,
         watch: &mut Watch<'_>,
     ) -> Result<Option<Replayed<M>>, ArchiveError> {
+        // A base after the target contains writes that a replay cannot undo.
+        let is_eligible = |base: &Base| moment.includes(&base.name.point);
         let bases = &history.bases;
-        let Some(newest) = bases.iter().rposition(|base| moment.includes(&base.name.point)) else {
+        let Some(newest) = bases.iter().rposition(is_eligible) else {
             return Ok(None);
         };
-        let (name, next) = (bases[newest].name, bases.get(newest + 1));
-        if next.is_none() && history.ends_before(moment, name.point) {
+        // Avoid downloading a base only to find that the log ends too early. A base after the target shows that the
+        // lineage did extend that far.
+        let base_after_target = bases.get(newest + 1);
+        if base_after_target.is_none() && history.ends_before(moment, bases[newest].name.point) {
             return Ok(None);
         }
-        let (near_goal, mut failure) = (next.map_or(NUMBER_LIMIT, |next| next.name.log.object), None);
-        for base in bases[..=newest]
-            .iter()
-            .rev()
-            .filter(|base| moment.includes(&base.name.point))
-        {
-            let log = self.log(name.lineage, base.name.log.object..NUMBER_LIMIT)?;
-            let expected = log.range(..near_goal).map(|(_, object)| object);
-            let mut meter = ProgressMeter::new(base.bytes().saturating_add(bytes_of(expected)), watch);
-            let mut state = match or_unreadable(base.label(), self.load(base, workspace, &mut meter))? {
+        let estimated_log_end = base_after_target.map_or(NUMBER_LIMIT, |base| base.name.log.object);
+
+        let mut first_failure = None;
+        // Bases are ordered by index. A clock can go backwards, so each one is compared with the target again.
+        for base in bases[..=newest].iter().rev().filter(|base| is_eligible(base)) {
+            let log = self.log(history.lineage, base.name.log.object..NUMBER_LIMIT)?;
+            let log_bytes = bytes_of(log.range(..estimated_log_end).map(|(_, object)| object));
+            let mut meter = ProgressMeter::new(base.bytes().saturating_add(log_bytes), watch);
+
+            let loaded = load_base(self, base, workspace, &mut meter);
+            let mut state = match or_unreadable(base.label(), loaded)? {
                 Ok(state) => state,
+                // Bases share no objects, so an older one may be intact.
                 Err(damage) => {
-                    failure.get_or_insert(damage.key_error().unwrap_or(damage.into()));
+                    first_failure.get_or_insert(damage.key_error().unwrap_or(damage.into()));
                     continue;
                 }
             };
-            match self.apply_log(&mut state, base, &log, moment, &mut meter) {
-                Ok(is_reached) => {
-                    let has_moment = is_reached || history.was_latest_at(state.last().index, moment);
-                    return Ok(has_moment.then_some(state));
-                }
-                // The base may come from a copy of the backup whose log objects are numbered differently.
-                Err(error @ ArchiveError::Broken { .. }) if state.last().index == base.name.point.index => {
-                    failure.get_or_insert(error);
+
+            match apply_log(self, &mut state, base, &log, moment, &mut meter) {
+                Ok(LogOutcome::Reached) => return Ok(Some(state)),
+                // Without other proof that the cluster was idle, the state may lack writes that were never uploaded.
+                Ok(LogOutcome::NotReached) => {
+                    let was_idle = history.was_latest_at(state.last().index, moment);
+                    return Ok(was_idle.then_some(state));
                 }
                 Err(error @ ArchiveError::Broken { .. }) => {
-                    let later_break = failure.filter(|it| matches!(it, ArchiveError::Broken { .. }));
-                    return Err(later_break.unwrap_or(error));
+                    // The log breaks after this base, so a replay from an older base would have to cross the break too.
+                    let has_applied_entries = state.last().index != base.name.point.index;
+                    if has_applied_entries {
+                        return Err(latest_break(first_failure, error));
+                    }
+                    // The base may be at fault: it can come from a copy of the backup whose chunks are numbered
+                    // differently.
+                    first_failure.get_or_insert(error);
                 }
                 Err(error) => return Err(error),
             }
         }
-        failure.map_or(Ok(None), Err)
+        Err(first_failure.expect("at least one base was tried, and every attempt failed"))
     }
+}
+
+/// Chooses which break in the log to report. One that was found from a newer base names a later restorable point, so
+/// an operator who follows its advice loses fewer writes.
+fn latest_break(from_newer_base: Option<ArchiveError>, current: ArchiveError) -> ArchiveError {
+    if let Some(error @ ArchiveError::Broken { .. }) = from_newer_base {
+        error
+    } else {
+        current
+    }
+}
+
+/// Chooses the cluster whose backup the restored cluster may take over. `tips` is ordered newest first.
+fn predecessor_for(restored: Lineage, tips: &[Tip]) -> Option<Predecessor> {
+    // The restored lineage may have been closed long ago. The oldest open lineage from there on is taken as its
+    // continuation. Any newer open lineage belongs to a competing cluster, and must be left alone.
+    let continuation = tips.iter().rfind(|tip| tip.is_open && tip.lineage >= restored);
+    // None is open if a successor crashed between closing a lineage and starting its own.
+    let tip = continuation.or(tips.first())?;
+    tip.predecessor()
+}
+
+/// Returns `true` if the operator asked for the latest state, but got an older lineage and must be warned. With an
+/// explicit target or lineage, omitting newer writes is intended.
+fn skips_newer_writes(goal: Goal, restored: Lineage, tips: &[Tip]) -> bool {
+    let wants_latest = goal.moment == Moment::Latest && goal.lineage.is_none();
+    wants_latest && tips.iter().any(|tip| tip.lineage > restored)
 }
 
 impl<M: Machine> Replayed<M> {

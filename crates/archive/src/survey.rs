@@ -1,4 +1,20 @@
-//! Finds out which spans of history an archive can restore, from its listings or by reading every object.
+//! Reports what a backup can restore, for `quorate backup list` and `quorate backup verify`.
+//!
+//! A backup has *lineages*, each an uninterrupted history of one cluster, made of full backups and a log. A lineage is
+//! *open* until a successor closes it. The report distinguishes three kinds of ranges:
+//!
+//! - A *span* can be restored.
+//! - A *loss* lies within a lineage, and cannot be restored because objects are missing or unreadable.
+//! - A *gap* lies between two lineages, and was never backed up.
+//!
+//! `inventory` collects each lineage's usable objects, and `spans` derives its spans and losses. This file combines the
+//! lineages and finds the gaps.
+//!
+//! Invariants:
+//!
+//! - A survey only reads, so it can be interrupted, and can run while a cluster writes to the backup.
+//! - An unusable object is part of the report, so that it does not hide what remains restorable. A failed request is
+//!   an error, because it says nothing about the object.
 
 mod inventory;
 mod spans;
@@ -6,7 +22,8 @@ mod spans;
 use std::fmt;
 use std::time::SystemTime;
 
-use self::inventory::Inventory;
+use self::inventory::{BackupInventory, Inventory};
+use self::spans::add_spans;
 use crate::archive::{Archive, ProgressMeter, Watch};
 use crate::error::{ArchiveError, Damage};
 use crate::names::Lineage;
@@ -76,9 +93,10 @@ impl Archive {
         self.list_of(&self.lineages()?)
     }
 
+    /// Like [`Self::list`], but only for `lineages`, which must be in ascending order.
     pub(crate) fn list_of(&self, lineages: &[Lineage]) -> Result<Survey, ArchiveError> {
-        let (inventory, survey) = self.inventory(lineages)?;
-        self.survey(inventory, survey)
+        let backup = BackupInventory::list(self, lineages)?;
+        build_survey(self, backup)
     }
 
     /// Like [`Self::list`], but downloads and verifies every object.
@@ -87,50 +105,82 @@ impl Archive {
     /// Returns the same errors as [`Self::list`], and an error if `watch` cancels the operation. Corruption is
     /// reported in [`Survey::damage`], not as an error.
     pub fn verify(&self, watch: &mut Watch<'_>) -> Result<Survey, ArchiveError> {
-        let (mut all, survey) = self.inventory(&self.lineages()?)?;
-        if all.iter().all(|inventory| inventory.tip.is_none()) {
-            // Report a wrong key file before downloading the whole backup.
+        let mut backup = BackupInventory::list(self, &self.lineages()?)?;
+        // If the end of no log is readable, the key file may be wrong. Report that before downloading everything.
+        if !backup.lineages.iter().any(Inventory::has_readable_tip) {
             self.list()?;
         }
-        let mut meter = ProgressMeter::new(survey.bytes, watch);
-        for inventory in &mut all {
-            self.read_all(inventory, &mut meter)?;
-            self.forget_expired(inventory)?;
+
+        let mut meter = ProgressMeter::new(backup.bytes, watch);
+        for inventory in &mut backup.lineages {
+            inventory.verify(self, &mut meter)?;
         }
-        self.survey(all, survey)
+        build_survey(self, backup)
+    }
+}
+
+fn build_survey(archive: &Archive, backup: BackupInventory) -> Result<Survey, ArchiveError> {
+    let mut survey = Survey {
+        open: backup.open,
+        objects: backup.objects,
+        bytes: backup.bytes,
+        ..Survey::default()
+    };
+    for mut inventory in backup.lineages {
+        add_spans(archive, &mut inventory, &mut survey)?;
+
+        let (key_mismatches, damaged): (Vec<_>, Vec<_>) =
+            inventory.damage.into_iter().partition(Damage::is_key_mismatch);
+        survey.damage.extend(damaged);
+        // One missing key can affect thousands of objects, which would bury any real corruption.
+        survey.damage.extend(key_mismatches.into_iter().take(1));
     }
 
-    fn survey(&self, all: Vec<Inventory>, mut survey: Survey) -> Result<Survey, ArchiveError> {
-        for mut inventory in all {
-            self.add_spans(&mut inventory, &mut survey)?;
-            // One missing key can affect thousands of objects.
-            let (locked, damaged): (Vec<_>, Vec<_>) =
-                inventory.damage.into_iter().partition(Damage::is_key_mismatch);
-            survey.damage.extend(damaged);
-            survey.damage.extend(locked.into_iter().take(1));
+    // A wrong key file must not look like the loss of the whole backup. If there are spans, only some keys are missing,
+    // and the operator needs to see what the others can restore.
+    if survey.spans.is_empty()
+        && let Some(error) = survey.damage.iter().find_map(Damage::key_error)
+    {
+        return Err(error);
+    }
+
+    assert!(
+        survey.spans.is_sorted_by_key(|span| span.lineage),
+        "spans must be ordered by lineage"
+    );
+    for (earlier, later) in survey.spans.iter().zip(survey.spans.iter().skip(1)) {
+        if is_gap_between(earlier, later, &survey.open) {
+            survey.gaps.push(Loss {
+                lineage: later.lineage,
+                after: Some(earlier.last),
+                before: Some(later.first),
+            });
         }
-        if survey.spans.is_empty()
-            && let Some(error) = survey.damage.iter().find_map(Damage::key_error)
-        {
-            return Err(error);
-        }
-        for (earlier, later) in survey.spans.iter().zip(survey.spans.iter().skip(1)) {
-            let is_apart = match earlier.cluster == later.cluster {
-                true => later.first.revision > earlier.last.revision.saturating_add(1),
-                false => later.first.time > earlier.until,
-            };
-            if is_apart && earlier.lineage < later.lineage && !survey.open.contains(&earlier.lineage) {
-                let (lineage, after, before) = (later.lineage, Some(earlier.last), Some(later.first));
-                survey.gaps.push(Loss {
-                    lineage,
-                    after,
-                    before,
-                });
-            }
-        }
-        survey.damage.sort_by(|a, b| a.object.cmp(&b.object));
-        survey.damage.dedup();
-        Ok(survey)
+    }
+
+    // The log is followed from several full backups, which can run into the same object.
+    survey.damage.sort_by(|a, b| a.object.cmp(&b.object));
+    survey.damage.dedup();
+    Ok(survey)
+}
+
+/// Returns `true` if writes may have been made between two consecutive spans without being backed up.
+fn is_gap_between(earlier: &Span, later: &Span, open_lineages: &[u64]) -> bool {
+    // A break within one lineage is a loss, and would otherwise be reported twice.
+    if earlier.lineage == later.lineage {
+        return false;
+    }
+    // An open lineage has no successor. The later span is a competing history, not its continuation.
+    if open_lineages.contains(&earlier.lineage) {
+        return false;
+    }
+
+    if earlier.cluster == later.cluster {
+        // Elapsed time alone is no gap: the cluster may have been idle.
+        later.first.revision > earlier.last.revision.saturating_add(1)
+    } else {
+        // A restore bumps the revision, so only times are comparable between clusters.
+        later.first.time > earlier.until
     }
 }
 

@@ -1,4 +1,16 @@
-//! Lists and reads full backups.
+//! Lists and reads *bases* (full backups), and decides whether one is complete.
+//!
+//! A base belongs to a *lineage*, one uninterrupted history of a cluster. Its objects, or *pieces*, are numbered
+//! *parts* with the snapshot data, and an *end object* with the metadata. The end object's name gives the number of
+//! parts. That object is the commit record: an upload writes it last, and expiry deletes it first.
+//!
+//! | Listing | Meaning |
+//! |---|---|
+//! | No end object | Unfinished: an upload or deletion is running, or was interrupted. This is not damage. |
+//! | End object and all parts | Complete, although the contents are verified only when they are read. |
+//! | End object, but a part is missing | Damaged. |
+//!
+//! Invariant: the metadata that a restore needs is returned only for a complete base, and only if it matches the name.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +23,11 @@ use crate::error::{ArchiveError, Damage};
 use crate::names::{BaseName, Lineage, NUMBER_LIMIT, Piece};
 use crate::objects::{BaseEnd, Part};
 
-/// The listed objects of a base (a full copy of the state). It may be unfinished, or may have lost parts.
+/// The listed objects of a base. It may be unfinished, or may have lost parts.
 #[derive(Clone, Debug)]
 pub(crate) struct Base {
     pub(crate) name: BaseName,
+    /// Parts sort by number, and before the end object.
     pub(crate) pieces: BTreeMap<Piece, Object>,
 }
 
@@ -33,16 +46,15 @@ impl Archive {
             .collect())
     }
 
-    /// Reads a base's last object, which holds its metadata.
+    /// Reads the metadata of a complete base.
     pub(crate) fn base_end(&self, base: &Base) -> Result<BaseEnd, ArchiveError> {
-        let end = base.end()?;
-        let is_named_so =
-            |end: &BaseEnd| end.meta.id.index == base.name.point.index && end.meta.id.term.0 < NUMBER_LIMIT;
-        self.reading([end])
-            .next_as(|bytes| BaseEnd::decode(bytes).filter(is_named_so))
+        let object = base.end()?;
+        let decode = |bytes| BaseEnd::decode(bytes).filter(|end| is_valid_metadata(end, &base.name));
+        self.reading([object]).next_as(decode)
     }
 
-    /// Reads all parts of a base, and gives each to `take`.
+    /// Passes the listed parts to `take` in order. It does not notice a part that is absent from the listing:
+    /// [`Base::end`] checks that.
     pub(crate) fn read_parts(
         &self,
         base: &Base,
@@ -50,40 +62,47 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let mut reading = self.reading(base.parts());
         for object in base.parts() {
-            take(object, reading.next_as(|bytes| Part::decode(bytes).ok())?)?;
+            let part = reading.next_as(|bytes| Part::decode(bytes).ok())?;
+            take(object, part)?;
         }
         Ok(())
     }
 }
 
 impl Base {
-    /// True if the base's last object, its metadata, was written. Parts may have been lost since.
+    /// Returns `true` if the end object exists. Parts may have been lost since it was written.
     pub(crate) fn is_finished(&self) -> bool {
         matches!(self.pieces.last_key_value(), Some((Piece::End(_), _)))
     }
 
-    /// True if the base is finished and lies past the end of a log whose last entry is `last` and whose next object
-    /// number is `next`.
+    /// Returns `true` if this base proves that the log once extended past the entry `last`, or included chunk `next`.
+    ///
+    /// The caller's view of the log is then stale, or the end of the log was deleted. Rewriting those chunks could
+    /// divide the entries differently, so that this base would no longer point at the chunk that continues it.
     pub(crate) fn is_beyond(&self, last: Index, next: u64) -> bool {
-        self.is_finished() && (self.name.point.index > last || self.name.log.object > next)
+        let has_later_entries = self.name.point.index > last;
+        // Heartbeat chunks have no entries, so their loss shows only in the chunk number.
+        let follows_later_chunks = self.name.log.object > next;
+        // An upload may start ahead of the log. It is finished only after the log has caught up.
+        self.is_finished() && (has_later_entries || follows_later_chunks)
     }
 
-    /// Its last object.
+    /// Returns the end object of a complete base.
     ///
     /// # Errors
-    /// If that or any part is missing.
+    /// If the end object or any part is missing. Loading the remaining parts could produce a partial state.
     pub(crate) fn end(&self) -> Result<&Object, Damage> {
         let missing = |piece| Damage::missing(&self.name.of(piece));
-        let Some((&Piece::End(parts), end)) = self.pieces.last_key_value() else {
+        let Some((&Piece::End(part_count), end)) = self.pieces.last_key_value() else {
             return Err(missing(Piece::End(self.pieces.len() as u64)));
         };
-        match (0..parts)
-            .map(Piece::Part)
-            .find(|part| !self.pieces.contains_key(part))
-        {
-            Some(part) => Err(missing(part)),
-            None => Ok(end),
+
+        for part in (0..part_count).map(Piece::Part) {
+            if !self.pieces.contains_key(&part) {
+                return Err(missing(part));
+            }
         }
+        Ok(end)
     }
 
     /// The name of its last listed object, which stands for the base in messages.
@@ -98,4 +117,12 @@ impl Base {
     pub(crate) fn bytes(&self) -> u64 {
         bytes_of(self.pieces.values())
     }
+}
+
+fn is_valid_metadata(end: &BaseEnd, name: &BaseName) -> bool {
+    // A restore selects a base by its name. A snapshot at another index could contain writes after the restore target.
+    let matches_name = end.meta.id.index == name.point.index;
+    // Elections increment the term, so a term near the maximum could overflow.
+    let is_term_in_range = end.meta.id.term.0 < NUMBER_LIMIT;
+    matches_name && is_term_in_range
 }

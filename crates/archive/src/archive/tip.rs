@@ -1,4 +1,15 @@
-//! Finds the end of each lineage's log.
+//! Finds the *tip* (the end of the log) of each lineage, and decides which lineages are open.
+//!
+//! A *lineage* is one uninterrupted history of a cluster in a backup. Its log consists of numbered *chunks*. A lineage
+//! is *open* until a successor, such as a restored cluster, closes it by appending a final chunk. Writers continue only
+//! open lineages. Two open lineages are competing histories, so a restore asks the operator to choose.
+//!
+//! Invariants:
+//!
+//! - [`Tip::last`] counts damaged chunks too, because their names are taken and they may have held writes.
+//! - Only a missing or corrupt chunk is skipped. A failed request never makes an older chunk look like the tip.
+//! - A lineage whose tip is unreadable is not open and belongs to no known cluster, so it is neither continued nor
+//!   expired.
 
 use quorate_node::storage::predecessor::Predecessor;
 
@@ -7,60 +18,71 @@ use crate::error::ArchiveError;
 use crate::names::Lineage;
 use crate::objects::{LogObject, Writer};
 
-/// The end of the log of a lineage (one history without a gap).
+/// The end of a lineage's log.
 pub(crate) struct Tip {
     pub(crate) lineage: Lineage,
-    /// The number of the last object.
+    /// The number of the last listed chunk, whether or not it is readable.
     pub(crate) last: u64,
-    /// The newest object that can be read, with its number.
+    /// The number and contents of the newest readable chunk, or the error that ended the search for one.
     pub(crate) sound: Result<(u64, LogObject), ArchiveError>,
-    /// True if no other lineage has taken its place. Two open lineages are two histories.
+    /// Whether the tip is readable and no other lineage has superseded this one.
     pub(crate) is_open: bool,
 }
 
 impl Archive {
-    /// The ends of those lineages that have a log, the newest first.
+    /// Reads the tips of `lineages`, which must be in ascending order. Returns them newest first, omitting lineages
+    /// that have no log.
     pub(crate) fn tips(&self, lineages: &[Lineage]) -> Result<Vec<Tip>, ArchiveError> {
-        let mut tips = Vec::<Tip>::new();
-        for lineage in lineages.iter().rev() {
-            tips.extend(self.tip(*lineage)?.map(|mut tip| {
-                // Release 0.2.0 closes no lineage, and writes only to the newest.
-                let has_lease = tip.object().is_some_and(|it| it.lease.is_some());
-                let is_followed = tips
-                    .iter()
-                    .filter_map(Tip::object)
-                    .any(|later| later.closes_earlier);
-                tip.is_open &= tips.is_empty() || has_lease && !is_followed;
-                tip
-            }));
+        assert!(lineages.is_sorted(), "lineages are out of order: {lineages:?}");
+
+        let mut tips = Vec::new();
+        for &lineage in lineages.iter().rev() {
+            let Some(mut tip) = self.tip(lineage)? else {
+                continue;
+            };
+            if tip.is_implicitly_closed(&tips) {
+                tip.is_open = false;
+            }
+            tips.push(tip);
         }
         Ok(tips)
     }
 
+    /// Searches backwards for a readable chunk, so that one torn write does not hide who owns the lineage.
     fn tip(&self, lineage: Lineage) -> Result<Option<Tip>, ArchiveError> {
-        let (listing, mut tip) = (self.newest_log(lineage)?, None);
-        for (number, object) in listing.iter().rev() {
-            let sound = match self.reading([object]).next_as(LogObject::decode) {
+        let listing = self.newest_log(lineage)?;
+        let Some((&last, _)) = listing.last_key_value() else {
+            return Ok(None);
+        };
+        let unreadable = |error| Tip {
+            lineage,
+            last,
+            sound: Err(error),
+            is_open: false,
+        };
+
+        let mut damage = None;
+        for (&number, object) in listing.iter().rev() {
+            match self.reading([object]).next_as(LogObject::decode) {
+                Ok(chunk) => {
+                    return Ok(Some(Tip {
+                        lineage,
+                        last,
+                        is_open: chunk.closed_for.is_none(),
+                        sound: Ok((number, chunk)),
+                    }));
+                }
+                Err(error @ ArchiveError::Damaged(_)) => damage = Some(error),
+                // The chunk may be intact, and may be the one that closes the lineage.
                 Err(error @ ArchiveError::Bucket(_)) => return Err(error),
-                read => read.map(|object| (*number, object)),
-            };
-            let last = tip.as_ref().map_or(*number, |tip: &Tip| tip.last);
-            let is_open = sound.as_ref().is_ok_and(|(_, it)| it.closed_for.is_none());
-            let is_damaged = matches!(sound, Err(ArchiveError::Damaged(_)));
-            tip = Some(Tip {
-                lineage,
-                last,
-                sound,
-                is_open,
-            });
-            if !is_damaged {
-                break;
+                // The chunk needs another key or a newer release. That must not block the use of other lineages.
+                Err(error) => return Ok(Some(unreadable(error))),
             }
         }
-        Ok(tip)
+        Ok(damage.map(unreadable))
     }
 
-    /// The last objects of a log.
+    /// Lists the last [`TIP_SEARCH_DEPTH`] chunks. The newest folder may have fewer, or none after a failed write.
     pub(super) fn newest_log(&self, lineage: Lineage) -> Result<LogListing, ArchiveError> {
         let mut objects = LogListing::new();
         for first in self.log_folders(lineage)?.into_iter().rev() {
@@ -74,7 +96,31 @@ impl Archive {
 }
 
 impl Tip {
-    /// Its newest object that can be read.
+    /// Returns `true` if one of the `newer` lineages supersedes this one even without a closing chunk.
+    ///
+    /// Release 0.2.0 writes no closing chunks, and uses only the newest lineage. Without this rule, every lineage that
+    /// it left behind would look like a competing history.
+    fn is_implicitly_closed(&self, newer: &[Self]) -> bool {
+        if newer.is_empty() {
+            return false;
+        }
+
+        // All later releases record a lease in every chunk.
+        let has_legacy_writer = self.object().is_none_or(|chunk| chunk.lease.is_none());
+        let has_legacy_successor = newer
+            .iter()
+            .filter_map(Self::object)
+            .any(|chunk| chunk.closes_earlier);
+        has_legacy_writer || has_legacy_successor
+    }
+
+    /// The last chunk, if it is readable. Unlike [`Self::object`], it shows where the log really ends.
+    pub(crate) fn last_chunk(&self) -> Option<&LogObject> {
+        let (number, chunk) = self.sound.as_ref().ok()?;
+        (*number == self.last).then_some(chunk)
+    }
+
+    /// The newest readable chunk.
     pub(crate) fn object(&self) -> Option<&LogObject> {
         self.sound.as_ref().ok().map(|(_, object)| object)
     }
@@ -84,7 +130,8 @@ impl Tip {
         self.object().is_some_and(|it| it.writer.is_related_to(writer))
     }
 
-    /// The cluster that has written it, for a cluster that is to take its place.
+    /// Identifies the writer and the current end of the log for a restored cluster. If the log later grows past this
+    /// end, the writer is still running, and the restored cluster must not take over its backup.
     pub(crate) fn predecessor(&self) -> Option<Predecessor> {
         Some(Predecessor {
             cluster: self.object()?.writer.cluster,
@@ -92,14 +139,16 @@ impl Tip {
         })
     }
 
-    /// The highest revision that these lineages have held, or the deleted ones before them.
+    /// The highest revision recorded in these lineages. A restored cluster starts above it, so that clients do not see
+    /// a revision reused for different data.
     pub(crate) fn highest_revision(tips: &[Self]) -> u64 {
-        let objects = tips.iter().filter_map(Self::object);
-        objects.fold(0, |most, it| {
-            most.max(it.highest_before).max(it.reached().revision)
-        })
+        let chunks = tips.iter().filter_map(Self::object);
+        // `highest_before` covers earlier lineages that have since been deleted.
+        let revisions = chunks.map(|chunk| chunk.highest_before.max(chunk.reached().revision));
+        revisions.max().unwrap_or(0)
     }
 }
 
-/// The number of objects at the end of a log among which a sound one is looked for.
+/// The number of chunks that are searched for a readable one. A crash tears at most the chunk being written, so a few
+/// are enough, and a log that is corrupt throughout is not downloaded on every attempt.
 const TIP_SEARCH_DEPTH: usize = 8;

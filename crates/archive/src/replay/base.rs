@@ -1,4 +1,14 @@
-//! Loads a full backup.
+//! Loads a *base* (a full backup) into a new state machine, as the first step of a restore.
+//!
+//! A base is a recorded snapshot transfer. Its *parts* hold the sender's responses (*answers*), and its *end object*
+//! holds the metadata. The answers go through the code that receives snapshots from peers, and get the same validation.
+//! They are written to disk as they arrive, so the state can be larger than memory.
+//!
+//! Invariants:
+//!
+//! - The state machine sees the snapshot only after all of it has been received.
+//! - A failure of the local disk is never reported as damage to the backup.
+//! - Only the workspace's scratch storage is written to. After an error or a crash, the next attempt starts empty.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,84 +20,112 @@ use quorate_raft::EntryId;
 
 use super::{Replayed, Workspace};
 use crate::archive::{Archive, Base, ProgressMeter};
-use crate::error::{ArchiveError, Damage};
+use crate::error::{ArchiveError, Damage, DamageKind};
 use crate::objects::BaseEnd;
 
-impl Archive {
-    pub(super) fn load<M: Machine>(
-        &self,
-        base: &Base,
-        workspace: &mut dyn Workspace<M>,
-        meter: &mut ProgressMeter<'_, '_>,
-    ) -> Result<Replayed<M>, ArchiveError> {
-        let (end, mut machine) = (self.base_end(base)?, workspace.machine());
-        if end.kind != machine.kind() {
-            let kind = end
-                .kind
-                .map(|kind| format!("the data of {}", kind.escape_debug()));
-            return Err(ArchiveError::OtherKind(
-                kind.unwrap_or_else(|| WITHOUT_KIND.to_owned()),
-            ));
-        }
-        let disk = workspace.disk().map_err(ArchiveError::local)?;
-        disk.create_dir(Path::new(SNAPSHOTS_DIR))
-            .map_err(ArchiveError::local)?;
-        workspace.open_store(&mut machine).map_err(ArchiveError::local)?;
-        let snapshots = Snapshots::of(disk);
-        let mut nothing = end.meta.clone();
-        nothing.id = EntryId::ZERO;
-        let mut replay =
-            Replay::of_snapshot(machine, snapshots.clone(), &nothing).map_err(ArchiveError::local)?;
-        self.receive(base, &end, &snapshots, meter)?;
-        replay.restore(end.meta).map_err(ArchiveError::local)?;
-        Ok(Replayed {
-            members: Arc::clone(&replay.members),
-            replay,
-            point: base.name.point,
-            cluster: end.cluster.0,
-            lineage: base.name.lineage.0,
-            later_lineages: 0,
-            skips_writes: false,
-            predecessor: None,
-            highest_revision: 0,
-        })
+/// Restores the state at `base`. The caller fills in the fields of the result that describe the rest of the backup.
+pub(super) fn load_base<M: Machine>(
+    archive: &Archive,
+    base: &Base,
+    workspace: &mut dyn Workspace<M>,
+    meter: &mut ProgressMeter<'_, '_>,
+) -> Result<Replayed<M>, ArchiveError> {
+    let end = archive.base_end(base)?;
+    let mut machine = workspace.machine();
+    check_machine_kind(end.kind.as_deref(), machine.kind().as_deref())?;
+
+    let disk = workspace.disk().map_err(ArchiveError::local)?;
+    disk.create_dir(Path::new(SNAPSHOTS_DIR))
+        .map_err(ArchiveError::local)?;
+    workspace.open_store(&mut machine).map_err(ArchiveError::local)?;
+    let snapshots = Snapshots::of(disk);
+
+    // Start from the empty state, as a new member does. That opens the machine's segment storage, which must exist
+    // before records can be received.
+    let mut empty = end.meta.clone();
+    empty.id = EntryId::ZERO;
+    let mut replay = Replay::of_snapshot(machine, snapshots.clone(), &empty).map_err(ArchiveError::local)?;
+
+    download_snapshot(archive, base, &end, &snapshots, meter)?;
+    replay.restore(end.meta).map_err(ArchiveError::local)?;
+
+    Ok(Replayed {
+        members: Arc::clone(&replay.members),
+        replay,
+        point: base.name.point,
+        cluster: end.cluster.0,
+        lineage: base.name.lineage.0,
+        later_lineages: 0,
+        skips_writes: false,
+        predecessor: None,
+        highest_revision: 0,
+    })
+}
+
+/// Rejects the backup of another application, whose bytes might decode without error into a meaningless state.
+fn check_machine_kind(stored: Option<&str>, expected: Option<&str>) -> Result<(), ArchiveError> {
+    if stored == expected {
+        return Ok(());
     }
 
-    /// Stores a base as a snapshot.
-    fn receive(
-        &self,
-        base: &Base,
-        end: &BaseEnd,
-        snapshots: &Snapshots,
-        meter: &mut ProgressMeter<'_, '_>,
-    ) -> Result<(), ArchiveError> {
-        let name = &base.end()?.name;
-        let failed = |error: StorageError| match error.is_senders_fault() {
-            true => Damage::new(name, "belongs to a full backup whose parts are inconsistent").into(),
-            false => ArchiveError::local(error),
-        };
-        let Some(chunks) = end.listed_chunks else {
-            let mut writer = snapshots.create(&end.meta).map_err(failed)?;
-            self.read_parts(base, |object, part| {
-                let mut chunks = part.answers.iter().flat_map(|answer| &answer.pieces);
-                chunks
-                    .try_for_each(|chunk| writer.write_chunk(chunk))
-                    .map_err(failed)?;
+    let description = match stored {
+        // The text comes from the bucket, and could contain terminal control characters.
+        Some(kind) => format!("the data of {}", kind.escape_debug()),
+        None => WITHOUT_KIND.to_owned(),
+    };
+    Err(ArchiveError::OtherKind(description))
+}
+
+/// Downloads the parts of `base` and stores them as a local snapshot.
+fn download_snapshot(
+    archive: &Archive,
+    base: &Base,
+    end: &BaseEnd,
+    snapshots: &Snapshots,
+    meter: &mut ProgressMeter<'_, '_>,
+) -> Result<(), ArchiveError> {
+    let name = &base.end()?.name;
+    let classify = |error| classify_storage_error(name, error);
+
+    match end.listed_chunks {
+        // The snapshot consists only of the state machine's own chunks.
+        None => {
+            let mut writer = snapshots.create(&end.meta).map_err(classify)?;
+            archive.read_parts(base, |object, part| {
+                for chunk in part.answers.iter().flat_map(|answer| &answer.pieces) {
+                    writer.write_chunk(chunk).map_err(classify)?;
+                }
                 meter.count(object)
             })?;
-            return writer.finish().map_err(failed);
-        };
-        let mut incoming = snapshots.receive(&end.meta, chunks).map_err(failed)?;
-        self.read_parts(base, |object, part| {
-            for answer in part.answers {
-                if let Some(wanted) = incoming.wanted() {
-                    incoming.take(&wanted, &answer.pieces).map_err(failed)?;
+            writer.finish().map_err(classify)
+        }
+        // The chunks are followed by the records of segment files.
+        Some(chunk_count) => {
+            let mut incoming = snapshots.receive(&end.meta, chunk_count).map_err(classify)?;
+            archive.read_parts(base, |object, part| {
+                for answer in part.answers {
+                    // The answers were recorded in the order in which a member without data requests them. Once there
+                    // is no further request, the snapshot is complete.
+                    if let Some(request) = incoming.wanted() {
+                        incoming.take(&request, &answer.pieces).map_err(classify)?;
+                    }
                 }
-            }
-            meter.count(object)
-        })?;
-        incoming.finish().map_err(failed)
+                meter.count(object)
+            })?;
+            incoming.finish().map_err(classify)
+        }
     }
 }
 
+/// Decides whether the backup or the local machine is at fault. Damage makes the restore try an older base. Doing that
+/// for a full disk would download every base in vain, and then report an intact backup as corrupt.
+fn classify_storage_error(object: &str, error: StorageError) -> ArchiveError {
+    if error.is_senders_fault() {
+        Damage::new(object, DamageKind::InconsistentParts).into()
+    } else {
+        ArchiveError::local(error)
+    }
+}
+
+/// Describes a backup whose state machine declares no kind.
 const WITHOUT_KIND: &str = "data for the Quorate server or for a custom `Machine` implementation";

@@ -1,4 +1,12 @@
-//! The target of a restore.
+//! The target of a restore, and how it compares with the restore points in a backup.
+//!
+//! A backup does not record a time for each log entry. Instead, members periodically record a [`Point`]: a log index,
+//! its revision, and a time by which it had been applied. A restore by time stops at a point, with two guarantees:
+//!
+//! - It contains no write made after the target. [`Moment::includes`] checks this without any tolerance, because the
+//!   operator may be restoring to just before a destructive write.
+//! - It contains every write made more than [`PRECISION`] before the target. [`Moment::is_well_after`] detects when the
+//!   backup cannot prove this.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -39,7 +47,7 @@ impl From<Moment> for Goal {
 }
 
 impl Moment {
-    /// True if the point is this moment, or before it.
+    /// Returns `true` if `point` is at or before this target, so that all of its writes belong in the restored state.
     pub(crate) fn includes(self, point: &Point) -> bool {
         match self {
             Self::Latest => true,
@@ -48,7 +56,9 @@ impl Moment {
         }
     }
 
-    /// True if this moment is a time more than `PRECISION` after `until`.
+    /// Returns `true` if this target is a time more than [`PRECISION`] after `until`. A state that is known to have
+    /// been current only until then may lack writes that the restore must contain. Other targets promise nothing about
+    /// time.
     pub(crate) fn is_well_after(self, until: SystemTime) -> bool {
         matches!(self, Self::Time(time) if time > until + PRECISION)
     }
@@ -61,10 +71,15 @@ impl fmt::Display for Goal {
             Moment::Revision(revision) => write!(f, "revision {revision}")?,
             Moment::Time(time) => write!(f, "the state at {}", rfc3339(time))?,
         }
-        self.lineage
-            .map_or(Ok(()), |lineage| write!(f, " in lineage {lineage}"))
+        if let Some(lineage) = self.lineage {
+            write!(f, " in lineage {lineage}")?;
+        }
+        Ok(())
     }
 }
 
-/// A restore to a given time may miss writes made up to this long before that time.
+/// A restore by time may miss writes made up to this long before the target.
+///
+/// Points are a quarter of a second apart, so some tolerance is unavoidable. One second also allows for scheduling
+/// delays, which would otherwise cause restores to be refused.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);

@@ -1,153 +1,262 @@
-//! Applies the log after a full backup.
+//! Applies a backup's log to a restored *base* (full backup), and decides where to stop.
+//!
+//! The log consists of numbered *chunks* of committed entries. A chunk also has [`Point`]s, each giving the revision at
+//! an index and a time by which that index had been applied. A point is *vague* if the member that recorded it was
+//! lagging or paused, so that its entries may be much older than its time. The restore target is a [`Moment`].
+//!
+//! Invariants:
+//!
+//! - Entries are applied once, in order and without gaps.
+//! - A missing or unreadable chunk is an error, unless a later chunk continues the log without it.
+//! - A restore by time applies an entry only after a point shows that it was written by the target time.
+//! - A target time counts as reached only with evidence that no earlier write is missing, apart from the one second of
+//!   tolerance in [`Moment::is_well_after`].
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use quorate_node::Machine;
-use quorate_node::apply::ApplyFailure;
 use quorate_node::codec::frame::ClusterId;
 use quorate_raft::{Entry, EntryId, Payload};
 
 use super::{Moment, Replayed};
 use crate::archive::{Archive, Base, LogListing, ProgressMeter};
-use crate::error::{ArchiveError, Damage, or_unreadable};
+use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
 use crate::objects::{LogObject, Point, time_at};
 use crate::provenance::Provenance;
 
-impl Archive {
-    /// Applies the log up to the moment. Returns false if the lineage ends before it.
-    pub(super) fn apply_log<M: Machine>(
-        &self,
-        state: &mut Replayed<M>,
-        base: &Base,
-        log: &LogListing,
-        moment: Moment,
-        meter: &mut ProgressMeter<'_, '_>,
-    ) -> Result<bool, ArchiveError> {
-        let mut reading = self.reading(log.values());
-        let mut provenance = Provenance::new(ClusterId(state.cluster));
-        // For a time, entries wait here until a point says that they are early enough.
-        let mut waiting: Vec<Entry> = Vec::new();
-        // The damage since the last sound object. The next sound one shows whether the state needs those entries.
-        let (mut expected, mut skipped) = (base.name.log.object, None);
-        // The last time at which the state is known to have been the latest.
-        let mut until = base.name.point.time;
-        for (number, listed) in log {
-            if state.has_reached(moment) {
-                break;
-            }
-            if *number != expected {
-                skipped.get_or_insert(Damage::missing(&base.name.lineage.log_object(expected)));
-            }
-            expected = number + 1;
-            meter.count(listed)?;
-            let last = waiting.last().map_or(state.last(), |entry| entry.id);
-            let read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
-            let read = read.and_then(|object| provenance.admit(&listed.name, object));
-            let object = match read.map(|it| rest_after(it, last)) {
-                Ok(Some(object)) => object,
-                Ok(None) => {
-                    skipped.get_or_insert(Damage::new(&listed.name, NOT_CONTINUED));
-                    break;
-                }
-                Err(damage) => {
-                    skipped.get_or_insert(damage);
-                    continue;
-                }
-            };
-            skipped = None;
-            waiting.extend(object.entries);
-            let early = object
-                .points
-                .iter()
-                .take_while(|point| moment.includes(point))
-                .count();
-            let dated = object.points[..early].last().unwrap_or(&state.point).index;
-            let through = match moment {
-                Moment::Time(_) => waiting.partition_point(|entry| entry.id.index <= dated),
-                Moment::Latest | Moment::Revision(_) => waiting.len(),
-            };
-            state
-                .apply(waiting.drain(..through), moment)
-                .map_err(ArchiveError::local)?;
-            let applied = object.points[..early]
-                .iter()
-                .rfind(|point| point.index <= state.last().index);
-            state.point = applied.copied().unwrap_or(state.point);
-            // A member that was behind may have saved the base long after its entries.
-            until = applied.map_or(until, |point| point.time);
-            if let Some(&after) = object.points.get(early) {
-                // The member that has made a vague point may have been behind at its time.
-                let is_shown = state.point.vague_since.is_none() || until > state.point.time;
-                let known = |since| if is_shown { until.max(since) } else { since };
-                if (after.vague_since).is_some_and(|since| moment.is_well_after(known(time_at(since)))) {
-                    state.refuse_undated(after, &waiting)?;
-                }
-                until = after.time;
-                break;
-            }
-            until = until.max(object.as_of);
-        }
-        if let Some(damage) = skipped {
-            return Err(state.stopped_by(damage));
-        }
-        Ok(match moment {
-            Moment::Revision(revision) => state.revision() == revision,
-            Moment::Latest | Moment::Time(_) => !moment.is_well_after(until),
-        })
-    }
+/// The result of replaying an undamaged log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogOutcome {
+    /// The state is the requested one.
+    Reached,
+    /// The log ends before the target, or never has exactly the requested revision.
+    NotReached,
 }
 
-/// What an object has after the entry `last`, unless something is missing in between.
-fn rest_after(mut object: LogObject, last: EntryId) -> Option<LogObject> {
-    let is_equal = |entry: &Entry| entry.id.index != last.index || entry.id == last;
-    let fits = object.after <= last.index && object.entries.iter().all(is_equal);
-    object.entries.retain(|entry| entry.id.index > last.index);
-    object.points.retain(|point| point.index > last.index);
-    let is_in_order = object
-        .entries
-        .first()
-        .is_none_or(|first| first.id.term >= last.term);
-    (fits && is_in_order).then_some(object)
+/// A replay in progress. It is given validated chunks, and does not access the bucket.
+struct LogReplay<'a, M: Machine> {
+    state: &'a mut Replayed<M>,
+    target: Moment,
+    /// Entries that have been read but not applied. The point that gives their time may be in a later chunk.
+    pending: Vec<Entry>,
+    /// The time up to which the log read so far accounts for all writes.
+    covered_until: SystemTime,
 }
 
-impl<M: Machine> Replayed<M> {
-    /// Refuses a time before the vague point `after`, if there are writes among the `waiting` entries up to that point.
-    fn refuse_undated(&self, after: Point, waiting: &[Entry]) -> Result<(), ArchiveError> {
-        let mut between = waiting.iter().take_while(|entry| entry.id.index <= after.index);
-        let has_writes =
-            after.revision != self.revision() && between.any(|it| matches!(it.payload, Payload::Command(_)));
-        match has_writes {
-            true => Err(ArchiveError::Undated {
-                before: self.point,
-                after,
-            }),
-            false => Ok(()),
+/// Advances `state`, which was loaded from `base`, through the chunks of `log` up to `target`.
+pub(super) fn apply_log<M: Machine>(
+    archive: &Archive,
+    state: &mut Replayed<M>,
+    base: &Base,
+    log: &LogListing,
+    target: Moment,
+    meter: &mut ProgressMeter<'_, '_>,
+) -> Result<LogOutcome, ArchiveError> {
+    let mut reading = archive.reading(log.values());
+    let mut provenance = Provenance::new(ClusterId(state.cluster));
+    let mut replay = LogReplay {
+        state,
+        target,
+        pending: Vec::new(),
+        covered_until: base.name.point.time,
+    };
+    let mut expected_number = base.name.log.object;
+    // The first problem since the last usable chunk. Failing at once would refuse a restore over a chunk that had no
+    // entries, or only entries that the base contains.
+    let mut unresolved_damage = None;
+
+    for (&number, listed) in log {
+        // Damage after the target must not fail the restore.
+        if has_reached_revision(replay.state, target) {
+            break;
+        }
+        if number != expected_number {
+            unresolved_damage.get_or_insert(Damage::missing(&base.name.lineage.log_object(expected_number)));
+        }
+        expected_number = number + 1;
+
+        meter.count(listed)?;
+        let read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
+        // A chunk from another cluster's backup can have a valid checksum and matching indexes.
+        let chunk = match read.and_then(|chunk| provenance.admit(&listed.name, chunk)) {
+            Ok(chunk) => chunk,
+            Err(damage) => {
+                unresolved_damage.get_or_insert(damage);
+                continue;
+            }
+        };
+        let Some(chunk) = continuation(chunk, replay.last_read()) else {
+            unresolved_damage.get_or_insert(Damage::new(&listed.name, DamageKind::DiscontiguousEntries));
+            break;
+        };
+
+        // The log continues without a gap, so the skipped chunks were not needed.
+        unresolved_damage = None;
+        if replay.apply_chunk(chunk)?.is_break() {
+            break;
         }
     }
 
-    /// The error of a restore that cannot get past an object.
-    fn stopped_by(&self, damage: Damage) -> ArchiveError {
-        let reached = self.point;
-        damage
+    // This includes damage at the very end of the log. Ignoring it would present an older state as the latest.
+    if let Some(damage) = unresolved_damage {
+        let reached = replay.state.point;
+        return Err(damage
             .key_error()
-            .unwrap_or(ArchiveError::Broken { damage, reached })
+            .unwrap_or(ArchiveError::Broken { damage, reached }));
+    }
+    Ok(replay.outcome())
+}
+
+/// Returns the part of `chunk` after the entry `last`, or `None` if the chunk does not continue that entry.
+fn continuation(mut chunk: LogObject, last: EntryId) -> Option<LogObject> {
+    // The writes between `last` and the start of the chunk would be lost.
+    let leaves_gap = chunk.after > last.index;
+    // A committed entry never changes, so another term at the same index means a diverged log.
+    let conflicts = |entry: &Entry| entry.id.index == last.index && entry.id != last;
+    if leaves_gap || chunk.entries.iter().any(conflicts) {
+        return None;
     }
 
-    fn has_reached(&self, moment: Moment) -> bool {
-        matches!(moment, Moment::Revision(revision) if self.revision() >= revision)
+    // The first chunks can overlap the base, whose entries must not be applied twice.
+    chunk.entries.retain(|entry| entry.id.index > last.index);
+    chunk.points.retain(|point| point.index > last.index);
+
+    if let Some(first) = chunk.entries.first() {
+        // The decoder numbers entries consecutively after `chunk.after`, whatever the object contains.
+        assert_eq!(first.id.index, last.index.next(), "the replay would skip entries");
+        // Terms never decrease in a Raft log. This can reveal a diverged log when there is no overlap to compare.
+        if first.id.term < last.term {
+            return None;
+        }
+    }
+    Some(chunk)
+}
+
+impl<M: Machine> LogReplay<'_, M> {
+    /// The entry that the next chunk must continue.
+    fn last_read(&self) -> EntryId {
+        self.pending.last().map_or(self.state.last(), |entry| entry.id)
     }
 
-    /// Applies entries until the moment is reached.
-    fn apply(&mut self, entries: impl Iterator<Item = Entry>, moment: Moment) -> Result<(), ApplyFailure> {
-        for entry in entries {
-            if self.has_reached(moment) {
+    /// Applies the entries up to the target. Breaks if the chunk has a point after the target.
+    fn apply_chunk(&mut self, chunk: LogObject) -> Result<ControlFlow<()>, ArchiveError> {
+        // Stop at the first point after the target, even if a clock went backwards and later points seem to qualify.
+        let included_count = chunk
+            .points
+            .iter()
+            .take_while(|point| self.target.includes(point))
+            .count();
+        let (included, excluded) = chunk.points.split_at(included_count);
+
+        self.pending.extend(chunk.entries);
+        self.apply_pending(self.applicable_count(included))?;
+
+        // A restore by revision stops at the first entry with that revision, which can precede an included point.
+        let last_applied = self.state.last().index;
+        if let Some(&point) = included.iter().rfind(|point| point.index <= last_applied) {
+            self.state.point = point;
+            // This may move the time backwards. A lagging member can save a base long after its entries were written,
+            // and the base's time proves nothing about the entries after it.
+            self.covered_until = point.time;
+        }
+
+        if let Some(&next) = excluded.first() {
+            self.check_no_undated_writes(next)?;
+            self.covered_until = next.time;
+            return Ok(ControlFlow::Break(()));
+        }
+
+        // An idle cluster's heartbeat chunks have no points. Their `as_of` shows that the state was still current.
+        self.covered_until = self.covered_until.max(chunk.as_of);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// The number of pending entries that may be applied, given the current chunk's points up to the target.
+    fn applicable_count(&self, included: &[Point]) -> usize {
+        match self.target {
+            // Entries after the last included point may have been written after the target time.
+            Moment::Time(_) => {
+                let limit = included.last().unwrap_or(&self.state.point).index;
+                self.pending.partition_point(|entry| entry.id.index <= limit)
+            }
+            Moment::Latest | Moment::Revision(_) => self.pending.len(),
+        }
+    }
+
+    fn apply_pending(&mut self, count: usize) -> Result<(), ArchiveError> {
+        for entry in self.pending.drain(..count) {
+            // Most revisions lie between points, so only the state machine can tell when to stop.
+            if has_reached_revision(self.state, self.target) {
                 break;
             }
-            self.replay.apply(entry)?;
-            self.members = Arc::clone(&self.replay.members);
+            self.state.replay.apply(entry).map_err(ArchiveError::local)?;
+            self.state.members = Arc::clone(&self.state.replay.members);
         }
         Ok(())
     }
+
+    /// Refuses a target time if the writes up to `next`, the first point after it, could lie on either side of it.
+    /// Omitting them could lose acknowledged writes, and applying them could repeat the write that is to be undone.
+    fn check_no_undated_writes(&self, next: Point) -> Result<(), ArchiveError> {
+        // The entries of a precise point were written within the tolerance of its time, so they may be omitted.
+        let Some(vague_since) = next.vague_since else {
+            return Ok(());
+        };
+
+        let earliest = self.earliest_pending_write(time_at(vague_since));
+        if self.target.is_well_after(earliest) && self.has_pending_writes_through(next) {
+            return Err(ArchiveError::Undated {
+                before: self.state.point,
+                after: next,
+            });
+        }
+        Ok(())
+    }
+
+    /// The earliest possible time of the pending entries, given the lower bound that their vague point records.
+    fn earliest_pending_write(&self, vague_since: SystemTime) -> SystemTime {
+        // They were written after the restored state was last current. But a vague point does not show that its state
+        // was current at its time, because the member may still have been catching up. That takes a later confirmation.
+        let point = self.state.point;
+        let is_confirmed = point.vague_since.is_none() || self.covered_until > point.time;
+        if is_confirmed {
+            self.covered_until.max(vague_since)
+        } else {
+            vague_since
+        }
+    }
+
+    /// Returns `true` if the pending entries up to `next` include writes. Without this check, the entries that every
+    /// restart and election add would make the preceding downtime unrestorable.
+    fn has_pending_writes_through(&self, next: Point) -> bool {
+        // The server has commands that change no key, and these keep the revision.
+        let changes_revision = next.revision != self.state.revision();
+        // A custom state machine's revision is the log index, which no-op entries also advance.
+        let mut entries = self
+            .pending
+            .iter()
+            .take_while(|entry| entry.id.index <= next.index);
+        changes_revision && entries.any(|entry| matches!(entry.payload, Payload::Command(_)))
+    }
+
+    fn outcome(&self) -> LogOutcome {
+        let is_reached = match self.target {
+            Moment::Latest => true,
+            // If the revision jumped over the target, the requested state never existed.
+            Moment::Revision(revision) => self.state.revision() == revision,
+            // After `covered_until`, the cluster may have acknowledged writes that it never uploaded.
+            Moment::Time(_) => !self.target.is_well_after(self.covered_until),
+        };
+        if is_reached {
+            LogOutcome::Reached
+        } else {
+            LogOutcome::NotReached
+        }
+    }
 }
 
-const NOT_CONTINUED: &str = "is not contiguous with the preceding log entries";
+fn has_reached_revision<M: Machine>(state: &Replayed<M>, target: Moment) -> bool {
+    matches!(target, Moment::Revision(revision) if state.revision() >= revision)
+}

@@ -1,152 +1,309 @@
-//! Collects the usable objects of each lineage.
+//! Collects the objects of a backup for `list` and `verify`, and decides which absent objects count as damage.
+//!
+//! A *lineage* is one uninterrupted history of a cluster. It has *bases* (full backups) and a log of consecutively
+//! numbered *chunks*, whose end is the *tip*. Each base names the first chunk that a restore from it reads.
+//!
+//! A running cluster uploads and deletes objects during a survey. *Expiry* deletes the oldest bases first, and then the
+//! chunks that no remaining base needs. Reporting those as lost would raise false alarms about a healthy backup.
+//!
+//! Invariants:
+//!
+//! - A chunk is reported only if a finished base needs it, or if it is the last one.
+//! - An unfinished base is not damage: its upload or deletion is in progress, or was interrupted.
+//! - After verification, every chunk in [`Inventory::log`] has been read and has an [`Extent`].
+//! - The backup is never modified.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use quorate_node::codec::frame::ClusterId;
 use quorate_raft::Index;
 
-use super::Survey;
 use crate::archive::{Archive, Base, LogListing, ProgressMeter, Tip, bytes_of};
 use crate::error::{ArchiveError, Damage, or_unreadable};
 use crate::names::{Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER};
 use crate::objects::{LogObject, Point};
 use crate::provenance::Provenance;
 
-/// The objects of a lineage, without those that are known to be damaged.
+/// The objects of all surveyed lineages.
+#[derive(Default)]
+pub(super) struct BackupInventory {
+    /// Oldest first.
+    pub(super) lineages: Vec<Inventory>,
+    /// The numbers of the lineages that have not been superseded.
+    pub(super) open: Vec<u64>,
+    /// The number of listed objects, including those that no restore needs.
+    pub(super) objects: u64,
+    /// The total size of those objects.
+    pub(super) bytes: u64,
+}
+
+/// The objects of one lineage that matter for a restore.
 pub(super) struct Inventory {
     pub(super) lineage: Lineage,
-    /// The finished bases, each with whether it is sound.
-    pub(super) bases: Vec<(Base, bool)>,
+    /// Oldest first.
+    pub(super) bases: Vec<FinishedBase>,
+    /// The relevant chunks, except those known to be unreadable.
     pub(super) log: LogListing,
-    /// The entries in each log object. Only a verification knows them.
+    /// The entries in each chunk, by chunk number. Empty unless the lineage has been verified.
     pub(super) extents: BTreeMap<u64, Extent>,
-    /// The number after that of the last log object, damaged or not.
-    pub(super) end: u64,
-    /// The last entry of the log, and the last time at which that was the latest.
-    pub(super) tip: Option<(Index, SystemTime)>,
-    /// True if the lineage has entries but no base, and neither a first upload in progress nor expiry explains that.
+    /// One more than the number of the last listed chunk, readable or not.
+    pub(super) log_end: u64,
+    pub(super) tip: Option<TipState>,
+    /// Whether the lineage has a log but no base, and neither a first upload nor expiry explains that.
     pub(super) lacks_base: bool,
     pub(super) damage: Vec<Damage>,
 }
 
-/// The range of entries in a log object.
+/// A base whose upload was completed.
+pub(super) struct FinishedBase {
+    pub(super) base: Base,
+    pub(super) failed_verification: bool,
+}
+
+/// The range of entries in a chunk.
 #[derive(Clone, Copy)]
 pub(super) struct Extent {
+    /// The index before the first entry.
     pub(super) after: Index,
     pub(super) last: Index,
+    /// The last restore point up to `last`.
     pub(super) reached: Point,
 }
 
-impl Archive {
-    pub(super) fn inventory(&self, lineages: &[Lineage]) -> Result<(Vec<Inventory>, Survey), ArchiveError> {
-        let (mut all, mut survey) = (Vec::<Inventory>::new(), Survey::default());
-        let tips = self.tips(lineages)?;
+/// The state at the newest readable chunk.
+#[derive(Clone, Copy)]
+pub(super) struct TipState {
+    pub(super) last: Index,
+    /// The last time at which this state is known to have been current.
+    pub(super) as_of: SystemTime,
+}
+
+impl BackupInventory {
+    /// Lists `lineages`, which must be in ascending order. Only their tips are downloaded.
+    pub(super) fn list(archive: &Archive, lineages: &[Lineage]) -> Result<Self, ArchiveError> {
+        let mut backup = Self::default();
+        let tips = archive.tips(lineages)?;
         let open = tips.iter().rev().filter(|tip| tip.is_open);
-        survey.open.extend(open.map(|tip| tip.lineage.0));
+        backup.open.extend(open.map(|tip| tip.lineage.0));
+
         for &lineage in lineages {
-            // Expiry deletes a base before its log. Listing the log first keeps expired objects from looking lost.
-            let mut log = self.log(lineage, 0..NUMBER_LIMIT)?;
-            let bases = self.bases(lineage)?;
+            // The log is listed first. In the other order, expiry could delete a listed base and its chunks between
+            // the two listings, and those chunks would look lost.
+            let log = archive.log(lineage, 0..NUMBER_LIMIT)?;
+            let bases = archive.bases(lineage)?;
             let objects = log
                 .values()
                 .chain(bases.iter().flat_map(|base| base.pieces.values()));
-            survey.objects += objects.clone().count() as u64;
-            survey.bytes = survey.bytes.saturating_add(bytes_of(objects));
-            let end = log.last_key_value().map_or(0, |(number, _)| number + 1);
-            let finished = bases.into_iter().filter(Base::is_finished);
-            let bases = Vec::from_iter(finished.map(|base| (base, true)));
-            let is_excused = match lineages.last() == Some(&lineage) {
-                // A folder of objects takes half an hour, and object 1 stays until a base has expired.
-                true => end <= OBJECTS_IN_A_FOLDER && log.contains_key(&1),
-                false => all.iter().all(|earlier| earlier.bases.is_empty()),
+            backup.objects += objects.clone().count() as u64;
+            backup.bytes = backup.bytes.saturating_add(bytes_of(objects));
+
+            let is_newest = lineages.last() == Some(&lineage);
+            let may_lack_base = if is_newest {
+                may_await_first_base(&log)
+            } else {
+                may_be_expiring(&backup.lineages)
             };
-            let lacks_base = bases.is_empty() && end > 1 && !is_excused;
-            let needed = bases.iter().map(|(base, _)| base.name.log.object).min();
-            // The last object tells whose the lineage is, and until when it was current.
-            log.retain(|number, _| *number >= needed.unwrap_or(end) || number + 1 == end);
-            let after_objects = needed.into_iter().chain(log.keys().map(|number| number + 1));
-            let missing = after_objects.filter(|number| *number < end && !log.contains_key(number));
-            let damage = missing
-                .map(|number| Damage::missing(&lineage.log_object(number)))
-                .collect();
             let tip = tips.iter().find(|tip| tip.lineage == lineage);
-            all.push(Inventory {
-                lineage,
-                tip: tip.and_then(Tip::object).map(|it| (it.last(), it.as_of)),
-                bases,
-                log,
-                extents: BTreeMap::new(),
-                end,
-                lacks_base,
-                damage,
-            });
+            let mut inventory = Inventory::new(lineage, bases, log, tip);
+            // Chunk 0 only claims the lineage, and has no writes to lose.
+            let may_have_writes = inventory.log_end > 1;
+            inventory.lacks_base = inventory.bases.is_empty() && may_have_writes && !may_lack_base;
+            backup.lineages.push(inventory);
         }
-        Ok((all, survey))
+        Ok(backup)
+    }
+}
+
+impl Inventory {
+    fn new(lineage: Lineage, bases: Vec<Base>, mut log: LogListing, tip: Option<&Tip>) -> Self {
+        let finished = bases.into_iter().filter(Base::is_finished);
+        let bases = Vec::from_iter(finished.map(|base| FinishedBase {
+            base,
+            failed_verification: false,
+        }));
+        let log_end = end_of(&log);
+        let first_needed = first_needed_chunk(&bases);
+        log.retain(|&number, _| is_relevant_chunk(number, first_needed, log_end));
+
+        // Only the first chunk of each missing range is reported. Chunk numbers come from the bucket, so a range can be
+        // too large to enumerate.
+        let mut damage = Vec::new();
+        let successors = log.keys().map(|number| number + 1);
+        for expected in first_needed.into_iter().chain(successors) {
+            // Chunks from `log_end` on may not have been written yet.
+            if expected < log_end && !log.contains_key(&expected) {
+                damage.push(Damage::missing(&lineage.log_object(expected)));
+            }
+        }
+
+        let tip = tip.and_then(Tip::object).map(|chunk| TipState {
+            last: chunk.last(),
+            as_of: chunk.as_of,
+        });
+        Self {
+            lineage,
+            bases,
+            log,
+            extents: BTreeMap::new(),
+            log_end,
+            tip,
+            lacks_base: false,
+            damage,
+        }
     }
 
-    pub(super) fn read_all(
-        &self,
-        inventory: &mut Inventory,
+    pub(super) fn has_readable_tip(&self) -> bool {
+        self.tip.is_some()
+    }
+
+    /// Downloads every object, and records those that a restore could not use.
+    pub(super) fn verify(
+        &mut self,
+        archive: &Archive,
         meter: &mut ProgressMeter<'_, '_>,
     ) -> Result<(), ArchiveError> {
-        // The cluster of each readable base, by the number of its first log object.
-        let mut starts = BTreeMap::new();
-        for (base, is_sound) in &mut inventory.bases {
-            let read = self.base_end(base).and_then(|end| {
-                self.read_parts(base, |object, _| meter.count(object))?;
-                starts.insert(base.name.log.object, end.cluster);
-                Ok(())
-            });
-            if let Err(damage) = or_unreadable(base.label(), read)? {
-                *is_sound = false;
-                inventory.damage.push(damage);
+        let base_clusters = self.verify_bases(archive, meter)?;
+        self.verify_chunks(archive, base_clusters, meter)?;
+        assert_eq!(
+            self.log.len(),
+            self.extents.len(),
+            "an unverified chunk would count as restorable"
+        );
+
+        // This listing must follow the downloads, to account for everything that expired while they ran.
+        let current_bases = archive.bases(self.lineage)?;
+        self.forget_expired(&current_bases);
+        Ok(())
+    }
+
+    /// Returns the cluster ID of each readable base, keyed by the first chunk that the base needs.
+    fn verify_bases(
+        &mut self,
+        archive: &Archive,
+        meter: &mut ProgressMeter<'_, '_>,
+    ) -> Result<BTreeMap<u64, ClusterId>, ArchiveError> {
+        let mut base_clusters = BTreeMap::new();
+        for finished in &mut self.bases {
+            let base = &finished.base;
+            match or_unreadable(base.label(), download_base(archive, base, meter))? {
+                Ok(cluster) => {
+                    base_clusters.insert(base.name.log.object, cluster);
+                }
+                Err(damage) => {
+                    finished.failed_verification = true;
+                    self.damage.push(damage);
+                }
             }
         }
-        let mut reading = self.reading(inventory.log.values());
+        Ok(base_clusters)
+    }
+
+    fn verify_chunks(
+        &mut self,
+        archive: &Archive,
+        mut base_clusters: BTreeMap<u64, ClusterId>,
+        meter: &mut ProgressMeter<'_, '_>,
+    ) -> Result<(), ArchiveError> {
+        let mut reading = archive.reading(self.log.values());
         let mut provenance = None;
-        for (number, listed) in std::mem::take(&mut inventory.log) {
-            while let Some(start) = starts.first_entry().filter(|start| *start.key() <= number) {
-                provenance = Some(Provenance::new(start.remove()));
+        for (number, listed) in std::mem::take(&mut self.log) {
+            // A restore rejects chunks from other clusters, judged from its base onwards. Restart that check at each
+            // base, so that an earlier foreign chunk does not invalidate chunks that a restore would accept.
+            while let Some(base) = base_clusters.first_entry()
+                && *base.key() <= number
+            {
+                provenance = Some(Provenance::new(base.remove()));
             }
+
             let mut read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
             if let Some(provenance) = &mut provenance {
-                read = read.and_then(|object| provenance.admit(&listed.name, object));
+                read = read.and_then(|chunk| provenance.admit(&listed.name, chunk));
             }
             meter.count(&listed)?;
+
             match read {
-                Ok(object) => {
-                    let extent = Extent {
-                        after: object.after,
-                        last: object.last(),
-                        reached: object.reached(),
-                    };
-                    inventory.extents.insert(number, extent);
-                    inventory.log.insert(number, listed);
+                Ok(chunk) => {
+                    self.extents.insert(number, Extent::of(&chunk));
+                    self.log.insert(number, listed);
                 }
-                Err(damage) => inventory.damage.push(damage),
+                Err(damage) => self.damage.push(damage),
             }
         }
         Ok(())
     }
 
-    /// Leaves out what a running cluster has deleted while it was being read.
-    pub(super) fn forget_expired(&self, inventory: &mut Inventory) -> Result<(), ArchiveError> {
-        let mut present = self.bases(inventory.lineage)?;
-        present.retain(Base::is_finished);
-        let present: BTreeSet<_> = present.iter().map(|base| base.name).collect();
-        let is_present = |(base, _): &(Base, bool)| present.contains(&base.name);
-        let (kept, gone): (Vec<_>, Vec<_>) = std::mem::take(&mut inventory.bases)
+    /// Drops the bases that have expired since the first listing, and the damage that affected only them.
+    fn forget_expired(&mut self, current_bases: &[Base]) {
+        // Deleting a base first makes it unfinished, so its remaining parts do not count.
+        let still_finished = current_bases.iter().filter(|base| base.is_finished());
+        let remaining = BTreeSet::from_iter(still_finished.map(|base| base.name));
+        let (kept, expired): (Vec<_>, Vec<_>) = std::mem::take(&mut self.bases)
             .into_iter()
-            .partition(is_present);
-        let firsts = kept.iter().map(|(base, _)| base.name.log.object);
-        let needed = firsts.min().unwrap_or(NUMBER_LIMIT);
-        inventory.bases = kept;
-        inventory.damage.retain(|damage| {
-            let mut objects = gone.iter().flat_map(|(base, _)| base.pieces.values());
-            let number = inventory.lineage.parse_log_object(&damage.object);
-            number.is_none_or(|number| number >= needed || number + 1 == inventory.end)
-                && !objects.any(|it| it.name == damage.object)
+            .partition(|finished| remaining.contains(&finished.base.name));
+        self.bases = kept;
+
+        let first_needed = first_needed_chunk(&self.bases);
+        self.damage.retain(|damage| {
+            if let Some(number) = self.lineage.parse_log_object(&damage.object) {
+                return is_relevant_chunk(number, first_needed, self.log_end);
+            }
+            let mut expired_objects = expired.iter().flat_map(|finished| finished.base.pieces.values());
+            !expired_objects.any(|object| object.name == damage.object)
         });
-        Ok(())
     }
+}
+
+impl Extent {
+    pub(super) fn of(chunk: &LogObject) -> Self {
+        Self {
+            after: chunk.after,
+            last: chunk.last(),
+            reached: chunk.reached(),
+        }
+    }
+}
+
+/// Reads and checks every object of a base. Returns the ID of the cluster that wrote it.
+fn download_base(
+    archive: &Archive,
+    base: &Base,
+    meter: &mut ProgressMeter<'_, '_>,
+) -> Result<ClusterId, ArchiveError> {
+    let end = archive.base_end(base)?;
+    archive.read_parts(base, |object, _| meter.count(object))?;
+    Ok(end.cluster)
+}
+
+/// Returns `true` if the newest lineage may still be uploading its first base.
+fn may_await_first_base(log: &LogListing) -> bool {
+    // A busy cluster fills a folder in about half an hour. Without a limit, an upload that never succeeds would never
+    // be reported.
+    let is_young = end_of(log) <= OBJECTS_IN_A_FOLDER;
+    // Expiry deletes chunk 1 only if the lineage has a base. If both are gone, that base was lost.
+    let has_whole_log = log.contains_key(&1);
+    is_young && has_whole_log
+}
+
+/// Returns `true` if expiry can explain why the lineage after the `earlier` ones has no base. Expiry deletes the oldest
+/// bases first, so it is no explanation if an older base remains.
+fn may_be_expiring(earlier: &[Inventory]) -> bool {
+    earlier.iter().all(|inventory| inventory.bases.is_empty())
+}
+
+/// The first chunk that any base needs. A newer base can name an earlier chunk, if its writer was lagging.
+fn first_needed_chunk(bases: &[FinishedBase]) -> Option<u64> {
+    bases.iter().map(|finished| finished.base.name.log.object).min()
+}
+
+/// Returns `true` if the loss of this chunk matters. Expiry may delete the other chunks at any time.
+fn is_relevant_chunk(number: u64, first_needed: Option<u64>, log_end: u64) -> bool {
+    let is_needed_by_base = first_needed.is_some_and(|first| number >= first);
+    // The last chunk shows who owns the lineage and until when it was current, even if no base needs its entries.
+    let is_last = number + 1 == log_end;
+    is_needed_by_base || is_last
+}
+
+fn end_of(log: &LogListing) -> u64 {
+    log.last_key_value().map_or(0, |(number, _)| number + 1)
 }

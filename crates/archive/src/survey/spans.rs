@@ -1,165 +1,288 @@
-//! Computes the restorable ranges of a lineage.
+//! Divides a lineage into *spans*, which can be restored, and *losses*, which cannot.
+//!
+//! A *lineage* is one uninterrupted history of a cluster in a backup. It has *bases* (full backups) and a log of
+//! numbered *chunks*. A restore needs a base and every entry from there to its target:
+//!
+//! ```text
+//! bases    A       B               C
+//! chunks   1   2   3   4   -   6   7   8      chunk 5 is missing
+//!          |--- span ---|  loss    |span|
+//! ```
+//!
+//! Operators choose restore targets from the result, so these invariants mirror the rules of a restore:
+//!
+//! - A span starts at a base that has all its parts and readable metadata.
+//! - A span continues past a missing chunk only if no entry is missing, or if another base takes over.
+//! - The last point of a span comes from a base or from a chunk that was read, never from a chunk's name.
+//!
+//! After `verify`, the [`Inventory`] has the *extent* (index range) of every chunk. `list` assumes that consecutively
+//! numbered chunks are intact, and reads only the ends of each sequence. Neither modifies the backup.
 
 use std::time::SystemTime;
 
 use quorate_raft::Index;
 
-use super::inventory::Inventory;
+use super::inventory::{Extent, Inventory};
 use super::{Loss, Span, Survey};
-use crate::archive::Archive;
-use crate::error::{ArchiveError, Damage, or_unreadable};
+use crate::archive::{Archive, Base};
+use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
 use crate::objects::{LogObject, Point};
 
-impl Inventory {
-    /// Follows consecutive log objects from the number `from`, and advances `last` and `point` over those that were read.
-    /// Returns the number of the first object that is missing or skips entries.
-    fn follow(&mut self, from: u64, last: &mut Index, point: &mut Point) -> u64 {
-        let mut number = from;
-        while let Some(listed) = self.log.get(&number) {
-            if let Some(extent) = self.extents.get(&number) {
-                if extent.after > *last {
-                    // The object stays in the log, because it may continue a later base.
-                    self.damage.push(Damage::new(
-                        &listed.name,
-                        "is not contiguous with the preceding log chunk",
-                    ));
-                    break;
-                }
-                *last = extent.last.max(*last);
-                if extent.reached.index > point.index {
-                    *point = extent.reached;
-                }
-            }
-            number += 1;
+/// A span that later bases may still extend.
+#[derive(Clone, Copy)]
+struct PendingSpan {
+    span: Span,
+    /// The number of the first chunk that is not part of the span.
+    next_chunk: u64,
+}
+
+/// How far a restore from one base gets.
+struct Reach {
+    last_index: Index,
+    /// The last restore point up to `last_index`.
+    point: Point,
+    /// The last time at which that state is known to have been current.
+    until: SystemTime,
+    /// The number of the first chunk that has not been passed.
+    next_chunk: u64,
+}
+
+struct NumberedChunk {
+    number: u64,
+    chunk: LogObject,
+}
+
+/// Adds the spans and losses of a lineage to `survey`. Consumes the inventory's bases, and adds any damage found to it.
+pub(super) fn add_spans(
+    archive: &Archive,
+    inventory: &mut Inventory,
+    survey: &mut Survey,
+) -> Result<(), ArchiveError> {
+    let lineage = inventory.lineage.0;
+    let loss = |after, before| Loss {
+        lineage,
+        after,
+        before,
+    };
+    let bases = std::mem::take(&mut inventory.bases);
+    let mut pending: Option<PendingSpan> = None;
+
+    for (position, finished) in bases.iter().enumerate() {
+        if finished.failed_verification {
+            continue;
         }
-        number
+        // A base within the span adds no revisions, so the log need not be followed again.
+        if let Some(pending) = &mut pending
+            && pending.contains(&finished.base)
+        {
+            pending.count_base(finished.base.name.point);
+            continue;
+        }
+
+        let Some(mut next) = span_from(archive, &finished.base, inventory)? else {
+            continue;
+        };
+        match pending {
+            Some(earlier) if earlier.adjoins(&next.span) => next.merge(&earlier.span),
+            Some(earlier) => {
+                // If the earlier span used the whole listed log, this base may simply have been finished after the log
+                // was listed.
+                if earlier.stops_before(inventory.log_end) {
+                    survey
+                        .losses
+                        .push(loss(Some(earlier.span.last), Some(next.span.first)));
+                }
+                survey.spans.push(earlier.span);
+            }
+            // There are older bases, and none of them is usable.
+            None if position > 0 => survey.losses.push(loss(None, Some(next.span.first))),
+            // History before the oldest base is not retained, which is no loss.
+            None => {}
+        }
+        pending = Some(next);
+    }
+
+    // A lineage that is new or is being expired has no base, and that is no loss either.
+    let should_be_restorable = !bases.is_empty() || inventory.lacks_base;
+    if let Some(last) = pending {
+        if last.stops_before(inventory.log_end) {
+            survey.losses.push(loss(Some(last.span.last), None));
+        }
+        survey.spans.push(last.span);
+    } else if should_be_restorable {
+        survey.losses.push(loss(None, None));
+    }
+    Ok(())
+}
+
+impl PendingSpan {
+    /// Returns `true` if `base` is complete and cannot extend this span.
+    fn contains(&self, base: &Base) -> bool {
+        // A base that starts at a later chunk, or has later entries, may get past the damage that ended this span.
+        let starts_within_log = base.name.log.object <= self.next_chunk;
+        let is_state_covered = base.name.point.index <= self.span.last.index;
+        // A base with a missing part must be reported instead of counted.
+        starts_within_log && is_state_covered && base.end().is_ok()
+    }
+
+    fn count_base(&mut self, point: Point) {
+        self.span.bases += 1;
+        // Only a base of the span's final state shows that this state was still current at the base's time.
+        if point.index == self.span.last.index {
+            self.span.until = self.span.until.max(point.time);
+        }
+    }
+
+    /// Returns `true` if no revision lies between this span and `later`, even if the log between them is damaged.
+    fn adjoins(&self, later: &Span) -> bool {
+        later.first.revision <= self.span.last.revision.saturating_add(1)
+    }
+
+    fn merge(&mut self, earlier: &Span) {
+        self.span.first = earlier.first;
+        self.span.last = self.span.last.max(earlier.last);
+        self.span.bases += earlier.bases;
+    }
+
+    /// Returns `true` if the log has chunks that this span could not reach.
+    fn stops_before(&self, log_end: u64) -> bool {
+        self.next_chunk < log_end
     }
 }
 
-impl Archive {
-    /// A span begins with a sound base, and ends where the log first lacks an object that no later base bridges.
-    pub(super) fn add_spans(
-        &self,
-        inventory: &mut Inventory,
-        survey: &mut Survey,
-    ) -> Result<(), ArchiveError> {
-        let (lineage, bases) = (inventory.lineage.0, std::mem::take(&mut inventory.bases));
-        // The present span, and the number of the first log object that is not in it.
-        let mut open: Option<(Span, u64)> = None;
-        for (number, (base, _)) in bases.iter().enumerate().filter(|(_, (_, is_sound))| *is_sound) {
-            let (first, from) = (base.name.point, base.name.log.object);
-            if let Some((span, end)) = &mut open
-                && from <= *end
-                && base.end().is_ok()
-                && first.index <= span.last.index
-            {
-                span.bases += 1;
-                if first.index == span.last.index {
-                    span.until = span.until.max(first.time);
-                }
-                continue;
-            }
-            let cluster = match or_unreadable(base.label(), self.base_end(base))? {
-                Ok(end) => end.cluster.0,
-                Err(damage) => {
-                    inventory.damage.push(damage);
-                    continue;
-                }
-            };
-            let (end, last, until) = self.run_from(from, first, inventory)?;
-            let mut span = Span {
-                lineage,
-                cluster,
-                first,
-                last,
-                until,
-                bases: 1,
-            };
-            match open {
-                Some((earlier, _)) if first.revision <= earlier.last.revision.saturating_add(1) => {
-                    (span.first, span.last, span.bases) =
-                        (earlier.first, last.max(earlier.last), earlier.bases + 1);
-                }
-                // A base that was finished after the log was listed is no loss.
-                Some((earlier, end)) if end >= inventory.end => survey.spans.push(earlier),
-                None if number == 0 => {}
-                Some(_) | None => {
-                    let (after, before) = (open.map(|(span, _)| span.last), Some(first));
-                    survey.losses.push(Loss {
-                        lineage,
-                        after,
-                        before,
-                    });
-                    survey.spans.extend(open.map(|(span, _)| span));
-                }
-            }
-            open = Some((span, end));
-        }
-        let after = open.map(|(span, _)| span.last);
-        if open.map_or(!bases.is_empty() || inventory.lacks_base, |(_, end)| {
-            end < inventory.end
-        }) {
-            survey.losses.push(Loss {
-                lineage,
-                after,
-                before: None,
-            });
-        }
-        survey.spans.extend(open.map(|(span, _)| span));
-        Ok(())
-    }
-
-    /// Follows the log from a base as a restore does. Returns the first number that it cannot pass, the last point, and
-    /// the last time at which that was the latest.
-    fn run_from(
-        &self,
-        mut from: u64,
-        base: Point,
-        inventory: &mut Inventory,
-    ) -> Result<(u64, Point, SystemTime), ArchiveError> {
-        let (mut last, mut point, mut until) = (base.index, base, base.time);
-        loop {
-            let run = from..inventory.follow(from, &mut last, &mut point);
-            let mut end = from;
-            if let Some((number, object)) = self.first_readable(run.rev(), inventory)? {
-                (end, last) = (number + 1, last.max(object.last()));
-                until = if object.last() > base.index {
-                    object.as_of
-                } else {
-                    until.max(object.as_of)
-                };
-                if object.reached().index > point.index {
-                    point = object.reached();
-                }
-            }
-            let later = Vec::from_iter(inventory.log.range(end..).map(|(number, _)| *number));
-            match self.first_readable(later, inventory)? {
-                Some((number, object)) if object.after <= last => from = number,
-                Some(_) | None => {
-                    // An idle cluster's base can follow its last heartbeat, and has the time of an older snapshot.
-                    let tip = inventory.tip.filter(|(index, _)| *index == last);
-                    return Ok((end, point, tip.map_or(until, |(_, as_of)| until.max(as_of))));
-                }
-            }
+impl Reach {
+    /// Advances over a chunk. The first chunks can end before the base, and must not move the reach backwards.
+    fn advance(&mut self, extent: Extent) {
+        self.last_index = self.last_index.max(extent.last);
+        if extent.reached.index > self.point.index {
+            self.point = extent.reached;
         }
     }
 
-    /// The first of these listed objects that can be read. The damaged ones before it are taken out of the log.
-    fn first_readable(
-        &self,
-        numbers: impl IntoIterator<Item = u64>,
-        inventory: &mut Inventory,
-    ) -> Result<Option<(u64, LogObject)>, ArchiveError> {
-        for number in numbers {
-            let listed = &inventory.log[&number];
-            match or_unreadable(&listed.name, self.reading([listed]).next_as(LogObject::decode))? {
-                Ok(object) => return Ok(Some((number, object))),
-                Err(damage) => {
-                    inventory.log.remove(&number);
-                    inventory.damage.push(damage);
-                }
+    /// Advances the time to that of the last chunk passed.
+    fn update_time(&mut self, chunk: &LogObject, base: Point) {
+        if chunk.last() > base.index {
+            // A lagging member can save a base long after its entries were written. The base's time proves nothing
+            // about later entries, so it is replaced even if it is later.
+            self.until = chunk.as_of;
+        } else {
+            self.until = self.until.max(chunk.as_of);
+        }
+    }
+}
+
+/// Computes the span that starts at `base`. If the base is unusable, records the damage and returns `None`.
+fn span_from(
+    archive: &Archive,
+    base: &Base,
+    inventory: &mut Inventory,
+) -> Result<Option<PendingSpan>, ArchiveError> {
+    let cluster = match or_unreadable(base.label(), archive.base_end(base))? {
+        Ok(end) => end.cluster.0,
+        Err(damage) => {
+            inventory.damage.push(damage);
+            return Ok(None);
+        }
+    };
+
+    let first = base.name.point;
+    let reach = follow_log(archive, base, inventory)?;
+    assert!(
+        reach.point.index >= first.index,
+        "the span from {first} ends before its base, at {}",
+        reach.point
+    );
+
+    let span = Span {
+        lineage: inventory.lineage.0,
+        cluster,
+        first,
+        last: reach.point,
+        until: reach.until,
+        bases: 1,
+    };
+    Ok(Some(PendingSpan {
+        span,
+        next_chunk: reach.next_chunk,
+    }))
+}
+
+/// Follows the log from `base` until it ends or entries are missing.
+fn follow_log(archive: &Archive, base: &Base, inventory: &mut Inventory) -> Result<Reach, ArchiveError> {
+    let start = base.name.point;
+    let mut reach = Reach {
+        last_index: start.index,
+        point: start,
+        until: start.time,
+        next_chunk: base.name.log.object,
+    };
+
+    loop {
+        // Chunk names contain no indexes or times, so the end of the sequence has to be read.
+        let sequence_end = pass_consecutive_chunks(inventory, &mut reach);
+        let newest_first = (reach.next_chunk..sequence_end).rev();
+        if let Some(last) = first_readable(archive, newest_first, inventory)? {
+            reach.next_chunk = last.number + 1;
+            reach.advance(Extent::of(&last.chunk));
+            reach.update_time(&last.chunk, start);
+        }
+
+        let later = Vec::from_iter(inventory.log.range(reach.next_chunk..).map(|(number, _)| *number));
+        match first_readable(archive, later, inventory)? {
+            // No entry is missing: the skipped chunks were empty heartbeats, or the base contains their entries.
+            Some(next) if next.chunk.after <= reach.last_index => reach.next_chunk = next.number,
+            Some(_) | None => break,
+        }
+    }
+
+    // An idle cluster's base can follow its last heartbeat, yet have the time of an older snapshot. The heartbeat then
+    // gives the later time, provided that it describes the same state.
+    if let Some(tip) = inventory.tip
+        && tip.last == reach.last_index
+    {
+        reach.until = reach.until.max(tip.as_of);
+    }
+    Ok(reach)
+}
+
+/// Returns the number of the first chunk from `reach.next_chunk` on that is absent or is known to skip entries.
+/// Advances the index and point of `reach` over the verified chunks before it.
+fn pass_consecutive_chunks(inventory: &mut Inventory, reach: &mut Reach) -> u64 {
+    let mut number = reach.next_chunk;
+    while let Some(listed) = inventory.log.get(&number) {
+        if let Some(&extent) = inventory.extents.get(&number) {
+            // A chunk from another copy of the backup can have the right number but start at a later index. It stays
+            // in the inventory, because it may continue a later base.
+            if extent.after > reach.last_index {
+                inventory
+                    .damage
+                    .push(Damage::new(&listed.name, DamageKind::DiscontiguousChunk));
+                break;
+            }
+            reach.advance(extent);
+        }
+        number += 1;
+    }
+    number
+}
+
+/// Reads the listed chunks with these `numbers` until one is readable. The unreadable ones are recorded as damage and
+/// removed from the inventory, so that no later pass assumes them to be intact.
+fn first_readable(
+    archive: &Archive,
+    numbers: impl IntoIterator<Item = u64>,
+    inventory: &mut Inventory,
+) -> Result<Option<NumberedChunk>, ArchiveError> {
+    for number in numbers {
+        let listed = &inventory.log[&number];
+        let read = archive.reading([listed]).next_as(LogObject::decode);
+        match or_unreadable(&listed.name, read)? {
+            Ok(chunk) => return Ok(Some(NumberedChunk { number, chunk })),
+            Err(damage) => {
+                inventory.log.remove(&number);
+                inventory.damage.push(damage);
             }
         }
-        Ok(None)
     }
+    Ok(None)
 }
