@@ -21,27 +21,27 @@
 
 mod directory;
 mod joiner;
-mod leading;
 mod lifecycle;
-mod manual;
+mod manual_change;
+mod members_file;
 mod old_data;
+mod planner;
 mod process_status;
 mod reconciler;
 mod recovery;
 #[cfg(test)]
 mod tests;
-mod wanted;
 
 use std::time::Duration;
 
 pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
 pub use lifecycle::{Actions, Blocker, Inputs, Lifecycle, Next, Stop};
-pub use manual::ListConflict;
+pub use manual_change::ListConflict;
+pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_whole};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
-pub use wanted::{Recovery, Wanted, WantedError, WantedMember};
 
 /// The pause between two rounds of questions.
 pub const ROUND: Duration = Duration::from_millis(250);

@@ -35,7 +35,7 @@ pub enum State {
 
 impl State {
     /// True if the process has the data of another cluster than this one.
-    pub(super) fn has_other_data(&self, cluster: ClusterId) -> bool {
+    pub(super) fn has_data_of_other_cluster(&self, cluster: ClusterId) -> bool {
         match self {
             Self::Member(it) => it.cluster != cluster,
             Self::Unjoined(it) => matches!(it.prior_data, PriorData::Cluster(of) if of != cluster),
@@ -156,7 +156,7 @@ impl ProcessStatus {
             commit_index: status.commit_index,
             has_leader: status.leader.is_some(),
             is_wanted: wanted.named(name).is_some(),
-            list_checksum: Some(wanted.digest()),
+            list_checksum: Some(wanted.checksum()),
             durable_index: status.durable_index,
             is_whole,
         };

@@ -21,9 +21,9 @@ pub(super) struct RecoveryWatch {
 
 /// The state of a recovery after a round of questions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum RecoveryStage {
     /// There is no line, or the survivor still takes part in the old cluster.
-    NotBegun,
+    NotStarted,
     /// The survivor may have begun a new cluster. The member stops its node, and waits.
     Unknown,
     /// The survivor has begun a new cluster. The member gives up its id, to join that one.
@@ -50,36 +50,46 @@ impl RecoveryWatch {
         cluster: ClusterId,
         wanted: &Wanted,
         answers: &Answers,
-    ) -> Stage {
+    ) -> RecoveryStage {
         // A silent survivor may still run. Forget it only if its address answers and no answer shows another cluster.
         self.survivor.take_if(|(of, address)| {
-            answers.0.contains_key(address) && !answers.0.values().any(|it| it.state.has_other_data(*of))
+            answers.0.contains_key(address)
+                && !answers
+                    .0
+                    .values()
+                    .any(|it| it.state.has_data_of_other_cluster(*of))
         });
         let is_known = self.survivor_of(cluster).is_some();
         let Some(line) = self.pending(cluster, wanted) else {
-            return if is_known { Stage::Unknown } else { Stage::NotBegun };
+            return if is_known {
+                RecoveryStage::Unknown
+            } else {
+                RecoveryStage::NotStarted
+            };
         };
         match wanted.named(&line.survivor).and_then(|it| answers.of(it)) {
-            _ if has_survivor_begun(cluster, wanted, answers) => Stage::Done,
-            _ if is_known => Stage::Unknown,
+            _ if has_survivor_bootstrapped(cluster, wanted, answers) => RecoveryStage::Done,
+            _ if is_known => RecoveryStage::Unknown,
             Some(State::Member(survivor)) => {
                 // Release 0.2.0 reports neither its list nor its durable index.
                 let is_durable = survivor.list_checksum.is_none() || survivor.durable_index > line.last.index;
                 if survivor.commit_index > line.last.index && is_durable {
                     self.void = Some(line.clone());
                 }
-                Stage::NotBegun
+                RecoveryStage::NotStarted
             }
             // It asks for a new id, and its newest data is still of the old cluster.
-            Some(State::Unjoined(it)) if it.prior_data == PriorData::Cluster(cluster) => Stage::NotBegun,
-            Some(State::Unjoined(_)) | None if line.survivor == name => Stage::NotBegun,
-            Some(State::Unjoined(_)) | None => Stage::Unknown,
+            Some(State::Unjoined(it)) if it.prior_data == PriorData::Cluster(cluster) => {
+                RecoveryStage::NotStarted
+            }
+            Some(State::Unjoined(_)) | None if line.survivor == name => RecoveryStage::NotStarted,
+            Some(State::Unjoined(_)) | None => RecoveryStage::Unknown,
         }
     }
 }
 
 /// True if the list names a survivor of `cluster`, and that is a member of another cluster now.
-pub(super) fn has_survivor_begun(cluster: ClusterId, wanted: &Wanted, answers: &Answers) -> bool {
+pub(super) fn has_survivor_bootstrapped(cluster: ClusterId, wanted: &Wanted, answers: &Answers) -> bool {
     let recovery = wanted.recovery().filter(|recovery| recovery.cluster == cluster);
     let Some(survivor) = recovery.and_then(|recovery| wanted.named(&recovery.survivor)) else {
         return false;

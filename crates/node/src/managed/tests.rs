@@ -19,7 +19,7 @@ use crate::codec::frame::ClusterId;
 use crate::storage::{Identity, Snapshots, StorageError, identity};
 
 #[test]
-fn a_list_is_read_as_people_save_it() {
+fn members_file_accepts_common_formatting_variations() {
     let text = "\u{feff}# Our cluster\r\nc=[::1]:3 witness\r\n\r\n  a=Host-1.example:1, b=10.0.0.2:2, # two\r\nrecover b 00ff 12@3";
     let wanted: Wanted = text.parse().unwrap();
     let members = wanted.members().iter();
@@ -38,7 +38,7 @@ fn a_list_is_read_as_people_save_it() {
 }
 
 #[test]
-fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
+fn invalid_members_file_reports_the_problem_without_quoting_the_line() {
     for (text, expected) in [
         ("", "no members are listed"),
         ("a=h:1,b=h:2", "a two-member cluster loses quorum"),
@@ -86,7 +86,7 @@ fn a_wrong_list_says_where_and_what_to_do_and_is_not_quoted() {
 }
 
 #[test]
-fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
+fn only_the_process_at_the_listed_address_bootstraps_a_single_member_cluster() {
     let wanted: Wanted = "a=h:1".parse().unwrap();
     let [mut found, mut other] = [1, 2].map(|id| Joiner::new("a", NodeId(id), PriorData::Nothing));
     let asked = other.questions(&wanted).into_iter();
@@ -106,12 +106,12 @@ fn of_two_processes_with_the_only_listed_name_the_one_at_its_address_begins() {
         );
     }
     assert!(
-        matches!(found.decide(&wanted, &answers), JoinDecision::Begin(place) if place.cluster.0 != place.node.0)
+        matches!(found.decide(&wanted, &answers), JoinDecision::Bootstrap(assignment) if assignment.cluster.0 != assignment.node.0)
     );
 }
 
 #[test]
-fn a_process_that_lists_only_itself_begins_no_cluster_while_another_cluster_dials_it() {
+fn single_member_does_not_bootstrap_while_an_existing_cluster_connects_to_it() {
     let (wanted, answers) = ("a=h:1".parse().unwrap(), Answers::default());
     let mut alone = Joiner::new("a", NodeId(1), PriorData::Nothing);
     for round in 0..100 {
@@ -123,7 +123,7 @@ fn a_process_that_lists_only_itself_begins_no_cluster_while_another_cluster_dial
             JoinDecision::Wait(Wait::Expected(ClusterId(8)))
         );
     }
-    assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), JoinDecision::Begin(_))));
+    assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), JoinDecision::Bootstrap(_))));
 }
 
 /// The status of a member of three that has no leader.
@@ -147,7 +147,7 @@ fn status() -> Status {
 }
 
 #[test]
-fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
+fn recover_line_must_match_the_name_cluster_and_last_log_entry() {
     let status = status();
     for (line, expected) in [
         ("a 8 12@3", Action::Recover),
@@ -165,12 +165,12 @@ fn a_recovery_holds_only_for_its_survivor_its_cluster_and_the_end_of_its_log() {
 }
 
 #[test]
-fn an_examination_that_hangs_is_named_and_not_begun_twice() {
+fn stalled_examination_is_reported_and_not_started_twice() {
     let (status, disk) = (status(), MemDisk::new());
     let mut old_data = old_data::OldData::new(Arc::new(directory(&disk)), ClusterId(8), 0);
     let round = |old_data: &mut old_data::OldData| {
         let mut actions = Actions::default();
-        old_data.tend(&status, &Answers::default(), &mut actions);
+        old_data.end_round(&status, &Answers::default(), &mut actions);
         (
             actions.examination,
             Vec::from_iter(actions.findings.iter().map(|it| it.cause)),
@@ -189,7 +189,7 @@ fn an_examination_that_hangs_is_named_and_not_begun_twice() {
 }
 
 #[test]
-fn a_witness_that_has_caught_up_keeps_its_old_data_without_the_word_of_others() {
+fn witness_keeps_old_data_unless_peers_report_intact_copies() {
     for (kind, is_deleted) in [(MemberKind::Full, true), (MemberKind::Witness, false)] {
         let (mut status, disk) = (status(), MemDisk::new());
         let info = MemberInfo {
@@ -199,9 +199,9 @@ fn a_witness_that_has_caught_up_keeps_its_old_data_without_the_word_of_others() 
         let members = Configuration::clone(&status.configuration).with_info([(status.id, info)]);
         (status.configuration, status.leader) = (Arc::new(members.unwrap()), Some(NodeId(2)));
         let directory = Arc::new(directory(&disk));
-        fill(&disk, "set-aside/1", "old");
+        write_node_files(&disk, "set-aside/1", "old");
         let (cluster, node, incarnation) = (ClusterId(8), NodeId(9), Incarnation(9));
-        let old = directory.folder(Path::new("set-aside/1"));
+        let old = directory.subdirectory(Path::new("set-aside/1"));
         identity::write(
             old.as_ref(),
             Identity {
@@ -212,11 +212,11 @@ fn a_witness_that_has_caught_up_keeps_its_old_data_without_the_word_of_others() 
         )
         .unwrap();
         let (mut old_data, mut actions) = (old_data::OldData::new(directory, cluster, 0), Actions::default());
-        old_data.tend(&status, &Answers::default(), &mut actions);
+        old_data.end_round(&status, &Answers::default(), &mut actions);
         let mut examination = actions.examination.take().unwrap();
         examination.step(&status, &Snapshots::of(Arc::new(disk)));
         old_data.on_examined(examination);
-        old_data.tend(&status, &Answers::default(), &mut actions);
+        old_data.end_round(&status, &Answers::default(), &mut actions);
         assert_eq!(actions.has_deleted, is_deleted, "{kind:?}");
     }
 }
@@ -237,8 +237,8 @@ fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
     assert_eq!(process.start(&inputs.wanted)?, None);
     process.questions(&inputs);
     while process.decide(&inputs, &Answers::default())? != Some(Next::Restore) {}
-    fill(disk, Directory::NEW_DATA, "new");
-    data.iter().for_each(|text| fill(disk, "", text));
+    write_node_files(disk, Directory::NEW_DATA, "new");
+    data.iter().for_each(|text| write_node_files(disk, "", text));
     process.end_recovery(true, &inputs.wanted, &Answers::default())
 }
 
@@ -251,23 +251,22 @@ fn directory(disk: &MemDisk) -> Directory {
 }
 
 /// Writes the files of a node, each with this text.
-fn fill(disk: &MemDisk, folder: &str, text: &str) {
-    let folder = Path::new(folder);
-    disk.create_dir(&folder.join("wal")).unwrap();
+fn write_node_files(disk: &MemDisk, root: &str, text: &str) {
+    let root = Path::new(root);
+    disk.create_dir(&root.join("wal")).unwrap();
     for name in FILES {
-        let file = disk.open(&folder.join(name), OpenMode::CreateNew).unwrap();
+        let file = disk.open(&root.join(name), OpenMode::CreateNew).unwrap();
         file.write_at(0, text.as_bytes())
             .and_then(|()| file.sync_data())
             .unwrap();
     }
-    folder
-        .join("wal")
+    root.join("wal")
         .ancestors()
-        .for_each(|folder| disk.sync_dir(folder).unwrap());
+        .for_each(|root| disk.sync_dir(root).unwrap());
 }
 
-fn has(disk: &MemDisk, folder: &str, text: &str) -> bool {
-    let contents = FILES.map(|name| disk.contents(&Path::new(folder).join(name)));
+fn has_node_files(disk: &MemDisk, root: &str, text: &str) -> bool {
+    let contents = FILES.map(|name| disk.contents(&Path::new(root).join(name)));
     contents
         .into_iter()
         .all(|it| it.is_ok_and(|it| it == text.as_bytes()))
@@ -276,32 +275,32 @@ fn has(disk: &MemDisk, folder: &str, text: &str) -> bool {
 const FILES: [&str; 3] = ["wal/00000001.wal", "PROGRESS", "STARTS.tmp"];
 
 #[test]
-fn a_restore_does_not_replace_data_that_has_appeared_meanwhile() {
+fn restore_does_not_replace_data_that_appeared_while_it_ran() {
     for (data, expected) in [(&[][..], "new"), (&["mounted"], "mounted")] {
         let disk = MemDisk::new();
         assert_eq!(restore(&disk, data).unwrap(), data.is_empty());
-        assert!(has(&disk, "", expected));
+        assert!(has_node_files(&disk, "", expected));
     }
 }
 
 #[test]
-fn a_recovery_that_is_cut_off_at_any_call_loses_neither_the_old_data_nor_the_new() {
+fn crash_while_installing_new_data_rolls_back_or_keeps_both_copies() {
     for (op, nth) in [DiskOp::Rename, DiskOp::SyncDir]
         .into_iter()
         .flat_map(|op| (1..20).map(move |nth| (op, nth)))
     {
         for end in [MemDisk::kill_process, MemDisk::lose_unsynced] {
             let disk = MemDisk::new();
-            fill(&disk, "", "old");
-            fill(&disk, Directory::NEW_DATA, "new");
+            write_node_files(&disk, "", "old");
+            write_node_files(&disk, Directory::NEW_DATA, "new");
             disk.fail_nth(op, nth);
-            let is_done = directory(&disk).adopt().is_ok();
+            let is_done = directory(&disk).install_new_data().is_ok();
             disk.clear_faults();
             end(&disk);
-            directory(&disk).finish().unwrap();
-            let is_undone = !is_done && has(&disk, "", "old");
+            directory(&disk).finish_interrupted_moves().unwrap();
+            let is_undone = !is_done && has_node_files(&disk, "", "old");
             assert!(
-                is_undone || has(&disk, "", "new") && has(&disk, "set-aside/1", "old"),
+                is_undone || has_node_files(&disk, "", "new") && has_node_files(&disk, "set-aside/1", "old"),
                 "{op:?} {nth}"
             );
         }
@@ -309,18 +308,18 @@ fn a_recovery_that_is_cut_off_at_any_call_loses_neither_the_old_data_nor_the_new
 }
 
 #[test]
-fn data_that_was_set_aside_or_cannot_be_listed_counts_and_the_rest_of_a_restore_does_not() {
+fn prior_data_includes_set_aside_and_unreadable_data_but_not_partial_restores() {
     let disk = MemDisk::new();
     let directory = directory(&disk);
-    fill(&disk, Directory::NEW_DATA, "half");
+    write_node_files(&disk, Directory::NEW_DATA, "half");
     assert_eq!(directory.prior_data(), PriorData::Nothing);
-    fill(&disk, "", "old");
+    write_node_files(&disk, "", "old");
     directory.set_aside().unwrap();
     assert_eq!(
         (directory.has_data(), directory.prior_data()),
         (false, PriorData::Unknown)
     );
-    directory.forget(&["set-aside/1".into()]).unwrap();
+    directory.delete_set_aside(&["set-aside/1".into()]).unwrap();
     assert_eq!(disk.list(Path::new("")).unwrap(), [""; 0]);
     disk.open(Path::new("set-aside"), OpenMode::CreateNew).unwrap();
     assert_eq!(directory.prior_data(), PriorData::Unknown);
@@ -362,7 +361,7 @@ fn examples() -> [ProcessStatus; 3] {
 }
 
 #[test]
-fn process_statuses_are_written_as_in_the_golden_file_and_read_with_fields_of_a_newer_release() {
+fn status_encoding_matches_the_golden_file_and_ignores_unknown_fields() {
     let golden = include_str!("../../tests/golden/standing-v1.txt");
     let hex = |process_status: &ProcessStatus| {
         String::from_iter(process_status.encode().iter().map(|byte| format!("{byte:02x}")))
@@ -379,7 +378,7 @@ fn process_statuses_are_written_as_in_the_golden_file_and_read_with_fields_of_a_
 
 proptest! {
     #[test]
-    fn no_bytes_make_the_parsers_panic(text in "[a-c=:,#0-9 \n\\[\\]]{0,40}|.*", at in 0..30usize, byte: u8) {
+    fn parsers_do_not_panic_on_arbitrary_input(text in "[a-c=:,#0-9 \n\\[\\]]{0,40}|.*", at in 0..30usize, byte: u8) {
         let _ = text.parse::<Wanted>();
         for process_status in examples() {
             let mut bytes = process_status.encode().to_vec();

@@ -141,15 +141,15 @@ fn only_attempts_between_the_voters_data_and_the_newest_are_superseded() {
         let directory = directory(&disk);
         for (number, id) in (1..).zip(ids) {
             let path = format!("set-aside/{number}");
-            fill(&disk, &path, "old");
+            write_node_files(&disk, &path, "old");
             let owner = Identity {
                 cluster: CLUSTER,
                 node: NodeId(*id),
                 incarnation: Incarnation(9),
             };
-            identity::write(directory.folder(Path::new(&path)).as_ref(), owner).unwrap();
+            identity::write(directory.subdirectory(Path::new(&path)).as_ref(), owner).unwrap();
         }
-        let place = Assignment {
+        let assignment = Assignment {
             cluster: CLUSTER,
             node: NodeId(5),
             members: replacing(),
@@ -157,7 +157,7 @@ fn only_attempts_between_the_voters_data_and_the_newest_are_superseded() {
         let answers = answer_of_second("b", &status(), LIST, is_whole);
         let expected = Vec::from_iter(expected.iter().map(Path::new));
         assert_eq!(
-            old_data::superseded(&directory, &place, &answers),
+            old_data::superseded(&directory, &assignment, &answers),
             expected,
             "{ids:?}"
         );

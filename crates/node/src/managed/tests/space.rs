@@ -29,7 +29,7 @@ fn member_asks_to_join_once_space_returns() {
 
 fn waiting_for_space() -> (MemDisk, Lifecycle, Inputs) {
     let disk = MemDisk::new();
-    fill(&disk, "", "corrupt");
+    write_node_files(&disk, "", "corrupt");
     disk.set_capacity(1_000);
     let directory = Directory::new(
         Arc::new(SeparateLogDisk(disk.clone())),

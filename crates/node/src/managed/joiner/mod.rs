@@ -63,7 +63,7 @@ pub enum JoinDecision {
     /// Go on as a new joiner, with another id: the cluster that this one has agreed to cannot begin.
     Withdraw,
     /// Start as one of the first members.
-    Begin(Assignment),
+    Bootstrap(Assignment),
     /// Set the old data aside, and start as a node that joins.
     Join(Assignment),
     /// Restore the backup as a cluster of this member alone.
@@ -170,7 +170,7 @@ impl Joiner {
             matches!(unjoined.prior_data, PriorData::Unknown | PriorData::Cluster(_))
         });
         let declared = unjoined_with(&|unjoined| unjoined.prior_data == PriorData::Declared);
-        let differing = unjoined_with(&|unjoined| unjoined.wanted != wanted.digest());
+        let differing = unjoined_with(&|unjoined| unjoined.wanted != wanted.checksum());
         JoinDecision::Wait(if wanted.named(&self.name).is_none() {
             Wait::NotListed(names(&|_| true))
         } else if self.is_displaced(wanted, answers) {
@@ -204,7 +204,9 @@ impl Joiner {
     /// The decision to start, if a running node is in the agreed cluster or has this joiner's id as a member.
     fn offered(&self, answers: &Answers) -> Option<JoinDecision> {
         answers.members().find_map(|member| match &self.agreed {
-            Some((place, _)) if place.cluster == member.cluster => Some(JoinDecision::Begin(place.clone())),
+            Some((assignment, _)) if assignment.cluster == member.cluster => {
+                Some(JoinDecision::Bootstrap(assignment.clone()))
+            }
             Some(_) | None => member.members.is_member(self.candidate).then(|| {
                 JoinDecision::Join(Assignment {
                     cluster: member.cluster,
@@ -233,13 +235,13 @@ impl Joiner {
         let cluster = ClusterId(all.keys().fold(offset, |sum, node| sum.wrapping_add(node.0)));
         let agreements = || all.values().map(|(_, agreed)| *agreed);
         match &self.agreed {
-            Some((place, list)) if place.cluster != cluster || *list != wanted.digest() => {
+            Some((assignment, list)) if assignment.cluster != cluster || *list != wanted.checksum() => {
                 return JoinDecision::Withdraw;
             }
-            Some((place, _)) if agreements().all(|agreed| agreed == Some(cluster)) => {
+            Some((assignment, _)) if agreements().all(|agreed| agreed == Some(cluster)) => {
                 let mut members = wanted.members().iter();
                 return match members.find(|member| restores && member.kind == MemberKind::Full) {
-                    None => JoinDecision::Begin(place.clone()),
+                    None => JoinDecision::Bootstrap(assignment.clone()),
                     Some(first) if first.name == self.name => JoinDecision::Restore,
                     Some(first) => JoinDecision::Wait(Wait::ForRestore(first.name.clone())),
                 };
@@ -259,7 +261,7 @@ impl Joiner {
                             node,
                             members,
                         },
-                        wanted.digest(),
+                        wanted.checksum(),
                     )
                 });
             }
@@ -285,10 +287,10 @@ impl Joiner {
                 | PriorData::Unknown
                 | PriorData::Cluster(_)) => prior_data,
             },
-            wanted: wanted.digest(),
+            wanted: wanted.checksum(),
             // The same ids with another list have other addresses, and must not pass for the same agreement.
             agreed: (self.agreed.as_ref())
-                .and_then(|(place, list)| (*list == wanted.digest()).then_some(place.cluster)),
+                .and_then(|(assignment, list)| (*list == wanted.checksum()).then_some(assignment.cluster)),
         }
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use quorate_raft::{Index, NodeId, Status, Target};
 
 use super::old_data::{Examination, OldData, superseded};
-use super::recovery::{RecoveryWatch, Stage};
+use super::recovery::{RecoveryStage, RecoveryWatch};
 use super::{
     Action, Answers, Assignment, Backup, Directory, GiveUpReason, JoinDecision, Joiner, PriorData,
     ProcessStatus, Reconciler, Recovery, Wait, Wanted,
@@ -43,7 +43,7 @@ pub struct Lifecycle {
 #[derive(Debug, PartialEq, Eq)]
 enum UnusableData {
     /// It cannot be opened now.
-    Damaged,
+    Corrupt,
     /// The node id of the data was given up, for example because the cluster has removed it.
     Outdated,
     /// Its log is empty, and stays so.
@@ -57,7 +57,7 @@ enum State {
     Stopped,
     /// The process has usable data of this cluster, but must first ask whether a survivor has begun a new one. Either
     /// the list names that survivor, or the survivor has refused this member.
-    Held(ClusterId),
+    AwaitingSurvivor(ClusterId),
     /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
     /// that can repair the data.
     AwaitingSpace {
@@ -65,17 +65,17 @@ enum State {
         since: Option<Duration>,
     },
     /// The process has no usable data. The value says what the directory shows of an earlier cluster.
-    Unplaced(PriorData),
+    NoUsableData(PriorData),
     /// The process has drawn a new id, and waits to join or begin a cluster.
-    Applying(Box<Applying>),
+    Joining(Box<Joining>),
     /// A node starts in an empty directory.
-    Placed(Placed),
+    Assigned(Assigned),
     /// A new cluster is being made: of the backup, or of the old data by this line.
     Recovering(Option<Recovery>),
     Running(Box<Running>),
 }
 
-struct Applying {
+struct Joining {
     joiner: Joiner,
     found: PriorData,
     since: Duration,
@@ -85,7 +85,7 @@ struct Applying {
 
 /// What a process has learned when it joined. The first members of a cluster have the default.
 #[derive(Default)]
-struct Placed {
+struct Assigned {
     /// A commit index at which the new id is a member.
     joined_at: Index,
     /// The directories in `set-aside` to delete once the node runs, and so holds the lock on the data directory.
@@ -197,7 +197,7 @@ impl Lifecycle {
     pub fn mount(&mut self, directory: Directory) {
         (self.directory, self.unusable) = (Arc::new(directory), None);
         // A joiner whose volume was unmounted remembers that it had data, and so begins no empty cluster.
-        if !matches!(self.state, State::Applying(_)) || self.directory.prior_data() != PriorData::Nothing {
+        if !matches!(self.state, State::Joining(_)) || self.directory.prior_data() != PriorData::Nothing {
             self.state = State::Stopped;
         }
     }
@@ -208,12 +208,12 @@ impl Lifecycle {
     /// If the disk fails, or another process uses the directory.
     pub fn start(&mut self, wanted: &Wanted) -> Result<Option<Next>, StorageError> {
         self.state = State::Stopped;
-        self.directory.finish()?;
+        self.directory.finish_interrupted_moves()?;
         // Without this check, each restart would make the cluster admit a new id that can never start.
         if let Some(unusable) = &self.unusable
             && let Err(error) = self.directory.check_move_fits()
         {
-            if *unusable != UnusableData::Damaged {
+            if *unusable != UnusableData::Corrupt {
                 return Err(error);
             }
             self.state = State::AwaitingSpace { error, since: None };
@@ -244,9 +244,9 @@ impl Lifecycle {
                 || !self.directory.has_data()
                 || self.directory.is_being_restored() =>
             {
-                State::Unplaced(self.directory.prior_data())
+                State::NoUsableData(self.directory.prior_data())
             }
-            Some(cluster) => State::Held(cluster),
+            Some(cluster) => State::AwaitingSurvivor(cluster),
             None => return Ok(Some(Next::Open)),
         };
         Ok(None)
@@ -254,29 +254,29 @@ impl Lifecycle {
 
     /// Begins a round without a node. Returns the addresses to ask.
     pub fn questions(&mut self, inputs: &Inputs) -> Vec<String> {
-        if let State::Unplaced(found) = self.state {
-            self.apply(found, inputs);
+        if let State::NoUsableData(found) = self.state {
+            self.start_joiner(found, inputs);
         }
-        let State::Applying(applying) = &mut self.state else {
+        let State::Joining(joining) = &mut self.state else {
             let mut asked = inputs.wanted.others(&self.name);
             let survivor = self.recovery.survivor.iter().map(|(_, address)| address.clone());
             asked.extend(Vec::from_iter(survivor.filter(|it| !asked.contains(it))));
             return asked;
         };
-        applying.joiner.set_backup(inputs.backup.clone());
-        applying.joiner.questions(&inputs.wanted)
+        joining.joiner.set_backup(inputs.backup.clone());
+        joining.joiner.questions(&inputs.wanted)
     }
 
     /// The answer to others while no node runs. `None` if it gives none.
     #[must_use]
     pub fn process_status(&self, wanted: &Wanted) -> Option<ProcessStatus> {
-        Some(self.applying()?.joiner.process_status(wanted))
+        Some(self.joining()?.joiner.process_status(wanted))
     }
 
     /// Notes that a node of `cluster` has dialed this process while it runs none.
     pub fn note_call(&mut self, cluster: ClusterId) {
-        if let State::Applying(applying) = &mut self.state {
-            applying.joiner.note_call(cluster);
+        if let State::Joining(joining) = &mut self.state {
+            joining.joiner.note_call(cluster);
         }
     }
 
@@ -286,51 +286,51 @@ impl Lifecycle {
     /// As [`Self::start`].
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
         if let State::AwaitingSpace { since, .. } = &mut self.state {
-            let is_repair_due = inputs.now >= *since.get_or_insert(inputs.now) + RETRY;
+            let is_repair_due = inputs.now >= *since.get_or_insert(inputs.now) + REPAIR_RETRY_INTERVAL;
             if is_repair_due {
                 self.unusable = None;
             } else if self.directory.check_move_fits().is_err() {
                 return Ok(None);
             }
         }
-        if let State::Held(cluster) = self.state {
+        if let State::AwaitingSurvivor(cluster) = self.state {
             match self.recovery.stage(&self.name, cluster, &inputs.wanted, answers) {
-                Stage::NotBegun => return Ok(Some(Next::Open)),
-                Stage::Unknown => return Ok(None),
-                Stage::Done => self.unusable = Some(UnusableData::Outdated),
+                RecoveryStage::NotStarted => return Ok(Some(Next::Open)),
+                RecoveryStage::Unknown => return Ok(None),
+                RecoveryStage::Done => self.unusable = Some(UnusableData::Outdated),
             }
         }
-        let State::Applying(applying) = &mut self.state else {
+        let State::Joining(joining) = &mut self.state else {
             return Ok(Some(Next::Retry));
         };
         if self.directory.is_being_restored() {
             return Ok(None);
         }
         // The operator may have put data there, or removed the `recover` line for which the old id was given up.
-        let has_other_data = ![applying.found, PriorData::Nothing].contains(&self.directory.prior_data());
+        let has_other_data = ![joining.found, PriorData::Nothing].contains(&self.directory.prior_data());
         if has_other_data
-            || self.unusable.is_some() && applying.line.is_some() && inputs.wanted.recovery().is_none()
+            || self.unusable.is_some() && joining.line.is_some() && inputs.wanted.recovery().is_none()
         {
             self.unusable = None;
             return Ok(Some(Next::Retry));
         }
-        let mut placed = Placed::default();
-        let next = match applying.joiner.decide(&inputs.wanted, answers) {
+        let mut assigned = Assigned::default();
+        let next = match joining.joiner.decide(&inputs.wanted, answers) {
             JoinDecision::Wait(wait) => {
-                let has_waited = |time| wait != Wait::ForLeader && inputs.now >= applying.since + time;
-                let is_due = |unusable: &mut UnusableData| match *unusable == UnusableData::Damaged {
+                let has_waited = |time| wait != Wait::ForLeader && inputs.now >= joining.since + time;
+                let is_due = |unusable: &mut UnusableData| match *unusable == UnusableData::Corrupt {
                     // Other members may have come that can repair it.
-                    true => has_waited(RETRY),
+                    true => has_waited(REPAIR_RETRY_INTERVAL),
                     // The cluster that has looked like the survivor's may have been another one, and be gone.
-                    false => applying.line.is_some() && has_waited(LOOK_AGAIN),
+                    false => joining.line.is_some() && has_waited(RECOVERY_RECHECK_INTERVAL),
                 };
                 let next = self.unusable.take_if(is_due).map(|_| Next::Retry);
-                applying.wait = Some(wait);
+                joining.wait = Some(wait);
                 return Ok(next);
             }
             JoinDecision::Withdraw => {
-                let found = applying.found;
-                self.apply(found, inputs);
+                let found = joining.found;
+                self.start_joiner(found, inputs);
                 return Ok(None);
             }
             JoinDecision::Restore => {
@@ -338,13 +338,13 @@ impl Lifecycle {
                 self.state = State::Recovering(None);
                 return Ok(Some(Next::Restore));
             }
-            JoinDecision::Begin(place) => Next::Begin(place),
-            JoinDecision::Join(place) => {
-                placed = self.prepare_join(&place, answers)?;
-                Next::Join(place)
+            JoinDecision::Bootstrap(assignment) => Next::Begin(assignment),
+            JoinDecision::Join(assignment) => {
+                assigned = self.prepare_join(&assignment, answers)?;
+                Next::Join(assignment)
             }
         };
-        (self.state, self.unusable) = (State::Placed(placed), None);
+        (self.state, self.unusable) = (State::Assigned(assigned), None);
         Ok(Some(if self.directory.has_data() {
             Next::Retry
         } else {
@@ -355,7 +355,7 @@ impl Lifecycle {
     /// The reason why a joiner waits.
     #[must_use]
     pub fn wait(&self) -> Option<&Wait> {
-        self.applying()?.wait.as_ref()
+        self.joining()?.wait.as_ref()
     }
 
     /// The reason why no node starts.
@@ -364,7 +364,7 @@ impl Lifecycle {
         if let State::AwaitingSpace { error, .. } = &self.state {
             return Some(Blocker::DiskSpace(error));
         }
-        if let State::Held(cluster) = self.state {
+        if let State::AwaitingSurvivor(cluster) = self.state {
             if let Some(address) = self.recovery.survivor_of(cluster) {
                 return Some(Blocker::Recovered(cluster, address));
             }
@@ -375,7 +375,7 @@ impl Lifecycle {
         if self.directory.is_being_restored() {
             return Some(Blocker::Restore);
         }
-        Some(Blocker::Joining(self.applying()?.found, self.wait()?))
+        Some(Blocker::Joining(self.joining()?.found, self.wait()?))
     }
 
     /// The sentence that says why no node starts, and what to do.
@@ -437,8 +437,8 @@ impl Lifecycle {
             }
         };
         match is_made && is_allowed {
-            true => self.directory.adopt().map(|()| true),
-            false => self.directory.discard().map(|()| false),
+            true => self.directory.install_new_data().map(|()| true),
+            false => self.directory.discard_scratch().map(|()| false),
         }
     }
 
@@ -446,12 +446,12 @@ impl Lifecycle {
     /// Returns true if the next [`Self::start`] gets past the damage.
     pub fn on_damage(&mut self, damage: &Damage, wanted: &Wanted) -> bool {
         match damage.remedy {
-            _ if !self.directory.is_ours() => false,
+            _ if !self.directory.belongs_to_quorate() => false,
             // What these files knew of the peers is lost either way, and a new id would cost a voter meanwhile.
             Remedy::DeleteFile { name, .. } => self.directory.delete_file(name).is_ok(),
             Remedy::ReplaceMember if wanted.members().len() == 1 => false,
             Remedy::ReplaceMember => {
-                self.unusable = Some(UnusableData::Damaged);
+                self.unusable = Some(UnusableData::Corrupt);
                 true
             }
         }
@@ -465,18 +465,18 @@ impl Lifecycle {
         election_timeout: Duration,
         least_free: u64,
     ) -> Option<&'static str> {
-        let is_new = matches!(self.state, State::Placed(_));
-        let placed = if let State::Placed(placed) = &mut self.state {
-            std::mem::take(placed)
+        let is_new = matches!(self.state, State::Assigned(_));
+        let assigned = if let State::Assigned(assigned) = &mut self.state {
+            std::mem::take(assigned)
         } else {
-            Placed::default()
+            Assigned::default()
         };
         self.state = State::Running(Box::new(Running {
             cluster,
-            reconciler: Reconciler::new(&self.name, cluster, election_timeout).joined_at(placed.joined_at),
+            reconciler: Reconciler::new(&self.name, cluster, election_timeout).joined_at(assigned.joined_at),
             progress,
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
-                .with_superseded(placed.superseded),
+                .with_superseded(assigned.superseded),
             is_held: false,
         }));
         // The known survivor concerned the previous data, and must not hold back the new node.
@@ -519,8 +519,8 @@ impl Lifecycle {
             return actions;
         };
         let action = match self.recovery.stage(&self.name, running.cluster, wanted, answers) {
-            Stage::NotBegun => running.reconciler.decide(status, wanted, answers, now),
-            Stage::Unknown | Stage::Done => {
+            RecoveryStage::NotStarted => running.reconciler.decide(status, wanted, answers, now),
+            RecoveryStage::Unknown | RecoveryStage::Done => {
                 running.is_held = true;
                 actions.stop = Some(
                     "the member named in the `recover` line of the members file may have bootstrapped a \
@@ -530,7 +530,7 @@ impl Lifecycle {
             }
         };
         actions.findings = running.reconciler.findings(status, wanted, answers, now);
-        running.old_data.tend(status, answers, &mut actions);
+        running.old_data.end_round(status, answers, &mut actions);
         match action {
             None => {}
             Some(Action::Change(target)) => actions.change = Some(target),
@@ -586,11 +586,11 @@ impl Lifecycle {
     }
 
     /// Sets the old data aside, now that a committed configuration has the new id.
-    fn prepare_join(&self, place: &Assignment, answers: &Answers) -> Result<Placed, StorageError> {
+    fn prepare_join(&self, assignment: &Assignment, answers: &Answers) -> Result<Assigned, StorageError> {
         assert!(
-            place.members.is_member(place.node),
+            assignment.members.is_member(assignment.node),
             "{} has no place to join",
-            place.node
+            assignment.node
         );
         // If no data was found unusable, the directory was empty, and whatever is there now has not been judged.
         if self.unusable.is_some() {
@@ -598,10 +598,10 @@ impl Lifecycle {
         }
         let informed = answers
             .members()
-            .filter(|peer| peer.members.is_member(place.node));
-        Ok(Placed {
+            .filter(|peer| peer.members.is_member(assignment.node));
+        Ok(Assigned {
             joined_at: informed.map(|peer| peer.commit_index).min().unwrap_or_default(),
-            superseded: superseded(&self.directory, place, answers),
+            superseded: superseded(&self.directory, assignment, answers),
         })
     }
 
@@ -620,12 +620,12 @@ impl Lifecycle {
     }
 
     /// Goes on as a joiner with a new id.
-    fn apply(&mut self, found: PriorData, inputs: &Inputs) {
+    fn start_joiner(&mut self, found: PriorData, inputs: &Inputs) {
         let is_declared = found == PriorData::Nothing && inputs.expects_cluster;
         let prior_data = if is_declared { PriorData::Declared } else { found };
         let mut joiner = Joiner::new(&self.name, inputs.fresh_id, prior_data);
         joiner.set_backup(inputs.backup.clone());
-        self.state = State::Applying(Box::new(Applying {
+        self.state = State::Joining(Box::new(Joining {
             joiner,
             found,
             since: inputs.now,
@@ -634,15 +634,15 @@ impl Lifecycle {
         }));
     }
 
-    fn applying(&self) -> Option<&Applying> {
-        let State::Applying(applying) = &self.state else {
+    fn joining(&self) -> Option<&Joining> {
+        let State::Joining(joining) = &self.state else {
             return None;
         };
-        Some(applying)
+        Some(joining)
     }
 }
 
 /// The interval at which a damaged directory is opened again while no leader can replace it.
-const RETRY: Duration = Duration::from_secs(60);
+const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The same for a directory that was given up while the list names a survivor.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const RECOVERY_RECHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, Target};
 
-use super::leading::Round;
-use super::recovery::has_survivor_begun;
+use super::planner::Planner;
+use super::recovery::has_survivor_bootstrapped;
 use super::{Answers, Membership, PriorData, Recovery, State, Wanted};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
@@ -26,14 +26,14 @@ pub struct Reconciler {
     /// The time after which silence, or the lack of a leader, has consequences.
     timeout: Duration,
     /// The time since which this leader has not heard each of its silent members.
-    silent_since: BTreeMap<NodeId, Duration>,
+    inactive_since: BTreeMap<NodeId, Duration>,
     leaderless_since: Option<Duration>,
     /// The time since which the members that answer are a quorum only with witnesses, and elect nobody.
     stuck_since: Option<Duration>,
     /// The checksum of the list, and the interval between two calls of `observe` in which the list last changed.
     list_since: Option<(u32, Range<Duration>)>,
     /// The time of the last call of `observe`.
-    looked: Option<Duration>,
+    last_observed: Option<Duration>,
     /// The members that have answered only at their listed addresses, and not at those in the log.
     moved: BTreeMap<NodeId, String>,
     /// A commit index at which this node was a member, if it has just joined. Its own log may not show that yet.
@@ -80,12 +80,12 @@ impl Reconciler {
         Self {
             name: name.to_owned(),
             cluster,
-            timeout: LEAST_TIMEOUT.max(5 * election_timeout),
-            silent_since: BTreeMap::new(),
+            timeout: MIN_TIMEOUT.max(5 * election_timeout),
+            inactive_since: BTreeMap::new(),
             leaderless_since: None,
             stuck_since: None,
             list_since: None,
-            looked: None,
+            last_observed: None,
             moved: BTreeMap::new(),
             joined_at: Index::ZERO,
         }
@@ -120,7 +120,7 @@ impl Reconciler {
             let heard = members
                 .members()
                 .into_iter()
-                .filter(|node| is_heard(status, *node));
+                .filter(|node| is_active(status, *node));
             if addresses(&mut { heard }).is_superset(&listed) {
                 return Vec::new();
             }
@@ -149,25 +149,25 @@ impl Reconciler {
         now: Duration,
     ) -> Option<Action> {
         self.observe(status, wanted, now);
-        self.follow_moves(status, wanted, answers);
+        self.track_moved_members(status, wanted, answers);
         if status.role == RoleKind::Leader {
-            let gone = self
-                .silent_since
+            let unreachable = self
+                .inactive_since
                 .iter()
                 .filter(|(_, since)| self.has_lasted(Some(**since), now));
-            let round = Round {
+            let round = Planner {
                 name: &self.name,
                 cluster: self.cluster,
                 status,
                 wanted,
-                is_list_steady: self.has_lasted(self.list_since.as_ref().map(|(_, it)| it.end), now),
+                is_file_stable: self.has_lasted(self.list_since.as_ref().map(|(_, it)| it.end), now),
                 answers,
                 moved: &self.moved,
-                gone: gone.map(|(node, _)| *node).collect(),
+                unreachable: unreachable.map(|(node, _)| *node).collect(),
             };
             round.target().map(Action::Change)
         } else if self.has_lasted(self.leaderless_since, now) {
-            self.without_leader(status, wanted, answers, now)
+            self.decide_without_leader(status, wanted, answers, now)
         } else {
             None
         }
@@ -199,8 +199,8 @@ impl Reconciler {
                 recovery; delete that line"
             )
         });
-        let of_copy = self.copy(status, wanted, answers);
-        let foreign = self.foreigner(wanted, answers).map(|name| {
+        let of_copy = self.copied_directory(status, wanted, answers);
+        let foreign = self.foreign_member(wanted, answers).map(|name| {
             format!("has a members file that lists {name:?}, whose data belongs to a different cluster")
         });
         let of_list = of_copy.or(self.differences(status, wanted, now)).or(needless);
@@ -216,7 +216,7 @@ impl Reconciler {
     #[must_use]
     pub fn advice(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> String {
         let line = Recovery::new(&self.name, self.cluster, status.last);
-        if let Some(name) = self.foreigner(wanted, answers) {
+        if let Some(name) = self.foreign_member(wanted, answers) {
             format!(
                 "Member {name:?} has data that belongs to a different cluster. {}",
                 Cause::OtherCluster.advice()
@@ -245,7 +245,7 @@ impl Reconciler {
     }
 
     /// The name of a listed process with another cluster's data, unless a `recover` line has ended that cluster.
-    fn foreigner<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
+    fn foreign_member<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
         let mut listed = wanted
             .members()
             .iter()
@@ -259,7 +259,7 @@ impl Reconciler {
     }
 
     /// The sentence about a listed process that runs on the data of a member with another name and address.
-    fn copy(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<String> {
+    fn copied_directory(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<String> {
         let members = &status.configuration;
         wanted.members().iter().find_map(|listed| {
             let node = answers
@@ -268,7 +268,7 @@ impl Reconciler {
             let owner = MemberContext::of(&members.info(node));
             let is_other = !owner.addresses.contains(&listed.address)
                 && owner.name != listed.name
-                && is_heard(status, node);
+                && is_active(status, node);
             let (name, owner) = (&listed.name, owner.name);
             is_other.then(|| {
                 format!(
@@ -326,18 +326,18 @@ impl Reconciler {
     }
 
     fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
-        let (list, before) = (wanted.digest(), self.looked.replace(now).unwrap_or(now));
+        let (list, before) = (wanted.checksum(), self.last_observed.replace(now).unwrap_or(now));
         self.list_since.take_if(|(last, _)| *last != list);
         self.list_since.get_or_insert((list, before..now));
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = status.leader.is_none().then_some(since);
         self.stuck_since = self.stuck_since.filter(|_| status.leader.is_none());
         let silent = status.progress.iter().filter(|(_, peer)| !peer.active);
-        let since = |node: &NodeId| self.silent_since.get(node).copied().unwrap_or(now);
-        self.silent_since = silent.map(|(node, _)| (*node, since(node))).collect();
+        let since = |node: &NodeId| self.inactive_since.get(node).copied().unwrap_or(now);
+        self.inactive_since = silent.map(|(node, _)| (*node, since(node))).collect();
     }
 
-    fn follow_moves(&mut self, status: &Status, wanted: &Wanted, answers: &Answers) {
+    fn track_moved_members(&mut self, status: &Status, wanted: &Wanted, answers: &Answers) {
         let (members, cluster) = (&status.configuration, self.cluster);
         for listed in wanted.members() {
             if let Some(State::Member(peer)) = answers.of(listed)
@@ -361,7 +361,7 @@ impl Reconciler {
         since.is_some_and(|since| now.saturating_sub(since) >= self.timeout)
     }
 
-    fn without_leader(
+    fn decide_without_leader(
         &mut self,
         status: &Status,
         wanted: &Wanted,
@@ -372,18 +372,18 @@ impl Reconciler {
         let peers = answers.members().filter(|peer| peer.cluster == cluster);
         // A lagging peer has not heard of a new member yet, which does not mean that it was removed.
         let informed = peers.clone().filter(|peer| peer.commit_index >= self.joined_at);
-        if is_left_out(status, informed) {
+        if was_removed(status, informed) {
             return Some(Action::GiveUp(GiveUpReason::Removed));
         }
         if peers.clone().any(|peer| peer.has_leader) {
             return None;
         }
-        if has_survivor_begun(cluster, wanted, answers) {
+        if has_survivor_bootstrapped(cluster, wanted, answers) {
             return Some(Action::GiveUp(GiveUpReason::Recovered));
         }
         let is_there = |node| node == status.id || peers.clone().any(|peer| peer.node == node);
         if status.last.index == Index::ZERO {
-            return is_majority_lost(members, answers, is_there).then_some(Action::Abandon);
+            return is_quorum_lost(members, answers, is_there).then_some(Action::Abandon);
         }
         // A witness that has more entries than the members with data votes for none of them.
         if members.has_quorum(is_there) {
@@ -416,7 +416,7 @@ impl Reconciler {
                 .get(&member.address)
                 .map(|process_status| &process_status.state)
             {
-                Some(state) if state.has_other_data(self.cluster) => true,
+                Some(state) if state.has_data_of_other_cluster(self.cluster) => true,
                 Some(State::Member(peer)) => is_own && peer.node != status.id,
                 Some(State::Unjoined(_)) => is_own,
                 None => false,
@@ -428,7 +428,7 @@ impl Reconciler {
 /// True if the newest committed configuration lacks this node.
 ///
 /// Giving up an id is always safe, because to the others it is a crash. This rule only keeps it from being needless.
-fn is_left_out<'a>(status: &Status, peers: impl Iterator<Item = &'a Membership>) -> bool {
+fn was_removed<'a>(status: &Status, peers: impl Iterator<Item = &'a Membership>) -> bool {
     // A member whose commits end before this node's own configuration may not have heard of this node yet.
     let current =
         peers.filter(|peer| !peer.members.is_unknown() && peer.commit_index >= status.configuration_index);
@@ -437,7 +437,7 @@ fn is_left_out<'a>(status: &Status, peers: impl Iterator<Item = &'a Membership>)
 }
 
 /// True if other processes answer at the addresses of so many voters that the rest are no quorum.
-fn is_majority_lost(members: &Configuration, answers: &Answers, is_there: impl Fn(NodeId) -> bool) -> bool {
+fn is_quorum_lost(members: &Configuration, answers: &Answers, is_there: impl Fn(NodeId) -> bool) -> bool {
     let is_lost = |node| {
         let answer = address_of(members, node).and_then(|address| answers.0.get(&address));
         // A joiner that has the id is about to start.
@@ -448,9 +448,9 @@ fn is_majority_lost(members: &Configuration, answers: &Answers, is_there: impl F
 }
 
 /// True for the leader, and for each member that it has heard within an election timeout.
-pub(super) fn is_heard(status: &Status, node: NodeId) -> bool {
+pub(super) fn is_active(status: &Status, node: NodeId) -> bool {
     node == status.id || status.progress.get(&node).is_some_and(|peer| peer.active)
 }
 
 /// Longer than an election, and than the start of a node in an empty directory.
-const LEAST_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_TIMEOUT: Duration = Duration::from_secs(5);

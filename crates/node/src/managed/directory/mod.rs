@@ -66,20 +66,20 @@ impl Directory {
     }
 
     /// True if a node has run here. A wrong path can lead to another program's files with the same names.
-    pub(super) fn is_ours(&self) -> bool {
+    pub(super) fn belongs_to_quorate(&self) -> bool {
         let is_proven = |names: Vec<String>| names.iter().any(|name| is_proof_of_node(name));
         self.owner().is_some() || self.disk.list(Path::new("")).is_ok_and(is_proven)
     }
 
     /// The cluster that the newest data belongs to: the data in the directory itself, or else the last set aside.
     pub(super) fn prior_data(&self) -> PriorData {
-        let newest = match (self.has_data(), self.kept()) {
+        let newest = match (self.has_data(), self.set_aside_directories()) {
             (true, _) => Some(PathBuf::new()),
             (false, Ok(mut kept)) => kept.pop(),
             // A folder that cannot be read may hold the last copy.
             (false, Err(_)) => return PriorData::Unknown,
         };
-        match newest.map(|path| identity::owner(self.folder(&path).as_ref())) {
+        match newest.map(|path| identity::owner(self.subdirectory(&path).as_ref())) {
             None => PriorData::Nothing,
             Some(None) => PriorData::Unknown,
             Some(Some(owner)) => PriorData::Cluster(owner.cluster),
@@ -88,9 +88,9 @@ impl Directory {
 
     /// The earlier directories, oldest first, whose history is a part of that of the cluster with these members. Only
     /// these are used for repairs, and deleted later.
-    pub(super) fn spare(&self, cluster: ClusterId, members: &Configuration) -> Vec<PathBuf> {
+    pub(super) fn deletable_directories(&self, cluster: ClusterId, members: &Configuration) -> Vec<PathBuf> {
         let is_spare = |path: &PathBuf| {
-            let folder = self.folder(path);
+            let folder = self.subdirectory(path);
             let has_met_member = |peers: KnownPeers| peers.nodes().iter().any(|it| members.is_member(*it));
             let is_of_cluster = match identity::owner(folder.as_ref()) {
                 Some(owner) => owner.cluster == cluster,
@@ -98,10 +98,15 @@ impl Directory {
             };
             is_of_cluster && !ProgressFile::is_disputed_in(folder.as_ref())
         };
-        Vec::from_iter(self.kept().unwrap_or_default().into_iter().filter(is_spare))
+        Vec::from_iter(
+            self.set_aside_directories()
+                .unwrap_or_default()
+                .into_iter()
+                .filter(is_spare),
+        )
     }
 
-    pub(super) fn folder(&self, path: &Path) -> Arc<dyn Disk> {
+    pub(super) fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
         Folder::of(&self.disk, path)
     }
 
@@ -133,7 +138,7 @@ impl Directory {
     }
 
     /// Finishes the moves that a crash has interrupted.
-    pub(super) fn finish(&self) -> Result<(), StorageError> {
+    pub(super) fn finish_interrupted_moves(&self) -> Result<(), StorageError> {
         let under_way = [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING];
         match under_way.iter().any(|path| self.exists(path)) {
             true => self.locked(|| Ok(())),
@@ -144,14 +149,14 @@ impl Directory {
     /// Moves the data aside, if there is any.
     pub(super) fn set_aside(&self) -> Result<(), StorageError> {
         match self.has_data() {
-            true => self.begin_move(|| self.make(LEAVING)),
+            true => self.begin_move(|| self.create_durably(LEAVING)),
             false => Ok(()),
         }
     }
 
     /// Deletes the data of a node that has never stored an entry.
     pub(super) fn abandon(&self) -> Result<(), StorageError> {
-        self.begin_move(|| self.make(ABANDONING))
+        self.begin_move(|| self.create_durably(ABANDONING))
     }
 
     /// Deletes one of the small files.
@@ -160,29 +165,32 @@ impl Directory {
     }
 
     /// Deletes earlier directories, and the work of a recovery that was killed. The caller keeps other processes out.
-    pub(super) fn forget(&self, spare: &[PathBuf]) -> Result<(), StorageError> {
+    pub(super) fn delete_set_aside(&self, spare: &[PathBuf]) -> Result<(), StorageError> {
         let deleted = spare
             .iter()
             .try_for_each(|path| self.delete_data(path))
             .and_then(|()| self.delete(Self::SCRATCH));
         // This fails while something is left.
         let _ = self.disk.remove_dir(Path::new(SET_ASIDE));
-        deleted.map_err(|error| self.failed(error))
+        deleted.map_err(|error| self.storage_error(error))
     }
 
     /// Deletes the work of a recovery or a restore whose result is not used.
-    pub(super) fn discard(&self) -> Result<(), StorageError> {
+    pub(super) fn discard_scratch(&self) -> Result<(), StorageError> {
         let _lock = (self.lock)()?;
-        self.forget(&[])
+        self.delete_set_aside(&[])
     }
 
     /// Makes [`Self::SCRATCH`] an empty folder.
     pub(super) fn clear_scratch(&self) -> Result<(), StorageError> {
-        self.locked(|| self.delete(Self::SCRATCH).and_then(|()| self.make(Self::SCRATCH)))
+        self.locked(|| {
+            self.delete(Self::SCRATCH)
+                .and_then(|()| self.create_durably(Self::SCRATCH))
+        })
     }
 
     /// Sets the data aside, and puts the complete directory [`Self::NEW_DATA`] in its place.
-    pub(super) fn adopt(&self) -> Result<(), StorageError> {
+    pub(super) fn install_new_data(&self) -> Result<(), StorageError> {
         self.begin_move(|| {
             self.rename(Self::NEW_DATA, RECOVERED)
                 .and_then(|()| self.delete(Self::SCRATCH))
@@ -226,20 +234,23 @@ impl Directory {
     /// Makes a change while no node can open the directory, and carries out the moves that it begins.
     fn locked(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
         let _lock = (self.lock)()?;
-        (change().and_then(|()| self.carry_out())).map_err(|error| self.failed(error))
+        (change().and_then(|()| self.complete_moves())).map_err(|error| self.storage_error(error))
     }
 
-    fn carry_out(&self) -> io::Result<()> {
+    fn complete_moves(&self) -> io::Result<()> {
         // A killed process may have created or renamed a move's folder without syncing it.
         if self.exists(SET_ASIDE) {
             self.sync(SET_ASIDE).and_then(|()| self.sync(""))?;
         }
         if self.exists(RECOVERED) && self.has_data() {
-            self.make(LEAVING)?;
+            self.create_durably(LEAVING)?;
         }
         if self.exists(LEAVING) {
             self.move_data("", LEAVING)?;
-            let last = self.numbered()?.last().and_then(|path| number_of(path));
+            let last = self
+                .numbered_directories()?
+                .last()
+                .and_then(|path| number_of(path));
             self.rename(LEAVING, format!("{SET_ASIDE}/{}", last.unwrap_or(0) + 1))?;
         }
         if self.exists(RECOVERED) {
@@ -256,15 +267,15 @@ impl Directory {
     }
 
     /// The earlier directories, the oldest first.
-    fn kept(&self) -> io::Result<Vec<PathBuf>> {
+    fn set_aside_directories(&self) -> io::Result<Vec<PathBuf>> {
         let is_only_foreign = |contents: Contents| contents.data.is_empty() && !contents.other.is_empty();
-        let mut kept = self.numbered()?;
+        let mut kept = self.numbered_directories()?;
         kept.retain(|path| !self.contents(path).is_ok_and(is_only_foreign));
         Ok(kept)
     }
 
-    /// As [`Self::kept`], including directories in which only foreign files are left.
-    fn numbered(&self) -> io::Result<Vec<PathBuf>> {
+    /// As [`Self::set_aside_directories`], including directories in which only foreign files are left.
+    fn numbered_directories(&self) -> io::Result<Vec<PathBuf>> {
         let names = match self.disk.list(Path::new(SET_ASIDE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
@@ -332,7 +343,7 @@ impl Directory {
         }
     }
 
-    fn make(&self, path: &str) -> io::Result<()> {
+    fn create_durably(&self, path: &str) -> io::Result<()> {
         self.disk.create_dir(Path::new(path))?;
         self.sync(SET_ASIDE).and_then(|()| self.sync(""))
     }
@@ -351,7 +362,7 @@ impl Directory {
         names.is_ok_and(|names| names.iter().any(|name| path.ends_with(name)))
     }
 
-    fn failed(&self, source: io::Error) -> StorageError {
+    fn storage_error(&self, source: io::Error) -> StorageError {
         let path = format!("{}/{SET_ASIDE}", self.name);
         StorageError::Io { path, source }
     }
@@ -396,7 +407,9 @@ mod tests {
         for leave in [Directory::set_aside, Directory::abandon] {
             let directory = with_files(&[&foreign[..], &own].concat());
             leave(&directory).unwrap();
-            directory.forget(&directory.kept().unwrap()).unwrap();
+            directory
+                .delete_set_aside(&directory.set_aside_directories().unwrap())
+                .unwrap();
             assert!(foreign.iter().all(|path| directory.exists(path)));
             assert!(!directory.has_data() && !directory.exists(SET_ASIDE));
         }
@@ -406,7 +419,9 @@ mod tests {
     fn foreign_files_that_an_earlier_release_set_aside_are_not_deleted() {
         let backup = "set-aside/1/snapshots/monday.db";
         let directory = with_files(&["set-aside/1/IDENTITY", "set-aside/1/wal/00000001.wal", backup]);
-        directory.forget(&directory.kept().unwrap()).unwrap();
+        directory
+            .delete_set_aside(&directory.set_aside_directories().unwrap())
+            .unwrap();
         assert!(directory.exists(backup));
         assert_eq!(directory.prior_data(), PriorData::Nothing);
     }

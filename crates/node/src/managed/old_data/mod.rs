@@ -104,21 +104,21 @@ impl OldData {
     }
 
     /// Ends a round: deletes the data if that is safe, and otherwise hands out the next step of the examination.
-    pub(super) fn tend(&mut self, status: &Status, answers: &Answers, actions: &mut Actions) {
+    pub(super) fn end_round(&mut self, status: &Status, answers: &Answers, actions: &mut Actions) {
         if let Some(mut examined) = self.examination.take() {
             let superseded = std::mem::take(&mut self.superseded);
             if !superseded.is_empty() {
                 // After a failure they are deleted with the rest of the old data.
-                actions.not_deleted = examined.directory.forget(&superseded).err();
+                actions.not_deleted = examined.directory.delete_set_aside(&superseded).err();
             }
             // Damage may have become known since the step, and room may have been made.
             let is_elsewhere = self.needs_answers(status)
-                && self.whole_voters(status, answers) >= 2
-                && (is_witness(status) || examined.is_short());
+                && self.count_intact_copies(status, answers) >= 2
+                && (is_witness(status) || examined.lacks_space());
             let is_whole = examined.own.take().is_none_or(|own| own.damages().is_empty());
             if examined.is_replaced && is_whole || is_elsewhere {
                 examined.records = None;
-                actions.not_deleted = examined.directory.forget(&examined.folders).err();
+                actions.not_deleted = examined.directory.delete_set_aside(&examined.folders).err();
                 if actions.not_deleted.is_none() {
                     actions.has_deleted = std::mem::take(&mut self.exists);
                     // Some folders are recognized only once the members are known. That may take the snapshot for which
@@ -150,7 +150,7 @@ impl OldData {
     }
 
     /// The number of other voters with data that have committed this member's new id, and so all that its old one had.
-    fn whole_voters(&self, status: &Status, answers: &Answers) -> usize {
+    fn count_intact_copies(&self, status: &Status, answers: &Answers) -> usize {
         let counts = |peer: &&Membership| {
             let is_full_voter =
                 peer.members.is_voter(peer.node) && peer.members.kind(peer.node) == MemberKind::Full;
@@ -171,7 +171,9 @@ impl Examination {
     pub fn step(&mut self, status: &Status, snapshots: &Snapshots) {
         if !self.has_found_all {
             self.has_found_all = !status.configuration.is_unknown();
-            self.folders = self.directory.spare(self.cluster, &status.configuration);
+            self.folders = self
+                .directory
+                .deletable_directories(self.cluster, &status.configuration);
             let bytes = self
                 .folders
                 .iter()
@@ -184,18 +186,18 @@ impl Examination {
             (self.is_replaced, self.is_in_the_way) = (has_caught_up(status), false);
             return;
         }
-        self.is_in_the_way = self.is_short();
+        self.is_in_the_way = self.lacks_space();
         let own = snapshots.records().map(|records| records.segments());
         self.own.clone_from(&own);
         let is_repaired = own.as_ref().is_none_or(|own| self.repair(own));
         self.is_replaced = !is_witness(status)
             && has_caught_up(status)
             && is_repaired
-            && own.is_none_or(|own| self.read(snapshots, &own));
+            && own.is_none_or(|own| self.verify_snapshot(snapshots, &own));
     }
 
     /// True if the disk lacks the room for the rest of a copy of the old data.
-    fn is_short(&self) -> bool {
+    fn lacks_space(&self) -> bool {
         let is_short =
             |free| free < self.wanted_free && free + self.directory.bytes_in_use() < self.wanted_free;
         self.directory.free().is_ok_and(is_short)
@@ -206,7 +208,7 @@ impl Examination {
         let damages = own.damages();
         for damage in &damages {
             let open = |folder: &PathBuf| {
-                let snapshots = Snapshots::of(self.directory.folder(folder));
+                let snapshots = Snapshots::of(self.directory.subdirectory(folder));
                 let mut ids = snapshots.ids().ok()?.into_iter().rev();
                 ids.find_map(|id| snapshots.salvage_segments(id).ok()?)
             };
@@ -221,7 +223,7 @@ impl Examination {
     }
 
     /// Reads some further records of the member's newest snapshot. True once all have been read.
-    fn read(&mut self, snapshots: &Snapshots, own: &Segments) -> bool {
+    fn verify_snapshot(&mut self, snapshots: &Snapshots, own: &Segments) -> bool {
         let newest = || match snapshots.ids()?.pop() {
             Some(id) => snapshots.salvage_segments(id),
             None => Ok(None),
@@ -262,20 +264,20 @@ impl Examination {
 /// Their ids do not vote in the committed configuration of `place`, so no quorum relies on them. The data of the voter
 /// that is being replaced stays, with everything older. If there is no such directory, the oldest one stays. Nothing is
 /// superseded unless a voter reports an intact copy, because even a partial copy could repair a corrupted record.
-pub(super) fn superseded(directory: &Directory, place: &Assignment, answers: &Answers) -> Vec<PathBuf> {
-    let members = &place.members;
+pub(super) fn superseded(directory: &Directory, assignment: &Assignment, answers: &Answers) -> Vec<PathBuf> {
+    let members = &assignment.members;
     let has_intact_copy = |peer: &Membership| {
         let is_full_voter = members.is_voter(peer.node) && members.kind(peer.node) == MemberKind::Full;
-        peer.cluster == place.cluster && is_full_voter && peer.is_whole
+        peer.cluster == assignment.cluster && is_full_voter && peer.is_whole
     };
     if !answers.members().any(has_intact_copy) {
         return Vec::new();
     }
     let may_be_voter = |path: &PathBuf| {
-        let owner = identity::owner(directory.folder(path).as_ref());
+        let owner = identity::owner(directory.subdirectory(path).as_ref());
         owner.is_none_or(|owner| members.is_voter(owner.node))
     };
-    let mut folders = directory.spare(place.cluster, members);
+    let mut folders = directory.deletable_directories(assignment.cluster, members);
     let last_kept = folders.iter().rposition(may_be_voter).unwrap_or(0);
     folders.pop();
     folders.into_iter().skip(last_kept + 1).collect()

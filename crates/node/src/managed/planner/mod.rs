@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::{MemberInfo, NodeId, PeerMode, Status, Target};
 
-use super::reconciler::is_heard;
+use super::reconciler::is_active;
 use super::{Answers, Membership, State, Wanted, WantedMember};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
@@ -26,38 +26,38 @@ use crate::roster::address_of;
 
 /// The knowledge of a leader in one round.
 #[derive(Clone)]
-pub(super) struct Round<'a> {
+pub(super) struct Planner<'a> {
     /// The name of the leader's process.
     pub(super) name: &'a str,
     pub(super) cluster: ClusterId,
     pub(super) status: &'a Status,
     pub(super) wanted: &'a Wanted,
     /// True if the list has not changed lately. A file that is being written can look like a shorter list.
-    pub(super) is_list_steady: bool,
+    pub(super) is_file_stable: bool,
     pub(super) answers: &'a Answers,
     /// The members that are dialed at their listed addresses, and so are not heard at those in the log.
     pub(super) moved: &'a BTreeMap<NodeId, String>,
     /// The members that have been silent for longer than the reconciler's timeout.
-    pub(super) gone: BTreeSet<NodeId>,
+    pub(super) unreachable: BTreeSet<NodeId>,
 }
 
 type Voters = BTreeMap<NodeId, MemberInfo>;
 
-impl Round<'_> {
+impl Planner<'_> {
     /// The members that the cluster should have now, unless it has them or is changing to them.
     pub(super) fn target(&self) -> Option<Target> {
         let members = &*self.status.configuration;
         if members.is_joint() || self.status.configuration_index > self.status.commit_index {
             return None;
         }
-        let mut target = self.desired()?;
+        let mut target = self.desired_membership()?;
         if !self.has_other_change(&target) {
             // Dropping an unreachable newcomer would gain nothing, and would cost it its id and the data it has fetched.
-            let patient = Round {
-                gone: &self.gone - &members.newcomers(),
+            let patient = Planner {
+                unreachable: &self.unreachable - &members.newcomers(),
                 ..self.clone()
             };
-            target = patient.desired()?;
+            target = patient.desired_membership()?;
         }
         (target != Target::of(members)).then_some(target)
     }
@@ -65,18 +65,21 @@ impl Round<'_> {
     /// True if `target` changes the voters or removes an unlisted learner. Both wait until all newcomers have caught up.
     fn has_other_change(&self, target: &Target) -> bool {
         let members = &self.status.configuration;
-        let list = self.list();
+        let list = self.effective_list();
         let is_removed =
             |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, &list);
         target.voters() != members.voters() || members.learners().iter().any(is_removed)
     }
 
     /// The members that follow from the list and the answers. Newcomers that are gone are left out.
-    fn desired(&self) -> Option<Target> {
+    fn desired_membership(&self) -> Option<Target> {
         let members = &*self.status.configuration;
-        let (present, list) = (Target::of(members), self.list());
+        let (present, list) = (Target::of(members), self.effective_list());
         let described = |node: &NodeId| (*node, members.info(*node));
-        let placed = |place| self.occupant(place).map(|node| (node, self.info(node, place)));
+        let placed = |listed_member| {
+            self.choose_voter(listed_member)
+                .map(|node| (node, self.member_info(node, listed_member)))
+        };
         let mut voters: Voters = list.iter().filter_map(placed).collect();
         let is_unplaced =
             |node: &&NodeId| !voters.contains_key(*node) && !self.has_listed_address(**node, &list);
@@ -88,11 +91,11 @@ impl Round<'_> {
         // Listed members may never start, for example after a typo. Keep live voters meanwhile: they hold the data.
         if voters.len() < list.len() {
             let is_needed =
-                |node: &mut NodeId| !self.gone.contains(node) && !self.has_successor(*node, &list);
+                |node: &mut NodeId| !self.unreachable.contains(node) && !self.has_successor(*node, &list);
             voters.extend(leaving.extract_if(.., is_needed).map(|node| described(&node)));
         }
         let has_begun = leaving.iter().all(|node| !present.voters().contains(node));
-        if !self.has_working_majority(&voters, |node| has_begun || self.answer_of(node).is_some()) {
+        if !self.has_working_quorum(&voters, |node| has_begun || self.answer_of(node).is_some()) {
             voters.extend(leaving.iter().map(described));
         }
         voters
@@ -102,34 +105,39 @@ impl Round<'_> {
     }
 
     fn has_listed_address(&self, node: NodeId, list: &[WantedMember]) -> bool {
-        list.iter().any(|place| self.at(place).any(|it| it == node))
+        list.iter()
+            .any(|listed_member| self.members_at(listed_member).any(|it| it == node))
     }
 
     /// The list that counts in this round.
-    fn list(&self) -> Vec<WantedMember> {
-        let (members, own) = (&self.status.configuration, Some(self.wanted.digest()));
+    fn effective_list(&self) -> Vec<WantedMember> {
+        let (members, own) = (&self.status.configuration, Some(self.wanted.checksum()));
         let agrees = |node| {
             node == self.status.id || self.answer_of(node).is_some_and(|peer| peer.list_checksum == own)
         };
         if members.has_quorum(agrees) {
             return self.wanted.members().to_vec();
         }
-        let place = |node: &NodeId| {
+        let listed_member = |node: &NodeId| {
             Some(WantedMember {
                 name: self.name_of(*node),
                 address: address_of(members, *node)?,
                 kind: members.kind(*node),
             })
         };
-        Target::of(members).voters().iter().filter_map(place).collect()
+        Target::of(members)
+            .voters()
+            .iter()
+            .filter_map(listed_member)
+            .collect()
     }
 
     /// The node that should vote in a place.
-    fn occupant(&self, place: &WantedMember) -> Option<NodeId> {
+    fn choose_voter(&self, listed_member: &WantedMember) -> Option<NodeId> {
         let members = &self.status.configuration;
-        let answered = match self.answers.of(place) {
+        let answered = match self.answers.of(listed_member) {
             // A member that may be about to leave needs no new id.
-            Some(State::Unjoined(_)) if self.wanted.named(&place.name).is_none() => None,
+            Some(State::Unjoined(_)) if self.wanted.named(&listed_member.name).is_none() => None,
             Some(State::Unjoined(unjoined)) => self
                 .wanted
                 .admits(unjoined.prior_data, self.cluster)
@@ -137,11 +145,13 @@ impl Round<'_> {
             // A node that is no member any more may have an old copy of its directory. It has to apply again.
             Some(State::Member(peer)) => {
                 let is_member = peer.cluster == self.cluster && members.is_member(peer.node);
-                (is_member && !self.may_be_copy(peer.node, place)).then_some(peer.node)
+                (is_member && !self.may_be_copy(peer.node, listed_member)).then_some(peer.node)
             }
             None => None,
         };
-        let (voters, newcomers): (Vec<NodeId>, _) = self.at(place).partition(|node| members.is_voter(*node));
+        let (voters, newcomers): (Vec<NodeId>, _) = self
+            .members_at(listed_member)
+            .partition(|node| members.is_voter(*node));
         let present = Target::of(members);
         let is_staying = |node: &NodeId| present.info().contains_key(node);
         // A new leader counts every member as heard for one election timeout. That presumption may protect a member,
@@ -151,12 +161,12 @@ impl Round<'_> {
             .iter()
             .chain(&newcomers)
             .copied()
-            .find(|node| is_heard(self.status, *node) && has_claim(node));
+            .find(|node| is_active(self.status, *node) && has_claim(node));
         // Skip a non-voter that has long been silent: waiting for it to catch up would block the whole change.
         let starting = newcomers
             .iter()
             .copied()
-            .find(|node| is_staying(node) && !self.gone.contains(node));
+            .find(|node| is_staying(node) && !self.unreachable.contains(node));
         heard.or(answered).or(starting).or(voters.first().copied())
     }
 
@@ -170,9 +180,9 @@ impl Round<'_> {
 
     /// True if the process that answers as `node` in a new place may run on a copy of that member's directory: the place
     /// has a voter that was not found elsewhere, or the member still runs under another name.
-    fn may_be_copy(&self, node: NodeId, place: &WantedMember) -> bool {
+    fn may_be_copy(&self, node: NodeId, listed_member: &WantedMember) -> bool {
         let members = &self.status.configuration;
-        let logged = address_of(members, node).filter(|address| *address != place.address);
+        let logged = address_of(members, node).filter(|address| *address != listed_member.address);
         let Some(logged) = logged else { return false };
         let there = self
             .answers
@@ -180,81 +190,91 @@ impl Round<'_> {
             .get(&logged)
             .filter(|_| self.answers.node_at(&logged, self.cluster) == Some(node));
         let runs_elsewhere = match there {
-            _ if node == self.status.id => self.name != place.name,
-            Some(process_status) => process_status.name != place.name,
+            _ if node == self.status.id => self.name != listed_member.name,
+            Some(process_status) => process_status.name != listed_member.name,
             None => {
-                is_heard(self.status, node)
+                is_active(self.status, node)
                     && !self.moved.contains_key(&node)
-                    && self.name_of(node) != place.name
+                    && self.name_of(node) != listed_member.name
             }
         };
-        runs_elsewhere || self.at(place).any(|other| members.is_voter(other))
+        runs_elsewhere
+            || self
+                .members_at(listed_member)
+                .any(|other| members.is_voter(other))
     }
 
     /// The members that have the address of a place.
-    fn at(&self, place: &WantedMember) -> impl Iterator<Item = NodeId> {
+    fn members_at(&self, listed_member: &WantedMember) -> impl Iterator<Item = NodeId> {
         let members = &self.status.configuration;
-        let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&place.address);
+        let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&listed_member.address);
         let nodes = members.members().into_iter();
-        nodes.filter(move |node| is_there(node) && !self.has_left(*node, place))
+        nodes.filter(move |node| is_there(node) && !self.has_moved_away(*node, listed_member))
     }
 
     /// True if a member runs at another listed address than this one, which the log gives it.
-    fn has_left(&self, node: NodeId, place: &WantedMember) -> bool {
+    fn has_moved_away(&self, node: NodeId, listed_member: &WantedMember) -> bool {
         let (listed, found) = (self.wanted.members(), |at: &WantedMember| {
             self.answers.node_at(&at.address, self.cluster)
         });
-        let is_displaced =
-            found(place).is_some_and(|it| it != node) && listed.iter().any(|at| found(at) == Some(node));
+        let is_displaced = found(listed_member).is_some_and(|it| it != node)
+            && listed.iter().any(|at| found(at) == Some(node));
         // If the member is still heard at this address, it has not moved: the process at the other one is a copy.
-        let is_here = node != self.status.id && is_heard(self.status, node);
-        (is_displaced && !is_here || self.moved.contains_key(&node)) && listed.contains(place)
+        let is_here = node != self.status.id && is_active(self.status, node);
+        (is_displaced && !is_here || self.moved.contains_key(&node)) && listed.contains(listed_member)
     }
 
     /// The description of a node in a place. One that has moved or was renamed gets the new address or name.
-    fn info(&self, node: NodeId, place: &WantedMember) -> MemberInfo {
+    fn member_info(&self, node: NodeId, listed_member: &WantedMember) -> MemberInfo {
         let members = &self.status.configuration;
-        match (members.is_member(node), self.at(place).any(|other| other == node)) {
-            (false, _) => place.info(),
-            (true, true) if self.is_renamed(node, place) => with_name(members.info(node), &place.name),
+        match (
+            members.is_member(node),
+            self.members_at(listed_member).any(|other| other == node),
+        ) {
+            (false, _) => listed_member.info(),
+            (true, true) if self.is_renamed(node, listed_member) => {
+                with_name(members.info(node), &listed_member.name)
+            }
             (true, true) => members.info(node),
             (true, false) => MemberInfo {
-                context: place.info().context,
+                context: listed_member.info().context,
                 ..members.info(node)
             },
         }
     }
 
     /// True if the list and the process agree on a name that the log lacks. Either of them alone may be a typo.
-    fn is_renamed(&self, node: NodeId, place: &WantedMember) -> bool {
-        let is_there = self.answers.node_at(&place.address, self.cluster) == Some(node);
-        let has_listed_name = self.answers.of(place).is_some();
-        self.name_of(node) != place.name && is_there && has_listed_name
+    fn is_renamed(&self, node: NodeId, listed_member: &WantedMember) -> bool {
+        let is_there = self.answers.node_at(&listed_member.address, self.cluster) == Some(node);
+        let has_listed_name = self.answers.of(listed_member).is_some();
+        self.name_of(node) != listed_member.name && is_there && has_listed_name
     }
 
     /// True if a voter without a listed address may be removed. A new list reaches the members at different times, so a
     /// running voter must confirm that its own list omits it too.
     fn may_leave(&self, node: NodeId, list: &[WantedMember]) -> bool {
         let is_leaving = !Target::of(&self.status.configuration).voters().contains(&node);
-        let is_named = list.iter().any(|place| place.name == self.name_of(node));
+        let is_named = list
+            .iter()
+            .any(|listed_member| listed_member.name == self.name_of(node));
         let agrees = node == self.status.id || self.answer_of(node).is_some_and(|peer| !peer.is_wanted);
-        let is_due = is_leaving || self.is_list_steady && (agrees || self.gone.contains(&node));
+        let is_due = is_leaving || self.is_file_stable && (agrees || self.unreachable.contains(&node));
         !is_named && is_due || self.has_successor(node, list)
     }
 
     /// True if the name of a member is listed at another address, and another node of that name has that place.
     fn has_successor(&self, node: NodeId, list: &[WantedMember]) -> bool {
         let (members, name) = (&self.status.configuration, self.name_of(node));
-        let place = list.iter().find(|place| place.name == name);
-        let occupant = place.and_then(|place| self.occupant(place));
+        let listed_member = list.iter().find(|listed_member| listed_member.name == name);
+        let occupant = listed_member.and_then(|listed_member| self.choose_voter(listed_member));
         occupant.is_some_and(|it| it != node && (!members.is_member(it) || self.name_of(it) == name))
     }
 
     /// A change needs a majority of the new voters too. Newcomers count, because it waits until they have caught up.
     /// A member that has just died is still heard, so each other one must also be `confirmed`.
-    fn has_working_majority(&self, voters: &Voters, is_confirmed: impl Fn(NodeId) -> bool) -> bool {
+    fn has_working_quorum(&self, voters: &Voters, is_confirmed: impl Fn(NodeId) -> bool) -> bool {
         let status = self.status;
-        let works = |node: NodeId| node == status.id || is_heard(status, node) && is_confirmed(node);
+        let works = |node: NodeId| node == status.id || is_active(status, node) && is_confirmed(node);
         let counts = |node: &&NodeId| works(**node) || !status.configuration.is_voter(**node);
         2 * voters.keys().filter(counts).count() > voters.len()
     }

@@ -106,7 +106,7 @@ impl Wanted {
     }
 
     /// A checksum of the members, by which processes see that they have the same list.
-    pub(super) fn digest(&self) -> u32 {
+    pub(super) fn checksum(&self) -> u32 {
         self.members.iter().fold(0, |sum, member| {
             let is_witness = member.kind == MemberKind::Witness;
             let line = format!("{}={} {is_witness}\n", member.name, member.address);
@@ -114,7 +114,7 @@ impl Wanted {
         })
     }
 
-    fn add(&mut self, item: &str) -> Result<(), String> {
+    fn parse_item(&mut self, item: &str) -> Result<(), String> {
         let item = &match item.split_once('=') {
             Some((name, rest)) => format!("{}={}", name.trim_end(), rest.trim_start()),
             None => item.to_owned(),
@@ -138,7 +138,7 @@ impl Wanted {
         Ok(())
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
         for WantedMember { name, address, .. } in &self.members {
             if !names.insert(name) {
@@ -191,11 +191,11 @@ impl FromStr for Wanted {
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
             let items = line.split_once('#').map_or(line, |(items, _comment)| items);
             // The line is not quoted, because a wrong path may have led to a file with a secret.
-            let added = items.split(',').try_for_each(|item| wanted.add(item));
+            let added = items.split(',').try_for_each(|item| wanted.parse_item(item));
             added.map_err(|problem| WantedError(format!("line {number}: {problem}")))?;
         }
         wanted.members.sort_by(|a, b| a.name.cmp(&b.name));
-        wanted.check().map_err(WantedError)?;
+        wanted.validate().map_err(WantedError)?;
         Ok(wanted)
     }
 }
