@@ -1,0 +1,80 @@
+//! The reasons why no node starts.
+
+use super::*;
+
+impl Lifecycle {
+    /// The reason why a joiner waits.
+    #[must_use]
+    pub fn wait(&self) -> Option<&Wait> {
+        self.joining()?.wait.as_ref()
+    }
+
+    /// The reason why no node starts.
+    #[must_use]
+    pub fn blocker<'a>(&'a self, wanted: &'a Wanted) -> Option<Blocker<'a>> {
+        if let State::AwaitingSpace { error, .. } = &self.state {
+            return Some(Blocker::DiskSpace(error));
+        }
+        if let State::AwaitingSurvivor(cluster) = self.state {
+            if let Some(address) = self.recovery.survivor_of(cluster) {
+                return Some(Blocker::Recovered(cluster, address));
+            }
+            if let Some(line) = wanted.recovery() {
+                return Some(Blocker::RecoveryLine(line));
+            }
+        }
+        if self.directory.is_being_restored() {
+            return Some(Blocker::Restore);
+        }
+        Some(Blocker::Joining(self.joining()?.found, self.wait()?))
+    }
+
+    /// The sentence that says why no node starts, and what to do.
+    #[must_use]
+    pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
+        let name = &self.name;
+        Some(match self.blocker(wanted)? {
+            Blocker::DiskSpace(error) => format!("member {name:?} is waiting for disk space: {error}"),
+            Blocker::Recovered(cluster, address) => format!(
+                "member {name:?} is waiting because cluster {cluster} was recovered as a new cluster from \
+                 the surviving member at {address}. Each cluster may have acknowledged writes that the \
+                 other lacks, so do not delete any data directory. To join the new cluster, stop \
+                 {name:?}, move its data directory elsewhere, and start it again. To keep the old \
+                 cluster, stop the new cluster, move its data directories elsewhere, and restart {name:?}"
+            ),
+            Blocker::RecoveryLine(line) => format!(
+                "member {name:?} is waiting for member {0:?}, which may have bootstrapped a new cluster \
+                 because the members file contains `{line}`. Start {0:?}. Delete the line from the members \
+                 file only if {0:?} has not bootstrapped a new cluster or has lost its data",
+                line.survivor
+            ),
+            Blocker::Restore => format!(
+                "member {name:?} is waiting for a restore into its data directory to finish; if the \
+                 restore was interrupted, run it again, or delete the `unfinished-restore` subdirectory \
+                 and restart the member"
+            ),
+            Blocker::Joining(found, wait) => {
+                let data = match found {
+                    PriorData::Nothing | PriorData::Declared => "no data",
+                    PriorData::Unknown | PriorData::Cluster(_) => "corrupt or outdated data",
+                };
+                format!("member {name:?} has {data} and is waiting to join the cluster: {wait}")
+            }
+        })
+    }
+}
+
+/// The condition that keeps a member from starting its node.
+#[derive(Clone, Copy, Debug)]
+pub enum Blocker<'a> {
+    /// The disk is too full.
+    DiskSpace(&'a StorageError),
+    /// The survivor at this address has bootstrapped a new cluster to replace this one.
+    Recovered(ClusterId, &'a str),
+    /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
+    RecoveryLine(&'a Recovery),
+    /// A restore into the data directory has not finished.
+    Restore,
+    /// The member has no usable data, and cannot join or bootstrap a cluster yet.
+    Joining(PriorData, &'a Wait),
+}
