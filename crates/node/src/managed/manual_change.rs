@@ -1,9 +1,15 @@
-//! Checks a membership change that an operator requests against the list of members.
+//! Checks a membership change that an operator requests against the members file ([`Wanted`]). Performs no I/O.
 //!
-//! The leader makes the voters match the list, so it would undo a change that contradicts it. Such a change is refused
-//! before it is proposed. Learners at unlisted addresses and leader priorities are not managed, and may be changed.
+//! The leader of a managed cluster makes the voters match the *listed* members, which are the entries of that file. A
+//! manual change that contradicts the file would report success and then be reverted, so it is rejected before it is
+//! proposed. Raft's safety does not depend on this check.
+//!
+//! # Invariants
+//!
+//! - Only what the change modifies is checked, so an existing difference from the file does not block it.
+//! - Learners at unlisted addresses and leader priorities are not managed, and can be changed freely.
 
-use quorate_raft::{Configuration, NodeId, Target};
+use quorate_raft::{Configuration, Target};
 
 use super::{Wanted, WantedMember};
 use crate::codec::MemberContext;
@@ -63,55 +69,80 @@ impl Wanted {
     pub fn check_change(&self, members: &Configuration, target: &Target) -> Result<(), ListConflict> {
         let present = Target::of(members);
         for node in present.voters().difference(target.voters()) {
-            let context = MemberContext::of(&members.info(*node));
-            if let Some(listed) = self.at_address_of(&context).or(self.named(&context.name)) {
-                let name = listed.name.clone();
-                return Err(ListConflict::ListedVoter { name });
-            }
+            self.check_removed_voter(&MemberContext::of(&members.info(*node)))?;
         }
+
         for (node, info) in target.info() {
-            self.check_member(members, target, *node, &MemberContext::of(info))?;
+            let old = MemberContext::of(&members.info(*node));
+            let new = MemberContext::of(info);
+            // A newcomer is a learner that a pending change already promotes, so this change does not add it.
+            let was_voter = members.is_voter(*node) || members.newcomers().contains(node);
+
+            if !target.voters().contains(node) {
+                self.check_takes_no_listed_address(&old, &new)?;
+            } else if was_voter {
+                self.check_updated_voter(&old, &new)?;
+            } else {
+                self.check_takes_no_listed_address(&old, &new)?;
+                self.check_added_voter(&new)?;
+            }
         }
         Ok(())
     }
 
-    fn check_member(
-        &self,
-        members: &Configuration,
-        target: &Target,
-        node: NodeId,
-        new: &MemberContext,
-    ) -> Result<(), ListConflict> {
-        let old = MemberContext::of(&members.info(node));
-        let listed = self.at_address_of(new);
-        let keeps_address = old.addresses.first() == new.addresses.first();
-        let will_vote = target.voters().contains(&node);
-        let was_to_vote = members.is_voter(node) || members.newcomers().contains(&node);
-        if will_vote && was_to_vote {
-            let is_unchanged = keeps_address && old.name == new.name;
-            let follows_list = listed.is_some_and(|listed| listed.name == new.name);
-            if is_unchanged || follows_list {
-                return Ok(());
-            }
-            return Err(ListConflict::DiffersFromList { name: old.name });
-        }
-        match listed {
-            Some(listed) if !keeps_address => Err(ListConflict::ListedAddress {
+    /// The leader would add a listed member again. Either the address or the name identifies it, because the other
+    /// may have just been edited in the file.
+    fn check_removed_voter(&self, old: &MemberContext) -> Result<(), ListConflict> {
+        match self.at_address_of(old).or(self.named(&old.name)) {
+            Some(listed) => Err(ListConflict::ListedVoter {
                 name: listed.name.clone(),
             }),
-            None if will_vote => Err(ListConflict::UnlistedVoter {
-                address: new
-                    .addresses
-                    .first()
-                    .map_or("HOST:PORT", String::as_str)
-                    .to_owned(),
-            }),
-            Some(_) | None => Ok(()),
+            None => Ok(()),
         }
     }
 
+    /// The leader would restore a voter's listed name and address, so they may only be changed to match the file.
+    fn check_updated_voter(&self, old: &MemberContext, new: &MemberContext) -> Result<(), ListConflict> {
+        let is_unchanged = old.addresses.first() == new.addresses.first() && old.name == new.name;
+        let matches_file = self
+            .at_address_of(new)
+            .is_some_and(|listed| listed.name == new.name);
+        if is_unchanged || matches_file {
+            return Ok(());
+        }
+        Err(ListConflict::DiffersFromList {
+            name: old.name.clone(),
+        })
+    }
+
+    /// The leader would remove a voter whose address is not listed.
+    fn check_added_voter(&self, new: &MemberContext) -> Result<(), ListConflict> {
+        if self.at_address_of(new).is_some() {
+            return Ok(());
+        }
+        let address = new.addresses.first().map_or("HOST:PORT", String::as_str);
+        Err(ListConflict::UnlistedVoter {
+            address: address.to_owned(),
+        })
+    }
+
+    /// The process at a listed address draws its own member ID, and would never use one that was added manually.
+    fn check_takes_no_listed_address(
+        &self,
+        old: &MemberContext,
+        new: &MemberContext,
+    ) -> Result<(), ListConflict> {
+        let changes_address = old.addresses.first() != new.addresses.first();
+        if changes_address && let Some(listed) = self.at_address_of(new) {
+            return Err(ListConflict::ListedAddress {
+                name: listed.name.clone(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the listed member at the first address of `context`, which is the one that peers connect to.
     fn at_address_of(&self, context: &MemberContext) -> Option<&WantedMember> {
-        let address = context.addresses.first()?;
-        self.members().iter().find(|listed| listed.address == *address)
+        self.at_address(context.addresses.first()?)
     }
 }

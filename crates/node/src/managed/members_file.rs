@@ -1,7 +1,18 @@
-//! The list of the members that a cluster should have, and its text.
+//! Parses and validates the members file, in which an operator declares the members of a managed cluster.
+//!
+//! The leader adds and removes members to match this file, and each process rereads its own copy while it runs.
+//!
+//! # Invariants
+//!
+//! - A [`Wanted`] is always valid: names and addresses are unique, and at least one member stores data.
+//! - One invalid entry rejects the whole file. Skipping the entry would look like a request to remove that member.
+//! - Members are sorted and addresses are normalized, so files that differ only in formatting have the same checksum.
+//!   Processes compare checksums before they bootstrap a cluster or apply the file.
+//! - A syntax error never quotes the line, because a wrong path may lead to a file that contains a secret.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
+use std::num::NonZeroU16;
 use std::str::FromStr;
 
 use quorate_raft::{EntryId, Index, MemberInfo, MemberKind, Term};
@@ -25,7 +36,7 @@ use crate::codec::frame::ClusterId;
 /// whose data is used to bootstrap a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// In the order of their names.
+    /// Sorted by name.
     members: Vec<WantedMember>,
     recovery: Option<Recovery>,
     has_https: bool,
@@ -65,6 +76,56 @@ pub struct Recovery {
 #[error("{0}")]
 pub struct WantedError(String);
 
+/// A problem in one line of the file.
+#[derive(Debug, thiserror::Error)]
+enum SyntaxError {
+    #[error("expected each member as NAME=HOST:PORT, optionally followed by `witness`")]
+    Member,
+    #[error("missing or invalid peer port; expected a port from 1 to 65535, as in a=10.0.0.1:2380")]
+    Port,
+    #[error(
+        "invalid peer address; expected HOST:PORT, or an http:// or https:// URL without a path or \
+         credentials"
+    )]
+    PathOrCredentials,
+    #[error(
+        "0.0.0.0 and [::] are not valid peer addresses; specify an address that the other members can \
+         connect to"
+    )]
+    UnspecifiedAddress,
+    #[error(
+        "expected `recover NAME CLUSTER-ID INDEX@TERM`; copy the line from the surviving member's log output"
+    )]
+    RecoverLine,
+    #[error("only one `recover` line is allowed")]
+    SecondRecoverLine,
+}
+
+/// A problem with the file as a whole.
+#[derive(Debug, thiserror::Error)]
+enum ValidationError {
+    #[error("duplicate member name {name:?}; each member needs a unique name")]
+    DuplicateName { name: String },
+    #[error("duplicate peer address {address}; each member needs a unique address")]
+    DuplicateAddress { address: String },
+    #[error("no members are listed: {}", SyntaxError::Member)]
+    NoMembers,
+    #[error(
+        "a two-member cluster loses quorum if either member fails; list one member or at least three (the \
+         third can be a witness)"
+    )]
+    TwoMembers,
+    #[error("{count} members are listed, but the maximum is {MAX_MEMBERS}")]
+    TooManyMembers { count: usize },
+    #[error("all members are witnesses; at least one member must store data")]
+    OnlyWitnesses,
+    #[error(
+        "member {name:?} in the `recover` line is not listed or is a witness; specify a listed member that \
+         stores data"
+    )]
+    InvalidSurvivor { name: String },
+}
+
 impl Wanted {
     /// Returns all members, sorted by name.
     #[must_use]
@@ -78,14 +139,23 @@ impl Wanted {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// True if a process with `prior_data` may join `cluster`. Another cluster's data is refused, so that a wrong
-    /// address cannot wipe it, unless the `recover` line names that other cluster.
-    pub(super) fn admits(&self, prior_data: PriorData, cluster: ClusterId) -> bool {
-        let recovered = self.recovery().map(|recovery| recovery.cluster);
-        !matches!(prior_data, PriorData::Cluster(of) if of != cluster && Some(of) != recovered)
+    /// Returns the member with the given address, if it is listed.
+    pub(super) fn at_address(&self, address: &str) -> Option<&WantedMember> {
+        self.members.iter().find(|member| member.address == address)
     }
 
-    /// The addresses of all members but the one with this name.
+    /// True if a process with `prior_data` may join `cluster`. Joining sets that data aside, so a wrong address must
+    /// not capture a member of another cluster. The exception is the cluster that the `recover` line replaces, whose
+    /// members are meant to join the new one.
+    pub(super) fn admits(&self, prior_data: PriorData, cluster: ClusterId) -> bool {
+        let PriorData::Cluster(prior_cluster) = prior_data else {
+            return true;
+        };
+        let is_being_replaced = self.recovery().is_some_and(|line| line.cluster == prior_cluster);
+        prior_cluster == cluster || is_being_replaced
+    }
+
+    /// Returns the addresses of all members except the one with the given name.
     #[doc(hidden)]
     #[must_use]
     pub fn others(&self, name: &str) -> Vec<String> {
@@ -105,7 +175,8 @@ impl Wanted {
         self.has_https
     }
 
-    /// A checksum of the members, by which processes see that they have the same list.
+    /// Returns the checksum with which processes compare their files. It excludes the `recover` line. The hashed text
+    /// is part of the peer protocol: if it changed, different releases would never agree on a file.
     pub(super) fn checksum(&self) -> u32 {
         self.members.iter().fold(0, |sum, member| {
             let is_witness = member.kind == MemberKind::Witness;
@@ -114,67 +185,73 @@ impl Wanted {
         })
     }
 
-    fn parse_item(&mut self, item: &str) -> Result<(), String> {
-        let item = &match item.split_once('=') {
+    /// Adds one member or `recover` line. `item` contains no comma or comment.
+    fn parse_item(&mut self, item: &str) -> Result<(), SyntaxError> {
+        // Remove spaces around `=`, so that `NAME = ADDRESS` is a single word.
+        let item = match item.split_once('=') {
             Some((name, rest)) => format!("{}={}", name.trim_end(), rest.trim_start()),
             None => item.to_owned(),
         };
+        // The scheme is discarded below. Remember it, so that a request for TLS is not silently ignored.
         self.has_https |= item.contains("https://");
-        match *item.split_whitespace().collect::<Vec<_>>() {
+
+        let words: Vec<_> = item.split_whitespace().collect();
+        match *words {
             [] => {}
-            ["recover", ..] if self.recovery.is_some() => {
-                return Err("only one `recover` line is allowed".into());
-            }
+            // Two survivors would each bootstrap a cluster.
+            ["recover", ..] if self.recovery.is_some() => return Err(SyntaxError::SecondRecoverLine),
             ["recover", survivor, cluster, last] => {
-                self.recovery = Some(Recovery::parse(survivor, cluster, last).ok_or(RECOVER)?);
+                let line = Recovery::parse(survivor, cluster, last).ok_or(SyntaxError::RecoverLine)?;
+                self.recovery = Some(line);
             }
-            ["recover", ..] => return Err(RECOVER.into()),
+            ["recover", ..] => return Err(SyntaxError::RecoverLine),
             [member] => self.members.push(WantedMember::parse(member, MemberKind::Full)?),
-            [member, kind] if kind.trim_matches(QUOTES) == "witness" => self
-                .members
-                .push(WantedMember::parse(member, MemberKind::Witness)?),
-            _ => return Err(MEMBER.into()),
+            [member, kind] if kind.trim_matches(QUOTES) == "witness" => {
+                self.members
+                    .push(WantedMember::parse(member, MemberKind::Witness)?);
+            }
+            _ => return Err(SyntaxError::Member),
         }
         Ok(())
     }
 
-    fn validate(&self) -> Result<(), String> {
-        let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    fn validate(&self) -> Result<(), ValidationError> {
+        // A process finds its entry by name, and the leader finds an entry's voter by address. A duplicate would let
+        // one process count as two members.
+        let mut names = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for WantedMember { name, address, .. } in &self.members {
             if !names.insert(name) {
-                return Err(format!(
-                    "duplicate member name {name:?}; each member needs a unique name"
-                ));
+                return Err(ValidationError::DuplicateName { name: name.clone() });
             }
             if !addresses.insert(address) {
-                return Err(format!(
-                    "duplicate peer address {address}; each member needs a unique address"
-                ));
+                return Err(ValidationError::DuplicateAddress {
+                    address: address.clone(),
+                });
             }
         }
-        let keeps_data = |member: &WantedMember| member.kind == MemberKind::Full;
-        let survivor = self.recovery.as_ref().map(|recovery| &recovery.survivor);
+
         match self.members.len() {
-            0 => Err(format!("no members are listed: {MEMBER}")),
-            2 => Err(
-                "a two-member cluster loses quorum if either member fails; list one member or at least \
-                 three (the third can be a witness)"
-                    .into(),
-            ),
-            count if count > MAX_MEMBERS => Err(format!(
-                "{count} members are listed, but the maximum is {MAX_MEMBERS}"
-            )),
-            _ if !self.members.iter().any(keeps_data) => {
-                Err("all members are witnesses; at least one member must store data".into())
-            }
-            _ => match survivor.filter(|name| !self.named(name).is_some_and(keeps_data)) {
-                Some(name) => Err(format!(
-                    "member {name:?} in the `recover` line is not listed or is a witness; specify a \
-                     listed member that stores data"
-                )),
-                None => Ok(()),
-            },
+            0 => return Err(ValidationError::NoMembers),
+            // Replacing a member needs a quorum without it, which two members never have.
+            2 => return Err(ValidationError::TwoMembers),
+            count if count > MAX_MEMBERS => return Err(ValidationError::TooManyMembers { count }),
+            _ => {}
         }
+
+        // A witness only votes. It has no data to serve or to recover from.
+        let stores_data = |member: &WantedMember| member.kind == MemberKind::Full;
+        if !self.members.iter().any(stores_data) {
+            return Err(ValidationError::OnlyWitnesses);
+        }
+        if let Some(line) = &self.recovery
+            && !self.named(&line.survivor).is_some_and(stores_data)
+        {
+            return Err(ValidationError::InvalidSurvivor {
+                name: line.survivor.clone(),
+            });
+        }
+        Ok(())
     }
 }
 
@@ -182,20 +259,24 @@ impl FromStr for Wanted {
     type Err = WantedError;
 
     fn from_str(text: &str) -> Result<Self, WantedError> {
-        let (members, recovery, has_https) = (Vec::new(), None, false);
         let mut wanted = Self {
-            members,
-            recovery,
-            has_https,
+            members: Vec::new(),
+            recovery: None,
+            has_https: false,
         };
-        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        for (number, line) in (1..).zip(text.trim_start_matches(BYTE_ORDER_MARK).lines()) {
             let items = line.split_once('#').map_or(line, |(items, _comment)| items);
-            // The line is not quoted, because a wrong path may have led to a file with a secret.
-            let added = items.split(',').try_for_each(|item| wanted.parse_item(item));
-            added.map_err(|problem| WantedError(format!("line {number}: {problem}")))?;
+            for item in items.split(',') {
+                wanted
+                    .parse_item(item)
+                    .map_err(|problem| WantedError(format!("line {number}: {problem}")))?;
+            }
         }
+
         wanted.members.sort_by(|a, b| a.name.cmp(&b.name));
-        wanted.validate().map_err(WantedError)?;
+        wanted
+            .validate()
+            .map_err(|problem| WantedError(problem.to_string()))?;
         Ok(wanted)
     }
 }
@@ -221,39 +302,28 @@ impl Recovery {
 }
 
 impl WantedMember {
-    fn parse(text: &str, kind: MemberKind) -> Result<Self, &'static str> {
-        let (name, address) = text.split_once('=').ok_or(MEMBER)?;
-        let (name, address) = (name.trim_matches(QUOTES), address.trim_matches(QUOTES));
-        let url = address
-            .strip_prefix("http://")
-            .or(address.strip_prefix("https://"));
-        let address = url.map_or(address, |url| url.trim_end_matches('/'));
+    /// Parses `NAME=ADDRESS`, and normalizes the address to lowercase `host:port`.
+    fn parse(text: &str, kind: MemberKind) -> Result<Self, SyntaxError> {
+        let (name, address) = text.split_once('=').ok_or(SyntaxError::Member)?;
+        let name = name.trim_matches(QUOTES);
+        let address = strip_scheme(address.trim_matches(QUOTES));
         if address.contains(['/', '@']) {
-            return Err(
-                "invalid peer address; expected HOST:PORT, or an http:// or https:// URL without a path \
-                 or credentials",
-            );
+            return Err(SyntaxError::PathOrCredentials);
         }
-        let (host, port) = address.rsplit_once(':').ok_or(PORT)?;
-        let is_name = |host: &str| {
-            host.bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-        };
-        let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let is_host = in_brackets.map_or(is_name(host), |host| host.parse::<std::net::Ipv6Addr>().is_ok());
-        let port = port.parse::<std::num::NonZeroU16>().map_err(|_| PORT)?;
-        if name.is_empty() || name.contains(char::is_control) || host.is_empty() || !is_host {
-            return Err(MEMBER);
+
+        let (host, port) = address.rsplit_once(':').ok_or(SyntaxError::Port)?;
+        let port: NonZeroU16 = port.parse().map_err(|_| SyntaxError::Port)?;
+        // Names are printed in logs and terminals, which control characters would garble.
+        if name.is_empty() || name.contains(char::is_control) {
+            return Err(SyntaxError::Member);
         }
-        let numeric = in_brackets.unwrap_or(host).parse::<IpAddr>();
-        if numeric.is_ok_and(|host| host.is_unspecified()) {
-            return Err(
-                "0.0.0.0 and [::] are not valid peer addresses; specify an address that the other members \
-                 can connect to",
-            );
-        }
-        let (name, address) = (name.to_owned(), format!("{}:{port}", host.to_ascii_lowercase()));
-        Ok(Self { name, address, kind })
+        validate_host(host)?;
+
+        Ok(Self {
+            name: name.to_owned(),
+            address: format!("{}:{port}", host.to_ascii_lowercase()),
+            kind,
+        })
     }
 
     /// Returns the [`MemberInfo`] with which this member is added to the cluster.
@@ -266,11 +336,39 @@ impl WantedMember {
     }
 }
 
+/// Accepts the URL form of an address, which etcd's `--initial-cluster` uses.
+fn strip_scheme(address: &str) -> &str {
+    for scheme in ["http://", "https://"] {
+        if let Some(rest) = address.strip_prefix(scheme) {
+            return rest.trim_end_matches('/');
+        }
+    }
+    address
+}
+
+/// Accepts a host name, an IPv4 address, or an IPv6 address in brackets.
+fn validate_host(host: &str) -> Result<(), SyntaxError> {
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let is_valid = match in_brackets {
+        Some(ip) => ip.parse::<Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.bytes().all(is_name_byte),
+    };
+    if !is_valid {
+        return Err(SyntaxError::Member);
+    }
+
+    // A wildcard is valid for listening, but a peer that connects to it reaches its own machine.
+    let ip = in_brackets.unwrap_or(host).parse::<IpAddr>();
+    if ip.is_ok_and(|ip| ip.is_unspecified()) {
+        return Err(SyntaxError::UnspecifiedAddress);
+    }
+    Ok(())
+}
+
+/// Quotes are ignored, because entries are often copied from a shell command or a YAML file.
 const QUOTES: [char; 2] = ['"', '\''];
-const MEMBER: &str = "expected each member as NAME=HOST:PORT, optionally followed by `witness`";
-const PORT: &str = "missing or invalid peer port; expected a port from 1 to 65535, as in \
-     a=10.0.0.1:2380";
-const RECOVER: &str = "expected `recover NAME CLUSTER-ID INDEX@TERM`; copy the line from the surviving \
-     member's log output";
-/// As many as a report of health has room for.
+/// Some editors start a file with this character, which would otherwise become part of the first name.
+const BYTE_ORDER_MARK: char = '\u{feff}';
+/// The number of members that fit in a health report.
 const MAX_MEMBERS: usize = 64;
