@@ -1,23 +1,36 @@
-//! A cluster that manages its own members: it begins, replaces lost members, grows and shrinks (ADR 0059).
+//! Automatic membership management: bootstrapping a cluster, replacing members that lost their data, and resizing.
 //!
-//! Every process has the list of the [`Wanted`] members. It asks their addresses for their [`ProcessStatus`], and decides
-//! from the answers. Its [`Lifecycle`] does that with a [`Joiner`] while it has no usable data, and with a [`Reconciler`]
-//! while it is a member.
+//! Every process has a *members file* ([`Wanted`]), whose entries are the *listed members*. In each *round*, a process
+//! requests the [`ProcessStatus`] at their addresses and decides from the [`Answers`]. After permanent quorum loss, an
+//! operator adds a `recover` line to the file. It selects the *survivor*, whose data bootstraps a new cluster.
 //!
-//! Terms: a *round* is one such exchange of questions and answers. A *place* is an entry of the list; a process has its
-//! place once a configuration contains its id. The *survivor* is the member from whose data a new cluster begins after
-//! the majority is lost. The operator names it in a `recover` line of the list ("the line").
+//! | Module | Responsibility |
+//! |---|---|
+//! | `lifecycle` | The entry point. Decides which data a node starts with, and when the node stops. |
+//! | `joiner` | Decides whether a process without usable data joins, bootstraps or waits. |
+//! | `reconciler` | Runs the rounds of a member, and detects its removal or quorum loss. |
+//! | `planner` | Computes the membership change that a leader proposes. |
+//! | `manual_change` | Rejects manual changes that the leader would revert. |
+//! | `recovery` | Stops the old cluster's members when a survivor may have replaced it. |
+//! | `old_data` | Decides when the data of earlier member IDs is deleted. |
+//! | `directory` | Inspects, moves and deletes files in a crash-safe way. |
+//! | `members_file`, `process_status` | Parse the inputs. |
 //!
-//! - A process draws a random id whenever it begins without data, and never stores it before it has a place. So an id
-//!   that has lost its directory never votes again.
-//! - A cluster begins only when all wanted members have no data and have agreed on each other's ids.
-//! - Only a leader changes the members, and only for an answer that it has fetched from a wanted address itself.
-//! - A list changes the members only if a majority of the voters has it.
-//! - A member is never replaced just because it is silent. Silence removes only a member that is no longer listed.
-//! - A directory stays where it is until a majority has given its process a new id, or a person has named it as the
-//!   survivor.
+//! # Invariants
 //!
-//! Left out: sockets and clocks. All times are durations since any one moment.
+//! - A process without usable data draws a random member ID, and stores it only once it has an [`Assignment`]. An ID
+//!   that has lost its data directory therefore never votes again, and cannot vote twice in one term.
+//! - An empty cluster is bootstrapped only if all listed members have no data and have agreed on each other's IDs.
+//!   Otherwise it could hide an existing cluster.
+//! - Only a leader changes the membership, and only from answers that it has requested itself. A process must
+//!   therefore control a member's address in order to replace that member.
+//! - A members file takes effect only if a quorum of voters has it, so one wrong file removes no member.
+//! - A listed member is never removed just because it is unreachable, so a partition cannot shrink the cluster.
+//! - A nonempty log may be the last copy. It is not moved until a quorum has committed the process's new ID, or an
+//!   operator has selected it as the survivor.
+//!
+//! The caller provides the network and the clock, so the simulator runs this code unmodified. Times are durations
+//! since an arbitrary origin. See `docs/internals/design/membership.md` for the design.
 
 mod directory;
 mod joiner;
@@ -34,6 +47,10 @@ mod tests;
 
 use std::time::Duration;
 
+use quorate_raft::{Configuration, NodeId, Status};
+
+use crate::codec::MemberContext;
+
 pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
 pub use lifecycle::{Actions, Blocker, Inputs, Lifecycle, Next, Stop};
@@ -43,5 +60,17 @@ pub use old_data::{Examination, is_whole};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
 
-/// The pause between two rounds of questions.
+/// True for this node itself and, on a leader, for each member that it has had contact with within an election
+/// timeout. A new leader presumes that all members are active.
+fn is_active(status: &Status, node: NodeId) -> bool {
+    node == status.id || status.progress.get(&node).is_some_and(|peer| peer.active)
+}
+
+/// Returns the name that the configuration records for `node`, or an empty string.
+fn name_of(members: &Configuration, node: NodeId) -> String {
+    MemberContext::of(&members.info(node)).name
+}
+
+/// The pause between two rounds. A bootstrap or a replacement takes several rounds, so the pause is short. The joiner
+/// and the deletion of old data count their timeouts in rounds, and so depend on this value.
 pub const ROUND: Duration = Duration::from_millis(250);

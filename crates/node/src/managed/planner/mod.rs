@@ -1,126 +1,113 @@
-//! Computes the membership that the leader should change to, from the answers of one round.
+//! Computes the membership change that the leader of a managed cluster proposes. Performs no I/O.
 //!
-//! A *place* is an entry of the list of wanted members. A member is *heard* if Raft has had contact with it within an
-//! election timeout. A process *answers* if it has replied to this round's status request.
+//! Every process has its own copy of the *members file* ([`Wanted`]). Its entries, the *listed members*, have a name
+//! and an address but no member ID. In each *round*, the leader requests the status of the processes at those
+//! addresses. The planner maps each listed member to an ID, and then decides which other voters to remove.
 //!
-//! 1. The leader's list counts only if a majority of the voters has the same one. Otherwise the present members take
-//!    its place, so that lost directories are still replaced.
-//! 2. Each listed address belongs to the member that is heard there, or else to the process that answers there. So no
-//!    address is committed at which that very node has not answered. A copy of a member's directory gets no address.
-//! 3. A voter without a listed address leaves if another node has taken over its name. If its name is not listed
-//!    either, it leaves once the list is steady and the voter agrees or is gone.
-//! 4. Nobody leaves if too few would remain, or too few that work.
-//! 5. A replacement continues under a new leader. It is reversed only for a node that has actually responded, or if the
-//!    new member has long been unreachable and blocks another change.
-//! 6. A member gets its listed name once it answers under that name at its address.
+//! - A member is *active* if Raft has had contact with it within an election timeout, and *unreachable* once it has
+//!   been inactive for several election timeouts.
+//! - A process has *answered* if it replied to this round's status request.
+//! - A *newcomer* is a learner that the pending change will promote. Raft changes no voter until all newcomers have
+//!   caught up. Until then, the leader can replace the pending change with another.
+//!
+//! # Invariants
+//!
+//! - The members file changes the membership only if a quorum of voters has the same file.
+//! - A member gets a new address only if that member has answered at the address.
+//! - A listed voter is never removed just because it is unreachable, so a partition cannot shrink the cluster.
+//! - An unlisted voter is removed only if a working quorum remains.
+//!
+//! The planner stores nothing. After a crash, the next leader plans again from the configuration in the Raft log.
 
 mod voter_choice;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_raft::{MemberInfo, NodeId, PeerMode, Status, Target};
+use quorate_raft::{MemberInfo, NodeId, RoleKind, Status, Target};
 
-use super::reconciler::is_active;
-use super::{Answers, Membership, State, Wanted, WantedMember};
+use super::{Answers, Membership, Wanted, WantedMember, is_active, name_of};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::roster::address_of;
 
-/// The knowledge of a leader in one round.
+/// Everything that the leader knows at the end of a round.
 #[derive(Clone)]
 pub(super) struct Planner<'a> {
-    /// The name of the leader's process.
+    /// The name with which the leader's process was started.
     pub(super) name: &'a str,
     pub(super) cluster: ClusterId,
+    /// The leader's Raft status.
     pub(super) status: &'a Status,
+    /// The leader's members file.
     pub(super) wanted: &'a Wanted,
-    /// True if the list has not changed lately. A file that is being written can look like a shorter list.
+    /// True if that file has been unchanged for several seconds.
     pub(super) is_file_stable: bool,
     pub(super) answers: &'a Answers,
-    /// The members that are dialed at their listed addresses, and so are not heard at those in the log.
+    /// The members that the leader connects to at a listed address instead of the address in the configuration.
     pub(super) moved: &'a BTreeMap<NodeId, String>,
-    /// The members that have been silent for longer than the reconciler's timeout.
     pub(super) unreachable: BTreeSet<NodeId>,
 }
 
-type Voters = BTreeMap<NodeId, MemberInfo>;
-
 impl Planner<'_> {
-    /// The members that the cluster should have now, unless it has them or is changing to them.
+    /// Returns the membership to propose, or `None` if no change is needed or possible in this round.
     pub(super) fn target(&self) -> Option<Target> {
-        let members = &*self.status.configuration;
-        if members.is_joint() || self.status.configuration_index > self.status.commit_index {
+        assert_eq!(
+            self.status.role,
+            RoleKind::Leader,
+            "only a leader knows which members are active"
+        );
+        if !self.can_propose() {
             return None;
         }
-        let mut target = self.desired_membership()?;
-        if !self.has_other_change(&target) {
-            // Dropping an unreachable newcomer would gain nothing, and would cost it its id and the data it has fetched.
-            let patient = Planner {
-                unreachable: &self.unreachable - &members.newcomers(),
-                ..self.clone()
-            };
-            target = patient.desired_membership()?;
+
+        let list = self.effective_list();
+        let mut target = self.desired_membership(&list)?;
+
+        // `target` omits unreachable newcomers. A dropped newcomer loses its ID and must fetch all data again, so on
+        // an unreliable network it might never finish. Keep it unless it delays something else.
+        if !self.has_other_change(&target, &list) {
+            target = self.keeping_newcomers().desired_membership(&list)?;
         }
-        (target != Target::of(members)).then_some(target)
+
+        let is_already_planned = target == Target::of(&self.status.configuration);
+        if is_already_planned {
+            return None;
+        }
+        Some(target)
     }
 
-    /// True if `target` changes the voters or removes an unlisted learner. Both wait until all newcomers have caught up.
-    fn has_other_change(&self, target: &Target) -> bool {
+    /// Raft allows one configuration change at a time, because overlapping changes could create disjoint quorums.
+    fn can_propose(&self) -> bool {
+        let is_committed = self.status.configuration_index <= self.status.commit_index;
+        is_committed && !self.status.configuration.is_joint()
+    }
+
+    /// Returns a planner that treats no newcomer as unreachable.
+    fn keeping_newcomers(&self) -> Self {
+        Self {
+            unreachable: &self.unreachable - &self.status.configuration.newcomers(),
+            ..self.clone()
+        }
+    }
+
+    /// True if `target` changes the voters or removes an unlisted learner. An unreachable newcomer blocks both.
+    fn has_other_change(&self, target: &Target, list: &[WantedMember]) -> bool {
         let members = &self.status.configuration;
-        let list = self.effective_list();
         let is_removed =
-            |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, &list);
+            |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, list);
         target.voters() != members.voters() || members.learners().iter().any(is_removed)
     }
 
-    /// The members that follow from the list and the answers. Newcomers that are gone are left out.
-    fn desired_membership(&self) -> Option<Target> {
-        let members = &*self.status.configuration;
-        let (present, list) = (Target::of(members), self.effective_list());
-        let described = |node: &NodeId| (*node, members.info(*node));
-        let placed = |listed_member| {
-            self.choose_voter(listed_member)
-                .map(|node| (node, self.member_info(node, listed_member)))
-        };
-        let mut voters: Voters = list.iter().filter_map(placed).collect();
-        let is_unplaced =
-            |node: &&NodeId| !voters.contains_key(*node) && !self.has_listed_address(**node, &list);
-        let learners = Vec::from_iter(present.learners().iter().filter(is_unplaced).map(described));
-        let unplaced = members.voters().iter().filter(is_unplaced).copied();
-        let (mut leaving, staying): (Vec<_>, Vec<_>) =
-            unplaced.partition(|node| self.may_leave(*node, &list));
-        voters.extend(staying.iter().map(described));
-        // Listed members may never start, for example after a typo. Keep live voters meanwhile: they hold the data.
-        if voters.len() < list.len() {
-            let is_needed =
-                |node: &mut NodeId| !self.unreachable.contains(node) && !self.has_successor(*node, &list);
-            voters.extend(leaving.extract_if(.., is_needed).map(|node| described(&node)));
-        }
-        let has_begun = leaving.iter().all(|node| !present.voters().contains(node));
-        if !self.has_working_quorum(&voters, |node| has_begun || self.answer_of(node).is_some()) {
-            voters.extend(leaving.iter().map(described));
-        }
-        voters
-            .iter()
-            .for_each(|(node, info)| self.assert_reachable(*node, info));
-        Target::new(voters, learners).ok()
-    }
-
-    fn has_listed_address(&self, node: NodeId, list: &[WantedMember]) -> bool {
-        list.iter()
-            .any(|listed_member| self.members_at(listed_member).any(|it| it == node))
-    }
-
-    /// The list that counts in this round.
+    /// Returns the listed members to plan for.
     fn effective_list(&self) -> Vec<WantedMember> {
-        let (members, own) = (&self.status.configuration, Some(self.wanted.checksum()));
-        let agrees = |node| {
-            node == self.status.id || self.answer_of(node).is_some_and(|peer| peer.list_checksum == own)
-        };
-        if members.has_quorum(agrees) {
+        // Without this check, one outdated or mistyped file would remove members whenever its process became leader.
+        if self.quorum_has_same_file() {
             return self.wanted.members().to_vec();
         }
-        let listed_member = |node: &NodeId| {
+
+        // Keep the planned names and addresses. This still replaces a member that has lost its data.
+        let members = &self.status.configuration;
+        let as_listed_member = |node: &NodeId| {
             Some(WantedMember {
                 name: self.name_of(*node),
                 address: address_of(members, *node)?,
@@ -130,40 +117,144 @@ impl Planner<'_> {
         Target::of(members)
             .voters()
             .iter()
-            .filter_map(listed_member)
+            .filter_map(as_listed_member)
             .collect()
     }
 
-    /// True if a voter without a listed address may be removed. A new list reaches the members at different times, so a
-    /// running voter must confirm that its own list omits it too.
-    fn may_leave(&self, node: NodeId, list: &[WantedMember]) -> bool {
-        let is_leaving = !Target::of(&self.status.configuration).voters().contains(&node);
-        let is_named = list
+    fn quorum_has_same_file(&self) -> bool {
+        let checksum = Some(self.wanted.checksum());
+        self.status.configuration.has_quorum(|node| {
+            node == self.status.id
+                || self
+                    .answer_of(node)
+                    .is_some_and(|peer| peer.list_checksum == checksum)
+        })
+    }
+
+    /// Returns the membership that best matches `list`, or `None` if it is invalid, such as one of only witnesses.
+    fn desired_membership(&self, list: &[WantedMember]) -> Option<Target> {
+        let members = &self.status.configuration;
+
+        let mut voters = BTreeMap::new();
+        for listed in list {
+            if let Some(node) = self.choose_voter(listed) {
+                voters.insert(node, self.member_info(node, listed));
+            }
+        }
+
+        // A member at a listed address that was not chosen has been replaced, and is omitted from the result.
+        let is_unlisted = |node: &NodeId| !voters.contains_key(node) && !self.has_listed_address(*node, list);
+        let unlisted_voters: Vec<_> = members.voters().iter().copied().filter(is_unlisted).collect();
+        // Unlisted learners belong to the operator, who adds and removes them manually.
+        let learners: Vec<_> = Target::of(members)
+            .learners()
             .iter()
-            .any(|listed_member| listed_member.name == self.name_of(node));
+            .copied()
+            .filter(is_unlisted)
+            .map(|node| (node, members.info(node)))
+            .collect();
+
+        voters.extend(unlisted_voters.iter().map(|node| (*node, members.info(*node))));
+        let all_voters = voters.keys().copied().collect();
+        for node in self.voters_to_remove(&all_voters, &unlisted_voters, list) {
+            voters.remove(&node);
+        }
+
+        for (node, info) in &voters {
+            self.assert_address_is_confirmed(*node, info);
+        }
+        Target::new(voters, learners).ok()
+    }
+
+    /// Selects the `unlisted` voters that are safe to remove from `voters` in this round.
+    fn voters_to_remove(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        unlisted: &[NodeId],
+        list: &[WantedMember],
+    ) -> BTreeSet<NodeId> {
+        let mut leaving: BTreeSet<_> = unlisted
+            .iter()
+            .copied()
+            .filter(|node| self.may_leave(*node, list))
+            .collect();
+        assert!(
+            leaving.is_subset(voters),
+            "{leaving:?} are not all among the voters {voters:?}"
+        );
+
+        // A listed member may never start, for example because of a typo. Removing working voters in the meantime
+        // would leave fewer copies of the data than the operator asked for.
+        let would_be_too_small = voters.len() - leaving.len() < list.len();
+        if would_be_too_small {
+            leaving.retain(|node| self.unreachable.contains(node) || self.has_successor(*node, list));
+        }
+
+        // A joint configuration needs a quorum of the new voters too. Without one, the cluster could commit nothing,
+        // not even the reversal of this change.
+        if !self.has_working_quorum(&(voters - &leaving), &leaving) {
+            return BTreeSet::new();
+        }
+        leaving
+    }
+
+    /// True if there is enough evidence that the operator wants an unlisted voter removed.
+    fn may_leave(&self, node: NodeId, list: &[WantedMember]) -> bool {
+        let name = self.name_of(node);
+        if list.iter().any(|listed| listed.name == name) {
+            // Only the address differs. It may be a typo, or the voter may be about to move there with its data.
+            return self.has_successor(node, list);
+        }
+        // A new leader's timers start from zero. Requiring the evidence again would cancel the pending removal.
+        if self.is_removal_pending(node) {
+            return true;
+        }
+        // A partially written file can look like a shorter list on all machines at once.
+        if !self.is_file_stable {
+            return false;
+        }
+
+        // Files are updated at different times. A voter whose own file still lists it would treat its removal as a
+        // lost member ID and wait to rejoin. An unreachable voter cannot agree, but must still be removable.
         let agrees = node == self.status.id || self.answer_of(node).is_some_and(|peer| !peer.is_wanted);
-        let is_due = is_leaving || self.is_file_stable && (agrees || self.unreachable.contains(&node));
-        !is_named && is_due || self.has_successor(node, list)
+        agrees || self.unreachable.contains(&node)
     }
 
-    /// True if the name of a member is listed at another address, and another node of that name has that place.
+    /// True if another member ID has been chosen for the name of `node`.
     fn has_successor(&self, node: NodeId, list: &[WantedMember]) -> bool {
-        let (members, name) = (&self.status.configuration, self.name_of(node));
-        let listed_member = list.iter().find(|listed_member| listed_member.name == name);
-        let occupant = listed_member.and_then(|listed_member| self.choose_voter(listed_member));
-        occupant.is_some_and(|it| it != node && (!members.is_member(it) || self.name_of(it) == name))
+        let name = self.name_of(node);
+        let Some(listed) = list.iter().find(|listed| listed.name == name) else {
+            return false;
+        };
+        let Some(chosen) = self.choose_voter(listed) else {
+            return false;
+        };
+
+        // If the file pairs this name with another member's address, that member is not a replacement.
+        let is_unrelated_member = self.status.configuration.is_member(chosen) && self.name_of(chosen) != name;
+        chosen != node && !is_unrelated_member
     }
 
-    /// A change needs a majority of the new voters too. Newcomers count, because it waits until they have caught up.
-    /// A member that has just died is still heard, so each other one must also be `confirmed`.
-    fn has_working_quorum(&self, voters: &Voters, is_confirmed: impl Fn(NodeId) -> bool) -> bool {
-        let status = self.status;
-        let works = |node: NodeId| node == status.id || is_active(status, node) && is_confirmed(node);
-        let counts = |node: &&NodeId| works(**node) || !status.configuration.is_voter(**node);
-        2 * voters.keys().filter(counts).count() > voters.len()
+    /// True if a majority of the `remaining` voters can be expected to acknowledge the removal of `leaving`.
+    fn has_working_quorum(&self, remaining: &BTreeSet<NodeId>, leaving: &BTreeSet<NodeId>) -> bool {
+        // A member that has just crashed stays active for an election timeout, so starting a removal also requires
+        // an answer in this round. Continuing one does not, or a single lost answer would cancel it.
+        let is_continuation = leaving.iter().all(|node| self.is_removal_pending(*node));
+        let is_working = |node: NodeId| {
+            // Raft itself waits for a future voter to catch up before relying on it.
+            let is_future_voter = !self.status.configuration.is_voter(node);
+            if node == self.status.id || is_future_voter {
+                return true;
+            }
+            is_active(self.status, node) && (is_continuation || self.answer_of(node).is_some())
+        };
+
+        let working = remaining.iter().filter(|node| is_working(**node)).count();
+        2 * working > remaining.len()
     }
 
-    fn assert_reachable(&self, node: NodeId, info: &MemberInfo) {
+    /// Committing wrong addresses can cost the cluster its quorum, and then no leader can correct them.
+    fn assert_address_is_confirmed(&self, node: NodeId, info: &MemberInfo) {
         let address = MemberContext::of(info).addresses.into_iter().next();
         let answered = address
             .as_deref()
@@ -175,12 +266,23 @@ impl Planner<'_> {
         );
     }
 
+    fn is_removal_pending(&self, voter: NodeId) -> bool {
+        !Target::of(&self.status.configuration).voters().contains(&voter)
+    }
+
+    fn has_listed_address(&self, node: NodeId, list: &[WantedMember]) -> bool {
+        list.iter()
+            .any(|listed| self.members_at(listed).any(|member| member == node))
+    }
+
+    /// Returns the answer that a member of this cluster gave in this round, at any address.
     fn answer_of(&self, node: NodeId) -> Option<&Membership> {
-        let is_it = |peer: &&Membership| peer.cluster == self.cluster && peer.node == node;
-        self.answers.members().find(is_it)
+        self.answers
+            .members()
+            .find(|peer| peer.cluster == self.cluster && peer.node == node)
     }
 
     fn name_of(&self, node: NodeId) -> String {
-        MemberContext::of(&self.status.configuration.info(node)).name
+        name_of(&self.status.configuration, node)
     }
 }

@@ -1,130 +1,195 @@
-//! Chooses the voter for a listed member.
+//! Chooses the member ID that should vote for a *listed member*: a name and an address in the members file.
+//!
+//! Several IDs can compete for one address: the current voter, learners from attempts to replace it, and the process
+//! that *answered* the leader's latest status request there. The leader proposes the chosen ID as a voter and removes
+//! the others, so a wrong choice evicts a healthy member. This file performs no I/O.
+//!
+//! A member is *active* if Raft has had contact with it within an election timeout, and *unreachable* once it has been
+//! inactive for several. Its *recorded* name and address are those in the Raft configuration.
+//!
+//! # Invariants
+//!
+//! - A voter that responds to the leader at a listed address is never displaced by another process at that address.
+//! - A voter is replaced only by a process that has answered, never just because it is unreachable.
+//! - A leader change alone does not reverse a replacement.
+//! - A process that appears to run on a copy of a member's data directory does not get that member's ID.
 
-use super::*;
+use quorate_raft::{MemberInfo, NodeId, PeerMode, Target};
+
+use super::Planner;
+use crate::codec::MemberContext;
+use crate::managed::{State, WantedMember, is_active};
+use crate::roster::address_of;
 
 impl Planner<'_> {
-    /// The node that should vote in a place.
-    pub(super) fn choose_voter(&self, listed_member: &WantedMember) -> Option<NodeId> {
+    /// Returns the ID that should vote for `listed`, or `None` if no member or eligible process has its address.
+    pub(super) fn choose_voter(&self, listed: &WantedMember) -> Option<NodeId> {
         let members = &self.status.configuration;
-        let answered = match self.answers.of(listed_member) {
-            // A member that may be about to leave needs no new id.
-            Some(State::Unjoined(_)) if self.wanted.named(&listed_member.name).is_none() => None,
-            Some(State::Unjoined(unjoined)) => self
-                .wanted
-                .admits(unjoined.prior_data, self.cluster)
-                .then_some(unjoined.candidate),
-            // A node that is no member any more may have an old copy of its directory. It has to apply again.
-            Some(State::Member(peer)) => {
-                let is_member = peer.cluster == self.cluster && members.is_member(peer.node);
-                (is_member && !self.may_be_copy(peer.node, listed_member)).then_some(peer.node)
-            }
-            None => None,
-        };
-        let (voters, newcomers): (Vec<NodeId>, _) = self
-            .members_at(listed_member)
-            .partition(|node| members.is_voter(*node));
-        let present = Target::of(members);
-        let is_staying = |node: &NodeId| present.info().contains_key(node);
-        // A new leader counts every member as heard for one election timeout. That presumption may protect a member,
-        // but must not bring back an id that is being replaced.
-        let has_claim = |node: &NodeId| is_staying(node) || self.has_responded(*node);
-        let heard = voters
-            .iter()
-            .chain(&newcomers)
-            .copied()
-            .find(|node| is_active(self.status, *node) && has_claim(node));
-        // Skip a non-voter that has long been silent: waiting for it to catch up would block the whole change.
-        let starting = newcomers
-            .iter()
-            .copied()
-            .find(|node| is_staying(node) && !self.unreachable.contains(node));
-        heard.or(answered).or(starting).or(voters.first().copied())
+        let (voters, learners): (Vec<_>, Vec<_>) =
+            self.members_at(listed).partition(|node| members.is_voter(*node));
+
+        // 1. A working member, preferably the voter. Otherwise a second process with the same name, such as a
+        //    duplicate pod, would evict it.
+        let mut recorded = voters.iter().chain(&learners).copied();
+        if let Some(node) = recorded.find(|node| self.is_working(*node)) {
+            return Some(node);
+        }
+
+        // 2. The process that answered. This is how members are added, replaced and moved.
+        if let Some(node) = self.eligible_process(listed) {
+            return Some(node);
+        }
+
+        // 3. A learner that was just added, which does not answer while its node starts. An unreachable one is
+        //    skipped, because waiting for it to catch up would block the whole membership change.
+        let may_be_starting = |node: &NodeId| self.is_staying(*node) && !self.unreachable.contains(node);
+        if let Some(node) = learners.into_iter().find(may_be_starting) {
+            return Some(node);
+        }
+
+        // 4. The inactive voter. Removing it would let a partition or a reboot shrink the cluster.
+        voters.first().copied()
     }
 
-    /// True for the leader, and for a member that has responded to it in this term. Each term begins by probing with a
-    /// match index of zero, and only a response advances either.
-    pub(super) fn has_responded(&self, node: NodeId) -> bool {
+    /// A new leader presumes that every member is active for one election timeout. That is enough to keep a member,
+    /// but not to bring back one that is being replaced: each election would discard the replacement's progress.
+    fn is_working(&self, node: NodeId) -> bool {
+        is_active(self.status, node) && (self.is_staying(node) || self.has_responded(node))
+    }
+
+    /// True if `node` remains a member after the pending membership change, if there is one.
+    fn is_staying(&self, node: NodeId) -> bool {
+        Target::of(&self.status.configuration).info().contains_key(&node)
+    }
+
+    /// True for the leader, and for a member that has responded to it in this term. Each term starts in probe mode
+    /// with a match index of zero, and only a response advances either.
+    fn has_responded(&self, node: NodeId) -> bool {
         let progress = self.status.progress.get(&node);
         node == self.status.id
             || progress.is_some_and(|peer| peer.match_index.0 > 0 || peer.mode == PeerMode::Replicate)
     }
 
-    /// True if the process that answers as `node` in a new place may run on a copy of that member's directory: the place
-    /// has a voter that was not found elsewhere, or the member still runs under another name.
-    pub(super) fn may_be_copy(&self, node: NodeId, listed_member: &WantedMember) -> bool {
-        let members = &self.status.configuration;
-        let logged = address_of(members, node).filter(|address| *address != listed_member.address);
-        let Some(logged) = logged else { return false };
-        let there = self
-            .answers
-            .0
-            .get(&logged)
-            .filter(|_| self.answers.node_at(&logged, self.cluster) == Some(node));
-        let runs_elsewhere = match there {
-            _ if node == self.status.id => self.name != listed_member.name,
-            Some(process_status) => process_status.name != listed_member.name,
-            None => {
-                is_active(self.status, node)
-                    && !self.moved.contains_key(&node)
-                    && self.name_of(node) != listed_member.name
+    /// Returns the ID of the process that answered with the name and address of `listed`, if it may become a voter.
+    fn eligible_process(&self, listed: &WantedMember) -> Option<NodeId> {
+        match self.answers.of(listed)? {
+            State::Unjoined(joiner) => {
+                // While the voters' files differ, `listed` comes from the configuration instead. If the leader's own
+                // file omits the name, a new ID would add a voter that is about to be removed.
+                let is_in_own_file = self.wanted.named(&listed.name).is_some();
+                // A wrong address must not make a member of another cluster set its data aside.
+                let may_join = self.wanted.admits(joiner.prior_data, self.cluster);
+                (is_in_own_file && may_join).then_some(joiner.candidate)
             }
-        };
-        runs_elsewhere
-            || self
-                .members_at(listed_member)
-                .any(|other| members.is_voter(other))
-    }
-
-    /// The members that have the address of a place.
-    pub(super) fn members_at(&self, listed_member: &WantedMember) -> impl Iterator<Item = NodeId> {
-        let members = &self.status.configuration;
-        let is_there = |node: &NodeId| address_of(members, *node).as_ref() == Some(&listed_member.address);
-        let nodes = members.members().into_iter();
-        nodes.filter(move |node| is_there(node) && !self.has_moved_away(*node, listed_member))
-    }
-
-    /// True if a member runs at another listed address than this one, which the log gives it.
-    pub(super) fn has_moved_away(&self, node: NodeId, listed_member: &WantedMember) -> bool {
-        let (listed, found) = (self.wanted.members(), |at: &WantedMember| {
-            self.answers.node_at(&at.address, self.cluster)
-        });
-        let is_displaced = found(listed_member).is_some_and(|it| it != node)
-            && listed.iter().any(|at| found(at) == Some(node));
-        // If the member is still heard at this address, it has not moved: the process at the other one is a copy.
-        let is_here = node != self.status.id && is_active(self.status, node);
-        (is_displaced && !is_here || self.moved.contains_key(&node)) && listed.contains(listed_member)
-    }
-
-    /// The description of a node in a place. One that has moved or was renamed gets the new address or name.
-    pub(super) fn member_info(&self, node: NodeId, listed_member: &WantedMember) -> MemberInfo {
-        let members = &self.status.configuration;
-        match (
-            members.is_member(node),
-            self.members_at(listed_member).any(|other| other == node),
-        ) {
-            (false, _) => listed_member.info(),
-            (true, true) if self.is_renamed(node, listed_member) => {
-                with_name(members.info(node), &listed_member.name)
+            State::Member(peer) => {
+                // A removed ID is never added again. Its directory may be an old copy that has forgotten votes.
+                let is_member =
+                    peer.cluster == self.cluster && self.status.configuration.is_member(peer.node);
+                (is_member && !self.may_be_copy(peer.node, listed)).then_some(peer.node)
             }
-            (true, true) => members.info(node),
-            (true, false) => MemberInfo {
-                context: listed_member.info().context,
-                ..members.info(node)
-            },
         }
     }
 
-    /// True if the list and the process agree on a name that the log lacks. Either of them alone may be a typo.
-    pub(super) fn is_renamed(&self, node: NodeId, listed_member: &WantedMember) -> bool {
-        let is_there = self.answers.node_at(&listed_member.address, self.cluster) == Some(node);
-        let has_listed_name = self.answers.of(listed_member).is_some();
-        self.name_of(node) != listed_member.name && is_there && has_listed_name
+    /// True if the process that answered as `node` for `listed` may run on a copy of that member's data directory.
+    /// Recording the copy's address would disconnect the original, whose later votes and entries the copy lacks.
+    fn may_be_copy(&self, node: NodeId, listed: &WantedMember) -> bool {
+        let members = &self.status.configuration;
+        let Some(recorded_address) = address_of(members, node) else {
+            return false;
+        };
+        if recorded_address == listed.address {
+            return false;
+        }
+
+        // If one voter's directory was copied over another's, accepting the move would merge two voters into one.
+        let displaces_voter = self.members_at(listed).any(|other| members.is_voter(other));
+        displaces_voter || self.runs_under_other_name(node, &recorded_address, listed)
+    }
+
+    /// True if `node` also runs under a name other than that of `listed`. Two addresses can lead to one process, but
+    /// two names imply two processes.
+    fn runs_under_other_name(&self, node: NodeId, recorded_address: &str, listed: &WantedMember) -> bool {
+        if node == self.status.id {
+            return self.name != listed.name;
+        }
+        if let Some(answer) = self.answers.0.get(recorded_address)
+            && self.answers.node_at(recorded_address, self.cluster) == Some(node)
+        {
+            return answer.name != listed.name;
+        }
+
+        // The answer may have been lost. Raft traffic also shows that the original runs, unless it is redirected.
+        let is_active_at_recorded_address = is_active(self.status, node) && !self.moved.contains_key(&node);
+        is_active_at_recorded_address && self.name_of(node) != listed.name
+    }
+
+    /// Returns the members whose recorded address is that of `listed`, except those known to have moved away.
+    pub(super) fn members_at(&self, listed: &WantedMember) -> impl Iterator<Item = NodeId> {
+        let members = &self.status.configuration;
+        members.members().into_iter().filter(move |node| {
+            let is_recorded_here = address_of(members, *node).as_ref() == Some(&listed.address);
+            is_recorded_here && !self.has_moved_away(*node, listed)
+        })
+    }
+
+    /// True if `node`, which is recorded at the address of `listed`, runs at another listed address. Without this
+    /// exception, members that have swapped addresses would block each other's moves forever.
+    fn has_moved_away(&self, node: NodeId, listed: &WantedMember) -> bool {
+        // An entry that is not in the file was derived from the configuration, because the voters' files differ. The
+        // new address does not count yet, so the member must keep this entry.
+        let file = self.wanted.members();
+        if !file.contains(listed) {
+            return false;
+        }
+        // Raft traffic is already redirected to the new address.
+        if self.moved.contains_key(&node) {
+            return true;
+        }
+        // Raft still reaches the peer at the recorded address, so a process with its ID elsewhere is a copy. The
+        // leader is always active, which says nothing about its address.
+        if node != self.status.id && is_active(self.status, node) {
+            return false;
+        }
+
+        let answered_at = |member: &WantedMember| self.answers.node_at(&member.address, self.cluster);
+        let other_answers_here = answered_at(listed).is_some_and(|other| other != node);
+        let answers_elsewhere = file.iter().any(|member| answered_at(member) == Some(node));
+        other_answers_here && answers_elsewhere
+    }
+
+    /// Returns the metadata to record for `node`, the voter chosen for `listed`. An existing member keeps its kind:
+    /// editing the file cannot give a witness the data of a full member.
+    pub(super) fn member_info(&self, node: NodeId, listed: &WantedMember) -> MemberInfo {
+        let members = &self.status.configuration;
+        if !members.is_member(node) {
+            return listed.info();
+        }
+
+        let recorded = members.info(node);
+        let keeps_address = self.members_at(listed).any(|member| member == node);
+        if !keeps_address {
+            return MemberInfo {
+                context: listed.info().context,
+                ..recorded
+            };
+        }
+        if self.is_renamed(node, listed) {
+            return with_name(recorded, &listed.name);
+        }
+        recorded
+    }
+
+    /// True if the file and the member's own process agree on a new name. Either of them alone may be a typo.
+    fn is_renamed(&self, node: NodeId, listed: &WantedMember) -> bool {
+        let has_answered = self.answers.node_at(&listed.address, self.cluster) == Some(node);
+        let has_listed_name = self.answers.of(listed).is_some();
+        self.name_of(node) != listed.name && has_answered && has_listed_name
     }
 }
 
-/// Changes the name in a description. In protobuf the last value of a field wins, so appending the name preserves the
-/// fields that the application has added.
-pub(super) fn with_name(info: MemberInfo, name: &str) -> MemberInfo {
+/// Changes the name in `info`. In protobuf the last value of a field wins, so appending the name preserves the fields
+/// that the application has added.
+fn with_name(info: MemberInfo, name: &str) -> MemberInfo {
     let name_only = MemberContext {
         name: name.to_owned(),
         addresses: Vec::new(),

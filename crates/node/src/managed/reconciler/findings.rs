@@ -1,9 +1,28 @@
-//! Health findings and advice.
+//! Explains to the operator the membership problems that a managed cluster does not fix automatically.
+//!
+//! The inputs are the members file ([`Wanted`]), the node's Raft status, and the [`Answers`] to its latest status
+//! requests. A *listed* member is an entry of the file. A `recover` line in the file selects the member whose data
+//! bootstraps a new cluster after quorum loss.
+//!
+//! # Invariants
+//!
+//! - Nothing here changes any state, but operators act on the text. A `recover` line can lose writes, so it is not
+//!   suggested by a witness, or while a listed member has the data of another cluster.
+//! - Each cause has at most one finding.
 
-use super::*;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_raft::{MemberKind, NodeId, Status, Target};
+
+use super::Reconciler;
+use crate::codec::MemberContext;
+use crate::health::{Cause, Effect, Finding};
+use crate::managed::{Answers, PriorData, Recovery, State, Wanted, WantedMember, is_active, name_of};
+use crate::roster::address_of;
 
 impl Reconciler {
-    /// The warnings about the list, and about the processes that have answered at its addresses.
+    /// Returns health warnings about the members file and the processes at its addresses.
     #[must_use]
     pub fn findings(
         &self,
@@ -13,143 +32,202 @@ impl Reconciler {
         now: Duration,
     ) -> Vec<Finding> {
         let warning = |cause, detail| Finding::new(status.id, cause, Effect::Warning, detail);
-        let needless = wanted
-            .recovery()
-            .filter(|line| line.cluster == self.cluster && status.leader.is_some());
-        let needless = needless.map(|line| {
-            format!(
-                "has `{line}` in its members file although the cluster has a leader and does not need \
-                recovery; delete that line"
-            )
-        });
-        let of_copy = self.copied_directory(status, wanted, answers);
-        let foreign = self.foreign_member(wanted, answers).map(|name| {
-            format!("has a members file that lists {name:?}, whose data belongs to a different cluster")
-        });
-        let of_list = of_copy.or(self.differences(status, wanted, now)).or(needless);
-        let of_list = of_list.map(|detail| warning(Cause::ListDiffers, detail));
-        Vec::from_iter(
-            of_list
-                .into_iter()
-                .chain(foreign.map(|detail| warning(Cause::OtherCluster, detail))),
+        let mut findings = Vec::new();
+
+        // A copied directory comes first, because it can be the reason why the membership differs from the file.
+        if let Some(detail) = self.copied_directory(status, wanted, answers) {
+            findings.push(warning(Cause::ListDiffers, detail));
+        } else if let Some(detail) = self.differences(status, wanted, now) {
+            findings.push(warning(Cause::ListDiffers, detail));
+        } else if let Some(detail) = self.unneeded_recover_line(status, wanted) {
+            findings.push(warning(Cause::ListDiffers, detail));
+        }
+
+        if let Some(name) = self.foreign_member(wanted, answers) {
+            let detail =
+                format!("has a members file that lists {name:?}, whose data belongs to a different cluster");
+            findings.push(warning(Cause::OtherCluster, detail));
+        }
+        findings
+    }
+
+    /// Returns instructions for the operator of a cluster that [cannot elect a leader](super::Action::Halted).
+    #[must_use]
+    pub fn advice(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> String {
+        // The cluster may have been recovered already, and a second recovery would cause split brain.
+        if let Some(name) = self.foreign_member(wanted, answers) {
+            return format!(
+                "Member {name:?} has data that belongs to a different cluster. {}",
+                Cause::OtherCluster.advice()
+            );
+        }
+        if status.configuration.kind(status.id) == MemberKind::Witness {
+            return String::from(
+                "Start the missing members. If their data is lost and no other member has a copy, restore a \
+                 backup. This member is a witness, so it has no data to recover from",
+            );
+        }
+
+        let line = Recovery::new(&self.name, self.cluster, status.last);
+        // Without this message, a mistyped or outdated line would be ignored with no explanation.
+        if let Some(other) = wanted.recovery()
+            && other.survivor == line.survivor
+            && *other != line
+        {
+            return format!(
+                "The line `{other}` in the members file is ignored because it does not match this \
+                 member's cluster ID or last log entry. The correct line for this member is `{line}`"
+            );
+        }
+        format!(
+            "Start the missing members. If their data is permanently lost, and only in that case, add \
+             one `recover` line to the members file on all machines. Each surviving member logs its \
+             own `recover` line; choose the line with the highest term (after the @), and break ties \
+             by the highest index. Writes stored only on the missing members will be lost. This \
+             member's line is `{line}`"
         )
     }
 
-    /// What the operator of a [halted](Action::Halted) member can do.
-    #[must_use]
-    pub fn advice(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> String {
-        let line = Recovery::new(&self.name, self.cluster, status.last);
-        if let Some(name) = self.foreign_member(wanted, answers) {
-            format!(
-                "Member {name:?} has data that belongs to a different cluster. {}",
-                Cause::OtherCluster.advice()
-            )
-        } else if status.configuration.kind(status.id) == MemberKind::Witness {
-            "Start the missing members. If their data is lost and no other member has a copy, restore a \
-             backup. This member is a witness, so it has no data to recover from"
-                .to_owned()
-        } else if let Some(other) = wanted
-            .recovery()
-            .filter(|it| it.survivor == line.survivor && **it != line)
-        {
-            format!(
-                "The line `{other}` in the members file is ignored because it does not match this \
-                 member's cluster ID or last log entry. The correct line for this member is `{line}`"
-            )
-        } else {
-            format!(
-                "Start the missing members. If their data is permanently lost, and only in that case, add \
-                 one `recover` line to the members file on all machines. Each surviving member logs its \
-                 own `recover` line; choose the line with the highest term (after the @), and break ties \
-                 by the highest index. Writes stored only on the missing members will be lost. This \
-                 member's line is `{line}`"
-            )
-        }
-    }
-
-    /// The name of a listed process with another cluster's data, unless a `recover` line has ended that cluster.
-    pub(super) fn foreign_member<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
-        let mut listed = wanted
+    /// Returns the name of a process at a listed address that has the data of another cluster.
+    fn foreign_member<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
+        // `admits` excuses data of the cluster that a `recover` line replaces, since its members are about to rejoin.
+        // A cluster that still has a leader is not excused: that is split brain.
+        let is_foreign = |state: &State| match state {
+            State::Member(peer) if peer.has_leader => peer.cluster != self.cluster,
+            State::Member(peer) => !wanted.admits(PriorData::Cluster(peer.cluster), self.cluster),
+            State::Unjoined(joiner) => !wanted.admits(joiner.prior_data, self.cluster),
+        };
+        wanted
             .members()
             .iter()
-            .filter_map(|member| answers.0.get(&member.address));
-        let is_foreign = |state: &State| match state {
-            State::Member(it) if it.has_leader => it.cluster != self.cluster,
-            State::Member(it) => !wanted.admits(PriorData::Cluster(it.cluster), self.cluster),
-            State::Unjoined(it) => !wanted.admits(it.prior_data, self.cluster),
-        };
-        listed.find(|it| is_foreign(&it.state)).map(|it| it.name.as_str())
+            .filter_map(|listed| answers.0.get(&listed.address))
+            .find(|answer| is_foreign(&answer.state))
+            .map(|answer| answer.name.as_str())
     }
 
-    /// The sentence about a listed process that runs on the data of a member with another name and address.
-    pub(super) fn copied_directory(
-        &self,
-        status: &Status,
-        wanted: &Wanted,
-        answers: &Answers,
-    ) -> Option<String> {
+    /// Describes a listed process that answers with the member ID of another voter.
+    fn copied_directory(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<String> {
         let members = &status.configuration;
-        wanted.members().iter().find_map(|listed| {
-            let node = answers
-                .node_at(&listed.address, self.cluster)
-                .filter(|node| members.is_voter(*node))?;
-            let owner = MemberContext::of(&members.info(node));
-            let is_other = !owner.addresses.contains(&listed.address)
-                && owner.name != listed.name
-                && is_active(status, node);
-            let (name, owner) = (&listed.name, owner.name);
-            is_other.then(|| {
-                format!(
+        for listed in wanted.members() {
+            let Some(node) = answers.node_at(&listed.address, self.cluster) else {
+                continue;
+            };
+            // Unless the voter is known to be running, this process may be its only instance.
+            if !members.is_voter(node) || !is_active(status, node) {
+                continue;
+            }
+
+            // A new address alone is a move, and a new name alone is a rename.
+            let recorded = MemberContext::of(&members.info(node));
+            let is_other_member =
+                !recorded.addresses.contains(&listed.address) && recorded.name != listed.name;
+            if is_other_member {
+                let name = &listed.name;
+                let owner = recorded.name;
+                return Some(format!(
                     "detected that member {name:?} is using the data directory of member \
                      {owner:?}, or a copy of it; give each member its own data directory, \
                      and do not delete either directory"
-                )
-            })
-        })
+                ));
+            }
+        }
+        None
     }
 
-    /// The lines in which the list differs from the voters, once a change should have begun.
-    pub(super) fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
-        let members = &status.configuration;
-        // A pause of this process must not delay the warning.
-        let since = self.list_since.as_ref().map(|(_, it)| it.start + self.timeout);
-        if members.is_unknown() || !members.is_member(status.id) || !self.has_lasted(since, now) {
+    /// Describes a `recover` line for a working cluster. Such a line can stop members when the member that it names
+    /// is unreachable. A line for another cluster ID is normal after a recovery.
+    fn unneeded_recover_line(&self, status: &Status, wanted: &Wanted) -> Option<String> {
+        let line = wanted.recovery()?;
+        if line.cluster != self.cluster || status.leader.is_none() {
             return None;
         }
-        let name_of = |node: &NodeId| MemberContext::of(&members.info(*node)).name;
-        let line = |node: &NodeId| Some((address_of(members, *node)?, *node));
-        let voters = BTreeMap::from_iter(Target::of(members).voters().iter().filter_map(line));
-        let is_listed = |address: &String| wanted.members().iter().any(|member| member.address == *address);
-        // Members that were added without a list may have no name in the log.
-        let has_name = |node: &NodeId, name: &str| ["", name].contains(&&*name_of(node));
-        let extra = wanted.members().iter().filter_map(|it| {
-            let problem = match voters.get(&it.address) {
-                None => "is not a voting member",
-                Some(node) if !has_name(node, &it.name) => &format!(
-                    "is still named {:?} (restart it with the listed name, or correct the file)",
-                    name_of(node)
-                ),
-                Some(node) if *node == status.id && it.name != self.name => {
-                    "owns this data directory, but the process was started with a different name"
-                }
-                Some(node) if members.kind(*node) != it.kind => match it.kind {
-                    MemberKind::Witness => {
-                        "is listed as a witness but stores data until it is restarted with an empty data \
-                         directory"
-                    }
-                    MemberKind::Full => {
-                        "remains a witness until it is restarted with an empty data directory"
-                    }
-                },
-                Some(_) => return None,
-            };
-            Some(format!("{}={} {problem}", it.name, it.address))
-        });
-        let missing = voters.iter().filter(|(address, _)| !is_listed(address));
-        let missing =
-            missing.map(|(address, node)| format!("{}={address} is missing from the file", name_of(node)));
-        let differences = Vec::from_iter(extra.chain(missing)).join(", ");
-        let detail = format!("has a members file that differs from the cluster membership: {differences}");
-        (!differences.is_empty()).then_some(detail)
+        Some(format!(
+            "has `{line}` in its members file although the cluster has a leader and does not need \
+             recovery; delete that line"
+        ))
     }
+
+    /// Describes how the members file differs from the voters, counting a pending change as done.
+    fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
+        let members = &status.configuration;
+        // A node that is still joining has no current configuration to compare with.
+        if members.is_unknown() || !members.is_member(status.id) {
+            return None;
+        }
+        // The leader waits one timeout before a removal. Allow a second one, or ordinary edits would cause warnings.
+        let change_due_at = self.file_version.map(|file| file.changed_after + self.timeout);
+        if !self.has_lasted(change_due_at, now) {
+            return None;
+        }
+
+        let voters_by_address: BTreeMap<_, _> = Target::of(members)
+            .voters()
+            .iter()
+            .filter_map(|node| Some((address_of(members, *node)?, *node)))
+            .collect();
+
+        let mut differences = Vec::new();
+        for listed in wanted.members() {
+            let voter = voters_by_address.get(&listed.address).copied();
+            if let Some(problem) = self.mismatch(status, listed, voter) {
+                differences.push(format!("{}={} {problem}", listed.name, listed.address));
+            }
+        }
+        for (address, node) in &voters_by_address {
+            if wanted.at_address(address).is_none() {
+                differences.push(format!(
+                    "{}={address} is missing from the file",
+                    name_of(members, *node)
+                ));
+            }
+        }
+        if differences.is_empty() {
+            return None;
+        }
+
+        let differences = differences.join(", ");
+        Some(format!(
+            "has a members file that differs from the cluster membership: {differences}"
+        ))
+    }
+
+    /// Compares a listed member with the `voter` at its address.
+    fn mismatch(&self, status: &Status, listed: &WantedMember, voter: Option<NodeId>) -> Option<Mismatch> {
+        let Some(voter) = voter else {
+            return Some(Mismatch::NotVoter);
+        };
+
+        // Members that were added before the cluster had a members file may have no name.
+        let recorded_name = name_of(&status.configuration, voter);
+        if !recorded_name.is_empty() && recorded_name != listed.name {
+            return Some(Mismatch::RecordedName(recorded_name));
+        }
+        if voter == status.id && listed.name != self.name {
+            return Some(Mismatch::ProcessName);
+        }
+
+        // The kind of a member ID never changes, so the operator has to replace the member.
+        if status.configuration.kind(voter) == listed.kind {
+            return None;
+        }
+        Some(match listed.kind {
+            MemberKind::Witness => Mismatch::StillFullMember,
+            MemberKind::Full => Mismatch::StillWitness,
+        })
+    }
+}
+
+/// How a listed member differs from the voter at its address.
+#[derive(derive_more::Display)]
+enum Mismatch {
+    #[display("is not a voting member")]
+    NotVoter,
+    #[display("is still named {_0:?} (restart it with the listed name, or correct the file)")]
+    RecordedName(String),
+    #[display("owns this data directory, but the process was started with a different name")]
+    ProcessName,
+    #[display("is listed as a witness but stores data until it is restarted with an empty data directory")]
+    StillFullMember,
+    #[display("remains a witness until it is restarted with an empty data directory")]
+    StillWitness,
 }

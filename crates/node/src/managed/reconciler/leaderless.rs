@@ -1,8 +1,27 @@
-//! The decisions of a member without a leader.
+//! Decides what a running member does once it has had no leader for several election timeouts. Performs no I/O.
+//!
+//! The evidence is the [`Answers`] to status requests, sent to the addresses in the members file ([`Wanted`]) and in
+//! the Raft configuration. After permanent quorum loss, an operator adds a `recover` line to that file. The line
+//! selects the *survivor*: the member whose data bootstraps a new cluster.
+//!
+//! # Invariants
+//!
+//! - Giving up a member ID is always safe. To the other members it looks like a crash, and the data is kept.
+//! - A node's files are deleted ([`Action::Abandon`]) only if its log is empty.
+//! - A recovery can lose acknowledged writes, so no timeout triggers one. It requires a `recover` line that matches
+//!   this member's log exactly, and no sign of a leader or of another cluster.
 
-use super::*;
+use std::time::Duration;
+
+use quorate_raft::{Index, MemberKind, NodeId, Status};
+
+use super::{Action, GiveUpReason, Reconciler};
+use crate::managed::recovery::has_survivor_bootstrapped;
+use crate::managed::{Answers, Membership, State, Wanted};
+use crate::roster::address_of;
 
 impl Reconciler {
+    /// Returns `None` if the member should keep waiting for a leader.
     pub(super) fn decide_without_leader(
         &mut self,
         status: &Status,
@@ -10,85 +29,138 @@ impl Reconciler {
         answers: &Answers,
         now: Duration,
     ) -> Option<Action> {
-        let (members, cluster, stuck_since) = (&status.configuration, self.cluster, self.stuck_since.take());
-        let peers = answers.members().filter(|peer| peer.cluster == cluster);
-        // A lagging peer has not heard of a new member yet, which does not mean that it was removed.
-        let informed = peers.clone().filter(|peer| peer.commit_index >= self.joined_at);
-        if was_removed(status, informed) {
+        assert!(
+            status.leader.is_none(),
+            "{} must not give up or recover while it has a leader",
+            status.id
+        );
+        // This timer keeps running only if its condition is found again below.
+        let witness_quorum_since = self.witness_quorum_since.take();
+        let peers: Vec<_> = answers
+            .members()
+            .filter(|peer| peer.cluster == self.cluster)
+            .collect();
+
+        // A member that was removed while it was down never hears from a leader again, and would wait forever.
+        if self.was_removed(status, &peers) {
             return Some(Action::GiveUp(GiveUpReason::Removed));
         }
-        if peers.clone().any(|peer| peer.has_leader) {
+        // Only this member is partitioned from the leader. A recovery would cause split brain.
+        if peers.iter().any(|peer| peer.has_leader) {
             return None;
         }
-        if has_survivor_bootstrapped(cluster, wanted, answers) {
+        // The old cluster must not regain a quorum next to the cluster that replaces it.
+        if has_survivor_bootstrapped(self.cluster, wanted, answers) {
             return Some(Action::GiveUp(GiveUpReason::Recovered));
         }
-        let is_there = |node| node == status.id || peers.clone().any(|peer| peer.node == node);
+        // An empty log has nothing to lose or recover, but a running node prevents the others from bootstrapping.
         if status.last.index == Index::ZERO {
-            return is_quorum_lost(members, answers, is_there).then_some(Action::Abandon);
+            return is_quorum_lost(status, &peers, answers).then_some(Action::Abandon);
         }
-        // A witness that has more entries than the members with data votes for none of them.
-        if members.has_quorum(is_there) {
-            let keeps_data = |node| is_there(node) && members.kind(node) == MemberKind::Full;
-            self.stuck_since = (!members.has_quorum(keeps_data)).then(|| stuck_since.unwrap_or(now));
-            if !self.has_lasted(self.stuck_since, now) {
-                return None;
+
+        match reachable_quorum(status, &peers) {
+            ReachableQuorum::FullMembers => return None,
+            ReachableQuorum::NeedsWitness => {
+                self.witness_quorum_since = Some(witness_quorum_since.unwrap_or(now));
+                if !self.has_lasted(self.witness_quorum_since, now) {
+                    return None;
+                }
             }
+            ReachableQuorum::Missing => {}
         }
-        Some(
-            match self.is_survivor(status, wanted) && !self.has_rival(status, wanted, answers) {
-                true => Action::Recover,
-                false => Action::Halted,
-            },
-        )
+
+        if self.is_survivor(status, wanted) && !self.has_rival(status, wanted, answers) {
+            Some(Action::Recover)
+        } else {
+            Some(Action::Halted)
+        }
     }
 
-    /// True if the list names this node as the survivor, with its log as it is now.
+    /// True if the newest committed configuration that a peer reports omits this node.
+    fn was_removed(&self, status: &Status, peers: &[&Membership]) -> bool {
+        // A lagging peer may not know yet that this node was added. Believing it would force a needless resync.
+        // `joined_at` covers a new node whose own log has no configuration yet.
+        let min_commit_index = status.configuration_index.max(self.joined_at);
+        let newest = peers
+            .iter()
+            // A peer reports an unknown, empty configuration while its latest one is uncommitted.
+            .filter(|peer| !peer.members.is_unknown() && peer.commit_index >= min_commit_index)
+            .max_by_key(|peer| peer.commit_index);
+        newest.is_some_and(|peer| !peer.members.is_member(status.id))
+    }
+
+    /// True if the `recover` line selects this node in its current state.
     pub(super) fn is_survivor(&self, status: &Status, wanted: &Wanted) -> bool {
-        let mut named = wanted.recovery().into_iter();
-        named.any(|it| it.survivor == self.name && it.cluster == self.cluster && it.last == status.last)
+        let Some(line) = wanted.recovery() else {
+            return false;
+        };
+        // A line that is left in the file must not turn a later outage into a recovery. A recovery changes the
+        // cluster ID, and a new leader of the old cluster appends an entry, so either one invalidates the line.
+        let is_same_cluster = line.cluster == self.cluster;
+        let is_same_log = line.last == status.last;
+        line.survivor == self.name && is_same_cluster && is_same_log
     }
 
-    /// True if a listed address leads to the data of another cluster, or this node's own to another process.
-    pub(super) fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
-        wanted.members().iter().any(|member| {
-            let is_own = member.name == self.name;
-            match answers
-                .0
-                .get(&member.address)
-                .map(|process_status| &process_status.state)
-            {
-                Some(state) if state.has_data_of_other_cluster(self.cluster) => true,
-                Some(State::Member(peer)) => is_own && peer.node != status.id,
-                Some(State::Unjoined(_)) => is_own,
-                None => false,
+    /// True if another process may have performed the recovery, or has taken this member's address.
+    fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
+        wanted.members().iter().any(|listed| {
+            let Some(answer) = answers.0.get(&listed.address) else {
+                return false;
+            };
+            // The other cluster may be the result of this recovery. Repeating it would create a second one.
+            if answer.state.has_data_of_other_cluster(self.cluster) {
+                return true;
             }
+            // The other members look for the survivor at its listed address, and would not see the new cluster.
+            let is_this_node = matches!(&answer.state, State::Member(peer) if peer.node == status.id);
+            listed.name == self.name && !is_this_node
         })
     }
 }
 
-/// True if the newest committed configuration lacks this node.
-///
-/// Giving up an id is always safe, because to the others it is a crash. This rule only keeps it from being needless.
-pub(super) fn was_removed<'a>(status: &Status, peers: impl Iterator<Item = &'a Membership>) -> bool {
-    // A member whose commits end before this node's own configuration may not have heard of this node yet.
-    let current =
-        peers.filter(|peer| !peer.members.is_unknown() && peer.commit_index >= status.configuration_index);
-    let newest = current.max_by_key(|peer| peer.commit_index);
-    newest.is_some_and(|peer| !peer.members.is_member(status.id))
+/// Whether this node and the peers that answered can elect a leader.
+enum ReachableQuorum {
+    /// The members that store data are a quorum, so the one with the most up-to-date log can win an election.
+    FullMembers,
+    /// The quorum depends on a witness, which votes but stores no data. If its log is ahead of the others, it votes
+    /// for none of them. The election therefore gets one more timeout before the cluster counts as halted.
+    NeedsWitness,
+    /// Too few voters answered.
+    Missing,
 }
 
-/// True if other processes answer at the addresses of so many voters that the rest are no quorum.
-pub(super) fn is_quorum_lost(
-    members: &Configuration,
-    answers: &Answers,
-    is_there: impl Fn(NodeId) -> bool,
-) -> bool {
-    let is_lost = |node| {
-        let answer = address_of(members, node).and_then(|address| answers.0.get(&address));
-        // A joiner that has the id is about to start.
-        let is_starting = |state: &State| matches!(state, State::Unjoined(it) if it.candidate == node);
-        answer.is_some_and(|answer| !is_there(node) && !is_starting(&answer.state))
-    };
-    !members.is_unknown() && members.cannot_have_quorum(is_lost)
+fn reachable_quorum(status: &Status, peers: &[&Membership]) -> ReachableQuorum {
+    let members = &status.configuration;
+    let stores_data = |node| members.kind(node) == MemberKind::Full;
+
+    if !members.has_quorum(|node| is_running(node, status, peers)) {
+        ReachableQuorum::Missing
+    } else if members.has_quorum(|node| is_running(node, status, peers) && stores_data(node)) {
+        ReachableQuorum::FullMembers
+    } else {
+        ReachableQuorum::NeedsWitness
+    }
+}
+
+/// True if other processes have taken the addresses of so many voters that the rest cannot form a quorum.
+fn is_quorum_lost(status: &Status, peers: &[&Membership], answers: &Answers) -> bool {
+    let members = &status.configuration;
+    // A node that has just joined knows no voters, which would otherwise always look like quorum loss.
+    if members.is_unknown() {
+        return false;
+    }
+
+    members.cannot_have_quorum(|node| {
+        // A voter that does not answer may come back with its data.
+        let Some(answer) = address_of(members, node).and_then(|address| answers.0.get(&address)) else {
+            return false;
+        };
+        // An initial member that is slow to start still answers as unjoined, but with the voter's ID.
+        let is_starting = matches!(answer.state, State::Unjoined(joiner) if joiner.candidate == node);
+        !is_running(node, status, peers) && !is_starting
+    })
+}
+
+fn is_running(node: NodeId, status: &Status, peers: &[&Membership]) -> bool {
+    node == status.id || peers.iter().any(|peer| peer.node == node)
 }

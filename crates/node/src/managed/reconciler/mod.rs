@@ -1,47 +1,62 @@
-//! The decisions of a running member.
+//! Decides which processes a running member polls, and tracks how long failures have lasted. Performs no I/O.
 //!
-//! A leader asks all addresses while a listed one is silent, or its list differs from the voters. It changes the
-//! members to the wanted ones. A member that has had no leader for some time asks all addresses, to find out
-//! whether it still has a place and where the others are. A healthy cluster asks nothing.
-
-mod leaderless;
+//! In each *round*, the caller requests the status of the processes at the addresses from [`Reconciler::questions`],
+//! and passes the answers to [`Reconciler::decide`]. A leader then plans a change that makes the membership match the
+//! *members file* ([`Wanted`]). A member without a leader checks whether it was removed or quorum is lost.
+//!
+//! A *listed* name or address is in the members file, and a *recorded* one is in the Raft configuration. A member is
+//! *active* if the leader has had contact with it within an election timeout. The *survivor* is the member that an
+//! operator selects, with a `recover` line in the file, to bootstrap a new cluster after quorum loss.
+//!
+//! # Invariants
+//!
+//! - Only a leader changes the membership, and only from answers that it has requested itself.
+//! - No other member acts until it has been without a leader for the whole timeout.
+//! - A healthy cluster that matches its members file polls nothing.
+//! - All timers are in memory. A restart resets them, which can only delay an action.
 
 mod findings;
+mod leaderless;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::time::Duration;
 
-use quorate_raft::{Configuration, Index, MemberKind, NodeId, RoleKind, Status, Target};
+use quorate_raft::{Configuration, Index, NodeId, RoleKind, Status, Target};
 
 use super::planner::Planner;
-use super::recovery::has_survivor_bootstrapped;
-use super::{Answers, Membership, PriorData, Recovery, State, Wanted};
-use crate::codec::MemberContext;
+use super::{Answers, State, Wanted, is_active, name_of};
 use crate::codec::frame::ClusterId;
-use crate::health::{Cause, Effect, Finding};
 use crate::roster::address_of;
 
-/// Reconciles the membership with the list, on a running member.
+/// Reconciles the membership with the members file while one node runs.
 #[derive(Debug)]
 pub struct Reconciler {
     name: String,
     cluster: ClusterId,
-    /// The time after which silence, or the lack of a leader, has consequences.
+    /// How long a condition must last before the reconciler acts on it.
     timeout: Duration,
-    /// The time since which this leader has not heard each of its silent members.
+    /// On a leader, when each inactive member was first seen to be inactive.
     inactive_since: BTreeMap<NodeId, Duration>,
     leaderless_since: Option<Duration>,
-    /// The time since which the members that answer are a quorum only with witnesses, and elect nobody.
-    stuck_since: Option<Duration>,
-    /// The checksum of the list, and the interval between two calls of `observe` in which the list last changed.
-    list_since: Option<(u32, Range<Duration>)>,
-    /// The time of the last call of `observe`.
+    /// Since when the members that answer have had no leader, and have been a quorum only by counting witnesses.
+    witness_quorum_since: Option<Duration>,
+    file_version: Option<FileVersion>,
+    /// The time of the last call to `observe`.
     last_observed: Option<Duration>,
-    /// The members that have answered only at their listed addresses, and not at those in the log.
+    /// See [`Self::moved`].
     moved: BTreeMap<NodeId, String>,
     /// A commit index at which this node was a member, if it has just joined. Its own log may not show that yet.
     joined_at: Index,
+}
+
+/// The current members file, and bounds on when it changed. The bounds are far apart if the process was paused.
+#[derive(Clone, Copy, Debug)]
+struct FileVersion {
+    checksum: u32,
+    /// When the previous version was last seen. Warnings count from here, so that a pause does not delay them.
+    changed_after: Duration,
+    /// When this version was first seen. Removals count from here, so that a pause does not shorten their wait.
+    first_seen: Duration,
 }
 
 /// The reason why a member gives up its member ID.
@@ -62,89 +77,72 @@ impl GiveUpReason {
     }
 }
 
-/// What a member does after a round of questions.
+/// What a running member does at the end of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Change to these members, on the condition that the present ones are still those of the status.
+    /// Propose this membership, on the condition that the configuration is still the one it was planned from.
     Change(Target),
-    /// Stop, and go on as a joiner that has old data.
+    /// Stop the node, keep its data, and rejoin with a new member ID.
     GiveUp(GiveUpReason),
-    /// Stop, delete the directory, and go on as a joiner. The log is empty, and no leader will ever fill it.
+    /// Stop the node, delete its files, and rejoin. Its log is empty, and no leader will ever replicate to it.
     Abandon,
-    /// Tell the operator that the members that answer can elect no leader, and how to name a survivor.
+    /// Report that the reachable members cannot elect a leader, and explain how to recover.
     Halted,
-    /// Stop, and make a cluster of one member from the directory: a person has named this node as the survivor.
+    /// Stop the node and bootstrap a single-member cluster from its data, because it is the survivor.
     Recover,
 }
 
 impl Reconciler {
-    /// The reconciler of a member that starts now.
+    /// Creates the reconciler for a node that has just started.
     #[must_use]
     pub fn new(name: &str, cluster: ClusterId, election_timeout: Duration) -> Self {
         Self {
             name: name.to_owned(),
             cluster,
-            timeout: MIN_TIMEOUT.max(5 * election_timeout),
+            timeout: MIN_TIMEOUT.max(ELECTION_TIMEOUTS * election_timeout),
             inactive_since: BTreeMap::new(),
             leaderless_since: None,
-            stuck_since: None,
-            list_since: None,
+            witness_quorum_since: None,
+            file_version: None,
             last_observed: None,
             moved: BTreeMap::new(),
             joined_at: Index::ZERO,
         }
     }
 
-    /// The same reconciler for a node that was a member at this commit index.
+    /// Sets a commit index at which this node was a member, so that it does not mistake a peer's older configuration
+    /// for its removal.
     pub(super) fn joined_at(self, joined_at: Index) -> Self {
         Self { joined_at, ..self }
     }
 
-    /// The addresses to ask in a round.
+    /// Starts a round. Returns the addresses to poll.
     pub fn questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         self.observe(status, wanted, now);
-        let members = &status.configuration;
-        let addresses = |nodes: &mut dyn Iterator<Item = NodeId>| -> BTreeSet<String> {
-            nodes.filter_map(|node| address_of(members, node)).collect()
+
+        let needs_answers = if status.role == RoleKind::Leader {
+            !self.is_converged(status, wanted)
+        } else {
+            self.has_lasted(self.leaderless_since, now)
         };
-        let listed = BTreeSet::from_iter(wanted.members().iter().map(|member| member.address.clone()));
-        let known = addresses(&mut members.members().into_iter());
-        let voting = addresses(&mut Target::of(members).voters().iter().copied());
-        let is_leader = status.role == RoleKind::Leader;
-        let has_listed_name = |node: &NodeId| {
-            let listed = wanted.named(&MemberContext::of(&members.info(*node)).name);
-            listed.map(|it| &it.address) == address_of(members, *node).as_ref()
-        };
-        let are_names_current = members.voters().iter().all(has_listed_name);
-        let is_settled = listed == voting
-            && are_names_current
-            && self.moved.is_empty()
-            && Target::of(members).voters() == members.voters();
-        if is_leader && is_settled {
-            let heard = members
-                .members()
-                .into_iter()
-                .filter(|node| is_active(status, *node));
-            if addresses(&mut { heard }).is_superset(&listed) {
-                return Vec::new();
-            }
-        }
-        if !is_leader && !self.has_lasted(self.leaderless_since, now) {
+        if !needs_answers {
             return Vec::new();
         }
-        // Another process may have the address of a survivor, or of a member that is listed elsewhere.
-        let is_listed_there = |own: &String| wanted.named(&self.name).is_some_and(|it| it.address == *own);
-        // A leader confirms its own new name in the same way as that of any other member.
-        let is_renamed = is_leader && !has_listed_name(&status.id);
-        let own = address_of(members, status.id)
-            .filter(|own| is_listed_there(own) && !is_renamed && !self.is_survivor(status, wanted));
-        let asked = listed
-            .union(&known)
-            .filter(|address| Some(*address) != own.as_ref());
-        asked.cloned().collect()
+
+        // Recorded addresses are polled too. An unlisted voter must agree to its removal, and a member that answers
+        // at both its old and its new address may have been copied.
+        let members = &status.configuration;
+        let mut addresses = listed_addresses(wanted);
+        addresses.extend(recorded_addresses(members, &members.members()));
+        if let Some(own_address) = address_of(members, status.id)
+            && !self.must_poll_own_address(&own_address, status, wanted)
+        {
+            addresses.remove(&own_address);
+        }
+        addresses.into_iter().collect()
     }
 
-    /// Decides from the answers of one round, and the status after it.
+    /// Ends a round. `status` is the node's Raft status after the answers arrived.
     pub fn decide(
         &mut self,
         status: &Status,
@@ -154,66 +152,135 @@ impl Reconciler {
     ) -> Option<Action> {
         self.observe(status, wanted, now);
         self.track_moved_members(status, wanted, answers);
+
         if status.role == RoleKind::Leader {
-            let unreachable = self
-                .inactive_since
-                .iter()
-                .filter(|(_, since)| self.has_lasted(Some(**since), now));
-            let round = Planner {
+            let planner = Planner {
                 name: &self.name,
                 cluster: self.cluster,
                 status,
                 wanted,
-                is_file_stable: self.has_lasted(self.list_since.as_ref().map(|(_, it)| it.end), now),
+                is_file_stable: self.has_lasted(self.file_version.map(|file| file.first_seen), now),
                 answers,
                 moved: &self.moved,
-                unreachable: unreachable.map(|(node, _)| *node).collect(),
+                unreachable: self.unreachable_members(now),
             };
-            round.target().map(Action::Change)
-        } else if self.has_lasted(self.leaderless_since, now) {
-            self.decide_without_leader(status, wanted, answers, now)
-        } else {
-            None
+            return planner.target().map(Action::Change);
         }
+
+        // An ordinary election must not be reported as quorum loss, or trigger a recovery.
+        if !self.has_lasted(self.leaderless_since, now) {
+            return None;
+        }
+        self.decide_without_leader(status, wanted, answers, now)
     }
 
-    /// The addresses at which members are to be dialed in the place of those in the log. Without them, a cluster whose
-    /// majority has moved could elect no leader to record that.
+    /// Returns the addresses to connect to instead of the recorded ones. Without them, a cluster in which a majority
+    /// has moved could not elect the leader that records the new addresses.
     #[must_use]
     pub fn moved(&self) -> &BTreeMap<NodeId, String> {
         &self.moved
     }
 
-    fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
-        let (list, before) = (wanted.checksum(), self.last_observed.replace(now).unwrap_or(now));
-        self.list_since.take_if(|(last, _)| *last != list);
-        self.list_since.get_or_insert((list, before..now));
-        let since = self.leaderless_since.unwrap_or(now);
-        self.leaderless_since = status.leader.is_none().then_some(since);
-        self.stuck_since = self.stuck_since.filter(|_| status.leader.is_none());
-        let silent = status.progress.iter().filter(|(_, peer)| !peer.active);
-        let since = |node: &NodeId| self.inactive_since.get(node).copied().unwrap_or(now);
-        self.inactive_since = silent.map(|(node, _)| (*node, since(node))).collect();
+    /// True if the leader has nothing to add, remove, rename, move or replace, and so needs no answers.
+    fn is_converged(&self, status: &Status, wanted: &Wanted) -> bool {
+        let members = &status.configuration;
+        let listed = listed_addresses(wanted);
+
+        let is_change_pending = Target::of(members).voters() != members.voters() || !self.moved.is_empty();
+        let addresses_match = recorded_addresses(members, members.voters()) == listed;
+        let names_match = members
+            .voters()
+            .iter()
+            .all(|node| has_listed_name(members, *node, wanted));
+
+        // A process that has lost its data does not announce itself. The leader finds it by polling.
+        let mut active = members.members();
+        active.retain(|node| is_active(status, *node));
+        let all_are_active = recorded_addresses(members, &active).is_superset(&listed);
+
+        !is_change_pending && addresses_match && names_match && all_are_active
     }
 
-    fn track_moved_members(&mut self, status: &Status, wanted: &Wanted, answers: &Answers) {
-        let (members, cluster) = (&status.configuration, self.cluster);
-        for listed in wanted.members() {
-            if let Some(State::Member(peer)) = answers.of(listed)
-                && peer.cluster == cluster
-                && status.leader.is_none()
-                && (peer.node != status.id || listed.name == self.name)
-            {
-                self.moved.insert(peer.node, listed.address.clone());
+    /// True if a decision depends on which process answers at this member's own recorded address.
+    fn must_poll_own_address(&self, own_address: &str, status: &Status, wanted: &Wanted) -> bool {
+        // If this member has moved, a peer may have taken over its old address and would never be found.
+        let is_listed_there = wanted
+            .named(&self.name)
+            .is_some_and(|listed| listed.address == own_address);
+        // A new name is recorded only after the member has answered with it. That includes the leader.
+        let is_renamed_leader =
+            status.role == RoleKind::Leader && !has_listed_name(&status.configuration, status.id, wanted);
+        // A survivor must not bootstrap a cluster at an address that leads to another process.
+        let is_survivor = self.is_survivor(status, wanted);
+
+        !is_listed_there || is_renamed_leader || is_survivor
+    }
+
+    /// Starts the timers of conditions that have appeared, and clears those of conditions that have ended.
+    fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
+        let checksum = wanted.checksum();
+        if self.file_version.is_none_or(|file| file.checksum != checksum) {
+            self.file_version = Some(FileVersion {
+                checksum,
+                changed_after: self.last_observed.unwrap_or(now),
+                first_seen: now,
+            });
+        }
+        self.last_observed = Some(now);
+
+        if status.leader.is_some() {
+            self.leaderless_since = None;
+            self.witness_quorum_since = None;
+        } else {
+            self.leaderless_since.get_or_insert(now);
+        }
+
+        let previous = std::mem::take(&mut self.inactive_since);
+        for (node, peer) in &status.progress {
+            if !peer.active {
+                let since = previous.get(node).copied().unwrap_or(now);
+                self.inactive_since.insert(*node, since);
             }
         }
-        // If a node also answers at its address in the log, the other process may be a copy of it.
-        self.moved.retain(|node, new| {
-            let has_left = |old: String| old != *new && answers.node_at(&old, cluster) != Some(*node);
-            // A newcomer has no log yet, and may have been given an address that was corrected since.
-            address_of(members, *node).is_none_or(has_left)
-                && wanted.members().iter().any(|listed| listed.address == *new)
+    }
+
+    /// Updates [`Self::moved`]. A redirection is never persisted, so one member's file is enough evidence for it.
+    fn track_moved_members(&mut self, status: &Status, wanted: &Wanted, answers: &Answers) {
+        // A leader can record new addresses in the log, so redirections are added only while there is none.
+        if status.leader.is_none() {
+            for listed in wanted.members() {
+                let Some(State::Member(peer)) = answers.of(listed) else {
+                    continue;
+                };
+                let is_copy_of_self = peer.node == status.id && listed.name != self.name;
+                if peer.cluster == self.cluster && !is_copy_of_self {
+                    self.moved.insert(peer.node, listed.address.clone());
+                }
+            }
+        }
+
+        self.moved.retain(|node, new_address| {
+            // Correcting the file must undo the redirection.
+            if wanted.at_address(new_address).is_none() {
+                return false;
+            }
+            // A node that has just joined has no configuration, and the address it was given may be outdated.
+            let Some(recorded) = address_of(&status.configuration, *node) else {
+                return true;
+            };
+            // If the member still answers at its recorded address, the other process may be a copy.
+            let answers_at_recorded = answers.node_at(&recorded, self.cluster) == Some(*node);
+            recorded != *new_address && !answers_at_recorded
         });
+    }
+
+    /// Returns the members that have been inactive for the whole timeout.
+    fn unreachable_members(&self, now: Duration) -> BTreeSet<NodeId> {
+        self.inactive_since
+            .iter()
+            .filter(|(_, since)| self.has_lasted(Some(**since), now))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     fn has_lasted(&self, since: Option<Duration>, now: Duration) -> bool {
@@ -221,10 +288,28 @@ impl Reconciler {
     }
 }
 
-/// True for the leader, and for each member that it has heard within an election timeout.
-pub(super) fn is_active(status: &Status, node: NodeId) -> bool {
-    node == status.id || status.progress.get(&node).is_some_and(|peer| peer.active)
+/// True if the members file pairs the recorded name of `node` with its recorded address.
+fn has_listed_name(members: &Configuration, node: NodeId, wanted: &Wanted) -> bool {
+    let listed = wanted.named(&name_of(members, node));
+    listed.map(|listed| &listed.address) == address_of(members, node).as_ref()
 }
 
-/// Longer than an election, and than the start of a node in an empty directory.
+fn listed_addresses(wanted: &Wanted) -> BTreeSet<String> {
+    wanted
+        .members()
+        .iter()
+        .map(|listed| listed.address.clone())
+        .collect()
+}
+
+fn recorded_addresses(members: &Configuration, nodes: &BTreeSet<NodeId>) -> BTreeSet<String> {
+    nodes
+        .iter()
+        .filter_map(|node| address_of(members, *node))
+        .collect()
+}
+
+/// The timeout in election timeouts. It leaves time for an election to be retried after a split vote.
+const ELECTION_TIMEOUTS: u32 = 5;
+/// Even with a short election timeout, a new member needs time to start its node before it counts as unreachable.
 const MIN_TIMEOUT: Duration = Duration::from_secs(5);
