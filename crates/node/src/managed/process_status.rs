@@ -1,6 +1,15 @@
-//! What a process answers when it is asked who it is, and the encoding: a byte with the version, and then protobuf.
+//! The status that a process in a managed cluster reports to its peers, and its wire format.
 //!
-//! Fields may be added with new tags. The version changes only if a field changes its meaning.
+//! In each *round*, a process requests this status from the addresses in its members file ([`Wanted`]). The
+//! [`Answers`] are its evidence for bootstrapping a cluster, replacing a member or deleting old data.
+//!
+//! # Invariants
+//!
+//! - A node reports only a committed configuration, because peers move and delete data in response to it.
+//! - A missing answer proves nothing. The process may be running behind a partition.
+//! - The format is a version byte followed by protobuf. Fields may be added with new tags, and must be safe to omit,
+//!   because older releases do not send them. The version changes only if a field changes its meaning.
+//! - Malformed bytes cause an error, never a panic.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +21,15 @@ use super::{Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
 use crate::codec::{DecodeError, WireConfiguration};
 
-/// The body of the request that asks a process for its [`ProcessStatus`].
+/// The body of a status request. Released versions expect exactly these bytes.
 pub const QUESTION: &[u8] = b"standing";
 
-/// A process's account of itself.
+/// The identity and membership state that a process reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessStatus {
-    /// The name with which it was started.
+    /// The member name with which the process was started.
     pub name: String,
-    /// Whether it is a member.
+    /// Whether the process runs a node.
     pub state: State,
 }
 
@@ -29,16 +38,18 @@ pub struct ProcessStatus {
 pub enum State {
     /// The process has no usable data, and waits to become a member.
     Unjoined(Unjoined),
-    /// It runs a node.
+    /// The process runs a Raft node.
     Member(Box<Membership>),
 }
 
 impl State {
-    /// True if the process has the data of another cluster than this one.
+    /// True if the process is known to have data of a cluster other than `cluster`.
     pub(super) fn has_data_of_other_cluster(&self, cluster: ClusterId) -> bool {
         match self {
-            Self::Member(it) => it.cluster != cluster,
-            Self::Unjoined(it) => matches!(it.prior_data, PriorData::Cluster(of) if of != cluster),
+            Self::Member(member) => member.cluster != cluster,
+            Self::Unjoined(joiner) => {
+                matches!(joiner.prior_data, PriorData::Cluster(prior) if prior != cluster)
+            }
         }
     }
 }
@@ -46,35 +57,43 @@ impl State {
 /// The status of a process that waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unjoined {
-    /// The id under which it would join.
+    /// The random member ID with which the process would join.
     pub candidate: NodeId,
-    /// Its knowledge of an earlier cluster.
+    /// Its evidence that a cluster has existed.
     pub prior_data: PriorData,
-    /// The checksum of its list of members.
+    /// The checksum of its members file.
     pub wanted: u32,
-    /// The new cluster that it has agreed to begin. Under one id it agrees to one at most.
+    /// The new cluster that it has agreed to bootstrap. A candidate ID agrees to at most one.
     pub agreed: Option<ClusterId>,
 }
 
-/// The knowledge that a process without usable data has of an earlier cluster.
+/// The evidence of an earlier cluster that a process without usable data has. Any evidence prevents the bootstrap of
+/// an empty cluster. Data on disk also prevents an automatic restore, because it may be newer than the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PriorData {
-    /// It knows of none.
+    /// There is no evidence.
     Nothing,
-    /// It has no data, and its settings say that there is a cluster, or name a backup that may have one.
+    /// The process has no data, but it is configured to join an existing cluster, or a backup may exist.
     Declared,
-    /// It has data that is unreadable.
+    /// The process has data whose cluster ID is unreadable, or a directory that cannot be listed.
     Unknown,
-    /// It has damaged or outdated data of this cluster.
+    /// The process has corrupt or outdated data of this cluster.
     Cluster(ClusterId),
+}
+
+impl PriorData {
+    /// True if the process has data on disk, or cannot rule that out.
+    pub(super) fn exists(self) -> bool {
+        matches!(self, Self::Unknown | Self::Cluster(_))
+    }
 }
 
 /// The status of a running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// The id of its cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// Its own id.
+    /// The node's member ID.
     pub node: NodeId,
     /// The members, if it knows them to be committed, and otherwise [`Configuration::unknown`].
     pub members: Configuration,
@@ -82,42 +101,41 @@ pub struct Membership {
     pub commit_index: Index,
     /// True if it knows a leader.
     pub has_leader: bool,
-    /// True if its own list of members has its name. The leader waits for this to be false before it removes a running
+    /// True if its own members file lists it. The leader waits for this to be false before it removes a running
     /// voter that is no longer listed.
     pub is_wanted: bool,
-    /// The checksum of its list of members. Release 0.2.0 does not report it.
+    /// The checksum of its members file. Release 0.2.0 does not report it.
     pub list_checksum: Option<u32>,
     /// The last entry on its disk. Release 0.2.0 does not report it, so it reads as 0.
     pub durable_index: Index,
-    /// True if it knows of no damaged record. Release 0.2.0 does not report it, so it reads as false. A peer counts
+    /// True if it knows of no corrupt record. Release 0.2.0 does not report it, so it reads as false. A peer counts
     /// only such members as copies when it decides whether to delete its old data.
     pub is_whole: bool,
 }
 
-/// The answers of one round of questions, by address. An address that has not answered is missing.
+/// The statuses received in one round, by address. An address that did not answer has no entry.
 #[derive(Clone, Debug, Default)]
 pub struct Answers(pub BTreeMap<String, ProcessStatus>);
 
 impl Answers {
-    /// True if a process has answered that runs a node, or has data of an earlier cluster. A restored backup is then
-    /// discarded.
+    /// True if any process runs a node or has data. A restored backup is then discarded, because it may be older.
     #[must_use]
     pub fn show_data(&self) -> bool {
         self.0.values().any(|process_status| match &process_status.state {
-            State::Unjoined(unjoined) => {
-                matches!(unjoined.prior_data, PriorData::Unknown | PriorData::Cluster(_))
-            }
+            State::Unjoined(unjoined) => unjoined.prior_data.exists(),
             State::Member(_) => true,
         })
     }
 
-    /// The answer from the address of a wanted member, unless another process has given it.
+    /// Returns the answer from the address of `member`, if it has that member's name. Without the name check, a wrong
+    /// address would let one process answer for another, for example to confirm that it has no data.
     pub(super) fn of(&self, member: &WantedMember) -> Option<&State> {
         let process_status = self.0.get(&member.address)?;
         (process_status.name == member.name).then_some(&process_status.state)
     }
 
-    /// The node of `cluster` that has answered at an address, or the id under which the process there would join.
+    /// Returns the member ID or candidate ID of the process at `address`, whatever its name. Nodes of other clusters
+    /// are ignored, because a member ID has a meaning only within its cluster.
     pub(super) fn node_at(&self, address: &str, cluster: ClusterId) -> Option<NodeId> {
         match &self.0.get(address)?.state {
             State::Member(member) => (member.cluster == cluster).then_some(member.node),
@@ -125,8 +143,8 @@ impl Answers {
         }
     }
 
-    /// The answers of running nodes, of whichever cluster.
-    pub(super) fn members(&self) -> impl Iterator<Item = &Membership> + Clone {
+    /// Returns the answers of all running nodes, including those of other clusters.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Membership> {
         self.0
             .values()
             .filter_map(|process_status| match &process_status.state {
@@ -149,10 +167,7 @@ impl ProcessStatus {
         let member = Membership {
             cluster,
             node: status.id,
-            members: match status.configuration_index <= status.commit_index {
-                true => Configuration::clone(&status.configuration),
-                false => Configuration::unknown(),
-            },
+            members: committed_configuration(status),
             commit_index: status.commit_index,
             has_leader: status.leader.is_some(),
             is_wanted: wanted.named(name).is_some(),
@@ -160,11 +175,13 @@ impl ProcessStatus {
             durable_index: status.durable_index,
             is_whole,
         };
-        let (name, state) = (name.to_owned(), State::Member(Box::new(member)));
-        Self { name, state }
+        Self {
+            name: name.to_owned(),
+            state: State::Member(Box::new(member)),
+        }
     }
 
-    /// The bytes to send.
+    /// Encodes the status as the answer to a request.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let state = match &self.state {
@@ -191,16 +208,18 @@ impl ProcessStatus {
                 is_whole: member.is_whole,
             })),
         };
-        let (name, state) = (self.name.clone(), Some(state));
-        [&[VERSION][..], &WireProcessStatus { name, state }.encode_to_vec()]
-            .concat()
-            .into()
+
+        let wire = WireProcessStatus {
+            name: self.name.clone(),
+            state: Some(state),
+        };
+        [&[VERSION][..], &wire.encode_to_vec()].concat().into()
     }
 
-    /// Reads bytes from another process.
+    /// Decodes the answer of another process.
     ///
     /// # Errors
-    /// If they are of an unknown version, or malformed.
+    /// Fails if the bytes are malformed or have an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let WireProcessStatus { name, state } = match bytes {
             [] => return Err(DecodeError::Empty),
@@ -210,11 +229,11 @@ impl ProcessStatus {
         let state = match state.ok_or(DecodeError::Missing("state"))? {
             WireState::Unjoined(wire) => State::Unjoined(Unjoined {
                 candidate: NodeId(wire.candidate),
-                prior_data: match (wire.prior_data, wire.had_cluster) {
-                    (Some(cluster), _) => PriorData::Cluster(ClusterId(cluster)),
-                    (None, true) if wire.is_declared => PriorData::Declared,
-                    (None, true) => PriorData::Unknown,
-                    (None, false) => PriorData::Nothing,
+                prior_data: match wire.prior_data {
+                    Some(cluster) => PriorData::Cluster(ClusterId(cluster)),
+                    None if !wire.had_cluster => PriorData::Nothing,
+                    None if wire.is_declared => PriorData::Declared,
+                    None => PriorData::Unknown,
                 },
                 wanted: wire.wanted,
                 agreed: wire.agreed.map(ClusterId),
@@ -232,6 +251,16 @@ impl ProcessStatus {
             })),
         };
         Ok(Self { name, state })
+    }
+}
+
+/// Returns the node's configuration if it is committed. A joining process sets its old data aside when it sees its new
+/// ID here. An uncommitted entry could come from a leader without a quorum, whose cluster may still need that data.
+fn committed_configuration(status: &Status) -> Configuration {
+    if status.configuration_index <= status.commit_index {
+        Configuration::clone(&status.configuration)
+    } else {
+        Configuration::unknown()
     }
 }
 
@@ -255,6 +284,7 @@ enum WireState {
 struct WireUnjoined {
     #[prost(fixed64, tag = "1")]
     candidate: u64,
+    /// Also set with `is_declared`, so a reader that ignores that field still refuses to bootstrap.
     #[prost(bool, tag = "2")]
     had_cluster: bool,
     #[prost(fixed64, optional, tag = "3")]

@@ -1,56 +1,178 @@
-//! The agreement to bootstrap a cluster.
+//! The two-step agreement with which processes without data bootstrap a cluster. Performs no I/O.
+//!
+//! Each such process, a *joiner*, has a random *candidate* member ID and repeatedly polls the members that are listed
+//! in the members file ([`Wanted`]). Once all of them answer that they have no data and the same file:
+//!
+//! 1. The joiner derives a cluster ID from all candidate IDs, and reports in its status that it has *agreed* to it.
+//! 2. When all listed members report that cluster ID, the joiner starts its node. If the cluster is to be restored
+//!    from a backup, only one member restores it, and the others join that member.
+//!
+//! One step would not be enough. Answers can be stale, and one address can lead to two processes, so joiners can see
+//! different sets of IDs and would bootstrap different clusters.
+//!
+//! # Invariants
+//!
+//! - A candidate ID agrees to at most one cluster, and a cluster needs the agreement of all its members. Two clusters
+//!   therefore never share a member ID.
+//! - The agreement is only in memory. A crash also discards the candidate ID, so it cannot agree a second time. Peers
+//!   that are still waiting see the new ID and start over. To peers that have started, it is a member that lost its data.
 
-use super::*;
+use std::collections::BTreeMap;
+
+use quorate_raft::{Configuration, MemberKind, NodeId};
+
+use super::{Assignment, Backup, JoinDecision, Joiner, ListedJoiner, Wait};
+use crate::codec::frame::ClusterId;
+use crate::managed::Wanted;
+
+/// The cluster that a joiner has agreed to bootstrap.
+#[derive(Debug)]
+pub(super) struct Agreement {
+    pub(super) assignment: Assignment,
+    /// The checksum of the members file from which the configuration was built.
+    file_checksum: u32,
+}
+
+/// The cluster that follows from the latest answers.
+struct Proposal<'a> {
+    cluster: ClusterId,
+    joiners: BTreeMap<NodeId, &'a ListedJoiner<'a>>,
+}
+
+/// The data with which the cluster starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InitialData {
+    Empty,
+    Backup,
+}
 
 impl Joiner {
-    /// Works towards an empty or a restored cluster. All wanted members are without data, and have the same list.
-    pub(super) fn agree(&mut self, wanted: &Wanted, answers: &Answers) -> JoinDecision {
-        let unjoined = |member| match self.state_of(member, wanted, answers)? {
-            State::Unjoined(unjoined) => Some((unjoined.candidate, (member, unjoined.agreed))),
-            State::Member(_) => None,
+    /// Advances the agreement. `joiners` has the latest status of every listed member, including this one.
+    pub(super) fn agree(&mut self, wanted: &Wanted, joiners: &[ListedJoiner]) -> JoinDecision {
+        assert_all_are_empty(wanted, joiners);
+        let initial_data = match self.backup {
+            Backup::Absent => InitialData::Empty,
+            Backup::Restorable => InitialData::Backup,
+            Backup::Unknown(_) | Backup::Kept => unreachable!("bootstrap would ignore a backup"),
         };
-        let all: BTreeMap<_, _> = wanted.members().iter().filter_map(unjoined).collect();
-        let restores = self.backup == Backup::Restorable;
-        // A restore gets a different cluster id, so that agreeing to it is not mistaken for agreeing to start empty.
-        let offset = CLUSTER_OFFSET + u64::from(restores);
-        let cluster = ClusterId(all.keys().fold(offset, |sum, node| sum.wrapping_add(node.0)));
-        let agreements = || all.values().map(|(_, agreed)| *agreed);
-        match &self.agreed {
-            Some((assignment, list)) if assignment.cluster != cluster || *list != wanted.checksum() => {
-                return JoinDecision::Withdraw;
-            }
-            Some((assignment, _)) if agreements().all(|agreed| agreed == Some(cluster)) => {
-                let mut members = wanted.members().iter();
-                return match members.find(|member| restores && member.kind == MemberKind::Full) {
-                    None => JoinDecision::Bootstrap(assignment.clone()),
-                    Some(first) if first.name == self.name => JoinDecision::Restore,
-                    Some(first) => JoinDecision::Wait(Wait::ForRestore(first.name.clone())),
-                };
-            }
-            // Whoever has agreed to another cluster is about to change its id.
-            None if all.len() == wanted.members().len()
-                && agreements().flatten().all(|agreed| agreed == cluster) =>
-            {
-                let described = all.iter().map(|(node, (member, _))| (*node, member.info()));
-                let members = Configuration::new(all.keys().copied(), [])
-                    .and_then(|members| members.with_info(described));
-                let node = self.candidate;
-                self.agreed = members.ok().map(|members| {
-                    (
-                        Assignment {
-                            cluster,
-                            node,
-                            members,
-                        },
-                        wanted.checksum(),
-                    )
-                });
-            }
-            Some(_) | None => {}
+        let proposal = Proposal::new(joiners, initial_data);
+
+        let Some(agreement) = &self.agreement else {
+            self.agreement = proposal.accept(self.candidate, wanted);
+            return JoinDecision::Wait(Wait::ForAgreement);
+        };
+
+        // A peer has restarted, or the file or the backup has changed, so waiting could last forever. A peer may
+        // already have acted on the old agreement, so agreeing to something else requires a new candidate ID.
+        let is_obsolete =
+            agreement.assignment.cluster != proposal.cluster || agreement.file_checksum != wanted.checksum();
+        if is_obsolete {
+            return JoinDecision::Withdraw;
         }
-        JoinDecision::Wait(Wait::ForAgreement)
+        // A member that has not agreed yet could still agree to a different cluster.
+        if !proposal.is_unanimous() {
+            return JoinDecision::Wait(Wait::ForAgreement);
+        }
+
+        match initial_data {
+            InitialData::Empty => JoinDecision::Bootstrap(agreement.assignment.clone()),
+            InitialData::Backup => self.restore_or_wait(wanted),
+        }
+    }
+
+    /// Returns the agreement to report to peers along with the checksum of `wanted`.
+    pub(super) fn agreed_cluster(&self, wanted: &Wanted) -> Option<ClusterId> {
+        let agreement = self.agreement.as_ref()?;
+        // The cluster ID does not cover addresses. If an agreement made with an earlier file counted, members could
+        // start the same cluster with different initial configurations.
+        let is_for_this_file = agreement.file_checksum == wanted.checksum();
+        is_for_this_file.then_some(agreement.assignment.cluster)
+    }
+
+    /// Each restore creates its own cluster, so only one member may restore. All members have the same list, sorted
+    /// by name, and so select the same one.
+    fn restore_or_wait(&self, wanted: &Wanted) -> JoinDecision {
+        let restorer = wanted
+            .members()
+            .iter()
+            .find(|listed| listed.kind == MemberKind::Full)
+            .expect("the parser rejects a members file that lists only witnesses");
+        if restorer.name == self.name {
+            JoinDecision::Restore
+        } else {
+            JoinDecision::Wait(Wait::ForRestore(restorer.name.clone()))
+        }
     }
 }
 
-/// It keeps the id of a cluster of one member apart from the id of that member.
+impl<'a> Proposal<'a> {
+    fn new(joiners: &'a [ListedJoiner<'a>], initial_data: InitialData) -> Self {
+        let joiners: BTreeMap<_, _> = joiners
+            .iter()
+            .map(|joiner| (joiner.status.candidate, joiner))
+            .collect();
+        // With one ID for both cases, one member could restore while the others bootstrap an empty cluster.
+        let offset = match initial_data {
+            InitialData::Empty => CLUSTER_OFFSET,
+            InitialData::Backup => CLUSTER_OFFSET + 1,
+        };
+        // The IDs are random, so different sets have different sums with overwhelming probability.
+        let cluster = ClusterId(joiners.keys().fold(offset, |sum, node| sum.wrapping_add(node.0)));
+        Self { cluster, joiners }
+    }
+
+    /// Step 1: returns the agreement of `candidate` to this proposal, unless the proposal cannot succeed.
+    fn accept(&self, candidate: NodeId, wanted: &Wanted) -> Option<Agreement> {
+        // Two members reported the same candidate ID, and would vote as one member.
+        if self.joiners.len() != wanted.members().len() {
+            return None;
+        }
+        // A peer that agreed to another cluster is about to change its ID. Agreeing now would force this joiner to
+        // withdraw in turn, and the two could invalidate each other's agreements forever.
+        let mut agreed = self.joiners.values().filter_map(|joiner| joiner.status.agreed);
+        if agreed.any(|cluster| cluster != self.cluster) {
+            return None;
+        }
+
+        let info = self
+            .joiners
+            .iter()
+            .map(|(node, joiner)| (*node, joiner.listed.info()));
+        let voters = Configuration::new(self.joiners.keys().copied(), []).ok()?;
+        let members = voters.with_info(info).ok()?;
+        assert!(
+            members.is_voter(candidate),
+            "{candidate} would bootstrap a cluster that omits it"
+        );
+
+        Some(Agreement {
+            assignment: Assignment {
+                cluster: self.cluster,
+                node: candidate,
+                members,
+            },
+            file_checksum: wanted.checksum(),
+        })
+    }
+
+    /// Step 2: true if all members report that they have agreed to this proposal.
+    fn is_unanimous(&self) -> bool {
+        self.joiners
+            .values()
+            .all(|joiner| joiner.status.agreed == Some(self.cluster))
+    }
+}
+
+/// The caller must have ruled out an existing cluster, whose data a new cluster would hide.
+fn assert_all_are_empty(wanted: &Wanted, joiners: &[ListedJoiner]) {
+    let empty = joiners.iter().filter(|joiner| !joiner.status.prior_data.exists());
+    assert_eq!(
+        empty.count(),
+        wanted.members().len(),
+        "bootstrap requires every listed member to report that it has no data"
+    );
+}
+
+/// Makes the ID of a single-member cluster differ from its member's ID. The value is arbitrary, but must be the same
+/// in all releases, or their joiners could never agree.
 const CLUSTER_OFFSET: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,99 +1,120 @@
-//! The decisions of a process without usable data: to join, to begin a cluster, or to wait.
+//! Decides whether a process without usable data joins a cluster, bootstraps one, or waits. Performs no I/O.
 //!
-//! A cluster begins in two steps. A process that sees all wanted members without data agrees to the cluster of their
-//! ids, and it begins that cluster once it sees that all have agreed. An id agrees only once, so two clusters never
-//! share one, however late or divided the answers are.
+//! Such a process is a *joiner*. It draws a random *candidate* member ID, which it reports to any process that asks.
+//! In each *round*, it requests the status of the *listed members*: the entries of its members file ([`Wanted`]). It
+//! never asks to be added. A leader finds it by polling, and adds the candidate ID.
 //!
-//! No empty cluster begins while a backup exists or may exist. If it may be restored, all agree to that in the same way.
-//! Then the first member that keeps data restores it alone, and the others join it.
+//! The main danger is bootstrapping an empty cluster when a cluster already exists. Clients would see all data vanish,
+//! or write to two clusters. Any doubt therefore results in a [`Wait`].
+//!
+//! # Invariants
+//!
+//! - A node starts only with the candidate ID. It never reuses the ID that its name had before, because it has
+//!   forgotten the votes and log entries of that ID.
+//! - A bootstrap requires every listed member to answer, have no data, and have the same members file. They then
+//!   agree on each other's IDs, as described in [`agreement`].
+//! - A joiner does not agree to an empty cluster while a backup exists or may exist.
+//! - Nothing is persisted. After a crash, the process starts over with a new candidate ID.
 
 mod agreement;
-
 mod wait;
 
-use std::collections::BTreeMap;
-use std::fmt;
+use quorate_raft::{Configuration, NodeId};
 
-use quorate_raft::{Configuration, MemberKind, NodeId};
-
+use self::agreement::Agreement;
 pub use self::wait::Wait;
 use super::{Answers, PriorData, ProcessStatus, State, Unjoined, Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
-use crate::health::Cause;
 
-/// A process without usable data that waits to become a member under one candidate id.
+/// A process without usable data that waits to become a member with one candidate ID.
 #[derive(Debug)]
 pub struct Joiner {
     name: String,
     candidate: NodeId,
     prior_data: PriorData,
     backup: Backup,
-    /// The cluster that it has agreed to begin, and the checksum of the list that it had then.
-    agreed: Option<(Assignment, u32)>,
-    /// The cluster of the last node that has dialed this process as a member.
-    caller: Option<ClusterId>,
-    /// The number of rounds since its start, or since that call.
+    /// The cluster that this joiner has agreed to bootstrap. Set at most once.
+    agreement: Option<Agreement>,
+    /// The cluster of the last node that connected to this process and expected a member.
+    expected_by: Option<ClusterId>,
+    /// The number of rounds since that connection, or since this joiner was created.
     quiet_rounds: u32,
 }
 
-/// What a joiner knows of the continuous backup in its settings.
+/// The state of the configured continuous backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Backup {
-    /// There is none, or it is empty.
+    /// No backup is configured, or the backup location is empty.
     Absent,
-    /// It could not be read, for this reason.
+    /// The backup location could not be read, for this reason.
     Unknown(String),
-    /// It has the data of a cluster, and the settings do not allow a restore.
+    /// A backup exists, and automatic restore is disabled.
     Kept,
-    /// It has the data of a cluster, and the settings allow a restore.
+    /// A backup exists, and automatic restore is enabled.
     Restorable,
 }
 
-/// The ids and the members with which a node starts in an empty directory.
+/// The member ID and configuration with which a node starts in an empty data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// The id of the cluster.
+    /// The cluster ID.
     pub cluster: ClusterId,
-    /// The id of the node.
+    /// The node's member ID.
     pub node: NodeId,
-    /// The members, this node included.
+    /// The configuration, which includes `node`.
     pub members: Configuration,
 }
 
-/// What a joiner does next.
+/// What a joiner does at the end of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinDecision {
-    /// Ask again.
+    /// Run another round.
     Wait(Wait),
-    /// Go on as a new joiner, with another id: the cluster that this one has agreed to cannot begin.
+    /// Start over with a new candidate ID, because the agreed cluster no longer matches the listed processes.
     Withdraw,
-    /// Start as one of the first members.
+    /// Start a node as an initial member of an empty cluster.
     Bootstrap(Assignment),
-    /// Set the old data aside, and start as a node that joins.
+    /// Set any old data aside, and start a node as a new member of an existing cluster.
     Join(Assignment),
-    /// Restore the backup as a cluster of this member alone.
+    /// Restore the backup as a single-member cluster, which the other members then join.
     Restore,
 }
 
+/// The listed members, including this process, grouped by their answers in one round.
+#[derive(Default)]
+struct Survey<'a> {
+    /// The names of the members that run a node.
+    running: Vec<String>,
+    /// The names of the members that did not answer.
+    unreachable: Vec<String>,
+    joiners: Vec<ListedJoiner<'a>>,
+}
+
+/// A listed member that has no usable data.
+struct ListedJoiner<'a> {
+    listed: &'a WantedMember,
+    status: Unjoined,
+}
+
 impl Joiner {
-    /// A joiner with this name. `candidate` must be drawn at random.
+    /// Creates a joiner. `candidate` must be random, so that no member has ever used it.
     #[must_use]
     pub fn new(name: &str, candidate: NodeId, prior_data: PriorData) -> Self {
-        let (name, agreed) = (name.to_owned(), None);
         Self {
-            name,
+            name: name.to_owned(),
             candidate,
             prior_data,
             backup: Backup::Absent,
-            agreed,
-            caller: None,
+            agreement: None,
+            expected_by: None,
             quiet_rounds: 0,
         }
     }
 
-    /// Notes that a node of `cluster` has dialed this process, and so expects a member at its address.
+    /// Records that a node of `cluster` has connected to this process, and so expects a member at its address.
     pub fn note_call(&mut self, cluster: ClusterId) {
-        (self.caller, self.quiet_rounds) = (Some(cluster), 0);
+        self.expected_by = Some(cluster);
+        self.quiet_rounds = 0;
     }
 
     /// Records the latest state of the backup. If a backup is configured, call this before any other method.
@@ -101,124 +122,195 @@ impl Joiner {
         self.backup = backup;
     }
 
-    /// The answer to others. It may change with each call of [`Self::decide`].
+    /// Returns the status to report to other processes. Each call to [`Self::decide`] may change it.
     #[must_use]
     pub fn process_status(&self, wanted: &Wanted) -> ProcessStatus {
-        let (name, state) = (self.name.clone(), State::Unjoined(self.unjoined(wanted)));
-        ProcessStatus { name, state }
+        ProcessStatus {
+            name: self.name.clone(),
+            state: State::Unjoined(self.own_status(wanted)),
+        }
     }
 
-    /// The addresses to ask in a round.
+    /// Starts a round. Returns the addresses to poll.
     #[must_use]
     pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
-        // The only listed member asks its own address, because no peer could notice a second process with its name.
-        let is_alone = wanted.members().len() == 1;
-        let asked = wanted
-            .members()
-            .iter()
-            .filter(|member| member.name != self.name || is_alone);
-        asked.map(|member| member.address.clone()).collect()
+        // A sole member polls its own address, because no peer could notice a second process with its name.
+        if let [sole_member] = wanted.members() {
+            return vec![sole_member.address.clone()];
+        }
+        wanted.others(&self.name)
     }
 
-    /// Decides from the answers of one round.
+    /// Ends a round.
     pub fn decide(&mut self, wanted: &Wanted, answers: &Answers) -> JoinDecision {
-        if let Some(decision) = self.offered(answers) {
+        if let Some(decision) = self.find_assignment(answers) {
             return decision;
         }
         self.quiet_rounds = self.quiet_rounds.saturating_add(1);
-        let names = |has: &dyn Fn(Option<State>) -> bool| -> Vec<String> {
-            let those = wanted
-                .members()
-                .iter()
-                .filter(|member| has(self.state_of(member, wanted, answers)));
-            those.map(|member| member.name.clone()).collect()
-        };
-        let unjoined_with = |has: &dyn Fn(Unjoined) -> bool| {
-            names(&|state| matches!(state, Some(State::Unjoined(it)) if has(it)))
-        };
-        let running = names(&|state| matches!(state, Some(State::Member(_))));
-        let silent = names(&|state| state.is_none());
-        let with_past = unjoined_with(&|unjoined| {
-            matches!(unjoined.prior_data, PriorData::Unknown | PriorData::Cluster(_))
-        });
-        let declared = unjoined_with(&|unjoined| unjoined.prior_data == PriorData::Declared);
-        let differing = unjoined_with(&|unjoined| unjoined.wanted != wanted.checksum());
-        JoinDecision::Wait(if wanted.named(&self.name).is_none() {
-            Wait::NotListed(names(&|_| true))
-        } else if self.is_displaced(wanted, answers) {
-            Wait::Displaced
-        } else if let Some(member) = answers.members().find(|member| member.has_leader) {
-            match wanted.admits(self.prior_data, member.cluster) {
-                true => Wait::ForLeader,
-                false => Wait::Foreign(member.cluster),
-            }
-        } else if !running.is_empty() {
-            Wait::ForMajority(running)
-        } else if !silent.is_empty() {
-            Wait::ForAnswers(silent)
-        } else if !with_past.is_empty() {
-            Wait::Lost(with_past)
-        } else if self.quiet_rounds < QUIET_ROUNDS && (self.caller.is_some() || wanted.members().len() == 1) {
-            // A cluster may exist that the list omits, above all a list of one. Wait for its members to dial us.
-            self.caller.map_or(Wait::ForAgreement, Wait::Expected)
-        } else if !differing.is_empty() {
-            Wait::OtherList(differing)
-        } else {
-            match &self.backup {
-                Backup::Unknown(reason) => Wait::ForBackup(reason.clone()),
-                Backup::Kept => Wait::ForPermission,
-                Backup::Absent if !declared.is_empty() => Wait::Declared(declared),
-                Backup::Absent | Backup::Restorable => return self.agree(wanted, answers),
-            }
-        })
-    }
 
-    /// The decision to start, if a running node is in the agreed cluster or has this joiner's id as a member.
-    fn offered(&self, answers: &Answers) -> Option<JoinDecision> {
-        answers.members().find_map(|member| match &self.agreed {
-            Some((assignment, _)) if assignment.cluster == member.cluster => {
-                Some(JoinDecision::Bootstrap(assignment.clone()))
-            }
-            Some(_) | None => member.members.is_member(self.candidate).then(|| {
-                JoinDecision::Join(Assignment {
-                    cluster: member.cluster,
-                    node: self.candidate,
-                    members: member.members.clone(),
-                })
-            }),
-        })
-    }
-
-    fn is_displaced(&self, wanted: &Wanted, answers: &Answers) -> bool {
-        let own = wanted.named(&self.name).and_then(|own| answers.of(own));
-        own.is_some_and(|state| !matches!(state, State::Unjoined(it) if it.candidate == self.candidate))
-    }
-
-    fn state_of(&self, member: &WantedMember, wanted: &Wanted, answers: &Answers) -> Option<State> {
-        match member.name == self.name {
-            true => Some(State::Unjoined(self.unjoined(wanted))),
-            false => answers.of(member).cloned(),
+        let survey = self.survey(wanted, answers);
+        match self.check_may_bootstrap(wanted, answers, &survey) {
+            Ok(()) => self.agree(wanted, &survey.joiners),
+            Err(wait) => JoinDecision::Wait(wait),
         }
     }
 
-    fn unjoined(&self, wanted: &Wanted) -> Unjoined {
+    /// Returns the decision to start a node, if a running cluster already includes the candidate ID.
+    fn find_assignment(&self, answers: &Answers) -> Option<JoinDecision> {
+        for peer in answers.members() {
+            // That peer saw all members agree and started first. It may need this member to elect a leader.
+            if let Some(agreement) = &self.agreement
+                && agreement.assignment.cluster == peer.cluster
+            {
+                return Some(JoinDecision::Bootstrap(agreement.assignment.clone()));
+            }
+            // Peers report only committed configurations. A quorum has therefore accepted the new ID without the
+            // help of this process's old data, which makes it safe to set that data aside.
+            if peer.members.is_member(self.candidate) {
+                return Some(JoinDecision::Join(Assignment {
+                    cluster: peer.cluster,
+                    node: self.candidate,
+                    members: peer.members.clone(),
+                }));
+            }
+        }
+        None
+    }
+
+    /// Checks all preconditions of a bootstrap. Their order only determines which reason is reported.
+    fn check_may_bootstrap(&self, wanted: &Wanted, answers: &Answers, survey: &Survey) -> Result<(), Wait> {
+        self.check_own_entry(wanted, answers)?;
+        self.check_no_leader(wanted, answers)?;
+        survey.check_all_are_empty()?;
+        self.check_no_unlisted_cluster(wanted)?;
+        survey.check_same_file(wanted)?;
+        self.check_backup(survey)
+    }
+
+    fn check_own_entry(&self, wanted: &Wanted, answers: &Answers) -> Result<(), Wait> {
+        // An unlisted process would not be a member of the cluster that it bootstraps.
+        let Some(own_entry) = wanted.named(&self.name) else {
+            let names = wanted.members().iter().map(|listed| listed.name.clone());
+            return Err(Wait::NotListed(names.collect()));
+        };
+
+        match answers.of(own_entry) {
+            None => Ok(()),
+            Some(State::Unjoined(joiner)) if joiner.candidate == self.candidate => Ok(()),
+            // Two processes with the name of a sole member would each bootstrap a cluster.
+            Some(State::Unjoined(_) | State::Member(_)) => Err(Wait::Displaced),
+        }
+    }
+
+    /// A leader proves that a cluster exists. It will add this joiner, unless the old data is from another cluster.
+    fn check_no_leader(&self, wanted: &Wanted, answers: &Answers) -> Result<(), Wait> {
+        match answers.members().find(|peer| peer.has_leader) {
+            None => Ok(()),
+            Some(peer) if wanted.admits(self.prior_data, peer.cluster) => Err(Wait::ForLeader),
+            Some(peer) => Err(Wait::Foreign(peer.cluster)),
+        }
+    }
+
+    /// A wrong members file can omit every member that has data. Those members reveal themselves by connecting to
+    /// this process. A sole member has no peer to compare files with, so it always waits for such a connection first.
+    fn check_no_unlisted_cluster(&self, wanted: &Wanted) -> Result<(), Wait> {
+        if self.quiet_rounds >= QUIET_ROUNDS {
+            return Ok(());
+        }
+        match self.expected_by {
+            Some(cluster) => Err(Wait::Expected(cluster)),
+            None if wanted.members().len() == 1 => Err(Wait::ForAgreement),
+            None => Ok(()),
+        }
+    }
+
+    /// If all disks were lost or are not mounted, only the backup and the settings show that a cluster existed.
+    fn check_backup(&self, survey: &Survey) -> Result<(), Wait> {
+        let declared = survey.names_of_joiners(|joiner| joiner.prior_data == PriorData::Declared);
+        match &self.backup {
+            // An outage of the backup location must not be mistaken for an empty backup.
+            Backup::Unknown(reason) => Err(Wait::ForBackup(reason.clone())),
+            // A restore loses the writes that were not backed up, so the operator has to allow it.
+            Backup::Kept => Err(Wait::ForPermission),
+            // Some member is configured to join an existing cluster, or sees a backup that this one does not.
+            Backup::Absent if !declared.is_empty() => Err(Wait::Declared(declared)),
+            Backup::Absent | Backup::Restorable => Ok(()),
+        }
+    }
+
+    fn survey<'a>(&self, wanted: &'a Wanted, answers: &Answers) -> Survey<'a> {
+        let own_state = State::Unjoined(self.own_status(wanted));
+        let mut survey = Survey::default();
+        for listed in wanted.members() {
+            let state = if listed.name == self.name {
+                Some(&own_state)
+            } else {
+                answers.of(listed)
+            };
+            match state {
+                None => survey.unreachable.push(listed.name.clone()),
+                Some(State::Member(_)) => survey.running.push(listed.name.clone()),
+                Some(&State::Unjoined(status)) => survey.joiners.push(ListedJoiner { listed, status }),
+            }
+        }
+        survey
+    }
+
+    fn own_status(&self, wanted: &Wanted) -> Unjoined {
+        // Peers without the backup settings must also learn that a cluster may have existed.
+        let only_backup_may_have_data =
+            self.prior_data == PriorData::Nothing && self.backup != Backup::Absent;
+        let prior_data = if only_backup_may_have_data {
+            PriorData::Declared
+        } else {
+            self.prior_data
+        };
         Unjoined {
             candidate: self.candidate,
-            prior_data: match self.prior_data {
-                PriorData::Nothing if self.backup != Backup::Absent => PriorData::Declared,
-                prior_data @ (PriorData::Nothing
-                | PriorData::Declared
-                | PriorData::Unknown
-                | PriorData::Cluster(_)) => prior_data,
-            },
+            prior_data,
             wanted: wanted.checksum(),
-            // The same ids with another list have other addresses, and must not pass for the same agreement.
-            agreed: (self.agreed.as_ref())
-                .and_then(|(assignment, list)| (*list == wanted.checksum()).then_some(assignment.cluster)),
+            agreed: self.agreed_cluster(wanted),
         }
     }
 }
 
-/// The rounds to wait before beginning a cluster alone, or after a member of some cluster has dialed this process.
-/// Members dial at least once a second by default.
+impl Survey<'_> {
+    fn check_all_are_empty(&self) -> Result<(), Wait> {
+        // A cluster without a leader still has data, and may regain its quorum.
+        if !self.running.is_empty() {
+            return Err(Wait::ForMajority(self.running.clone()));
+        }
+        // An empty majority is not enough: the unreachable member may have the last copy of the data.
+        if !self.unreachable.is_empty() {
+            return Err(Wait::ForAnswers(self.unreachable.clone()));
+        }
+        // Corrupt or outdated data proves that a cluster existed. An empty cluster would hide the loss.
+        let with_data = self.names_of_joiners(|joiner| joiner.prior_data.exists());
+        if !with_data.is_empty() {
+            return Err(Wait::Lost(with_data));
+        }
+        Ok(())
+    }
+
+    /// Each member builds the initial Raft configuration from its own file, and Raft requires them to be identical.
+    fn check_same_file(&self, wanted: &Wanted) -> Result<(), Wait> {
+        let checksum = wanted.checksum();
+        let differing = self.names_of_joiners(|joiner| joiner.wanted != checksum);
+        if !differing.is_empty() {
+            return Err(Wait::OtherList(differing));
+        }
+        Ok(())
+    }
+
+    fn names_of_joiners(&self, matches: impl Fn(&Unjoined) -> bool) -> Vec<String> {
+        self.joiners
+            .iter()
+            .filter(|joiner| matches(&joiner.status))
+            .map(|joiner| joiner.listed.name.clone())
+            .collect()
+    }
+}
+
+/// The rounds without a connection from an existing cluster after which a bootstrap may proceed. They take about two
+/// seconds, and by default members reconnect at least once per second.
 const QUIET_ROUNDS: u32 = 8;

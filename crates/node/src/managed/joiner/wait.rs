@@ -1,37 +1,47 @@
-//! The reasons why a joiner waits.
+//! The reasons why a process without usable data cannot join or bootstrap a cluster yet, and their log messages.
+//!
+//! A *listed* member is an entry of the members file. To *bootstrap* is to create a new cluster, either empty or from
+//! a backup. Bootstrapping next to an existing cluster would hide its data or cause split brain, so the process waits
+//! until it can rule that out.
+//!
+//! This file makes no decision. No timeout overrides a reason while its cause persists, so the message for a cause
+//! that needs an operator must say what is wrong.
 
-use super::*;
+use std::fmt;
 
-/// The reason why a joiner waits. `Display` says what to do about it.
+use crate::codec::frame::ClusterId;
+use crate::health::Cause;
+
+/// The reason why a process without usable data waits. `Display` formats the message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Its own list does not have its name, but these.
+    /// The members file lists only these names, so this process would not be a member of the cluster.
     NotListed(Vec<String>),
-    /// It is the only listed member, and another process answers at its address.
+    /// Another process answers at the address of the only listed member. Both would bootstrap a cluster.
     Displaced,
-    /// No listed member has data, and a node of this cluster expects a member at its address.
+    /// No listed member has data, but a node of this cluster keeps connecting. The members file probably omits it.
     Expected(ClusterId),
-    /// The cluster has a leader, which has not added it yet.
+    /// The cluster has a leader, which has not added this process yet.
     ForLeader,
-    /// The leader is of this cluster, and the old data of another.
+    /// The peers form this cluster, but the local data belongs to another. Joining would set that data aside.
     Foreign(ClusterId),
-    /// These members run, and have no leader.
+    /// These members are running, so a cluster exists, but it has no leader that could add this process.
     ForMajority(Vec<String>),
-    /// No member runs, and these have not answered.
+    /// These members did not answer. One of them may have the last copy of the data.
     ForAnswers(Vec<String>),
-    /// No member runs, and these have data of an earlier cluster.
+    /// These members have corrupt or outdated data, and no member is running. An empty cluster would hide the loss.
     Lost(Vec<String>),
-    /// No member has any data, and the settings of these say that there is a cluster.
+    /// No member has data, but the settings of these members indicate a cluster. Its volumes may not be mounted.
     Declared(Vec<String>),
-    /// No member has any data, and the backup cannot be read, for this reason.
+    /// No member has data, and the backup location is unreadable for this reason. It may contain a backup.
     ForBackup(String),
-    /// No member has any data, and the settings do not allow a restore of the backup.
+    /// No member has data, and a backup exists. A restore can lose recent writes, and has not been enabled.
     ForPermission,
-    /// No member has any data, and the named one is to restore the backup.
+    /// The named member restores the backup. A second restore would create a second cluster.
     ForRestore(String),
-    /// These have another list of members.
+    /// These members have a different members file, and would start with a different Raft configuration.
     OtherList(Vec<String>),
-    /// All are without data, and not all have agreed yet.
+    /// No member has data, and the members have not all agreed on each other's IDs yet.
     ForAgreement,
 }
 
@@ -109,7 +119,8 @@ impl fmt::Display for Wait {
     }
 }
 
-pub(super) fn join_quoted(names: &[String], separator: &str) -> String {
+/// Quotes each name, because a member named `a` would otherwise read as an article.
+fn join_quoted(names: &[String], separator: &str) -> String {
     let quoted = Vec::from_iter(names.iter().map(|name| format!("{name:?}")));
     quoted.join(separator)
 }
