@@ -1,121 +1,178 @@
-//! Moves and deletions.
+//! Moves and deletes a node's files in a crash-safe way. Callers decide whether the data is still needed.
+//!
+//! The data directory is often a mount point, and may contain *foreign* files that no node wrote. It cannot be renamed
+//! as a whole, so files are moved one by one. Each operation first creates a *marker*: a directory in `set-aside` whose
+//! name says what is in progress. A crash before the marker is durable changes nothing. After a later crash, the next
+//! start finds the marker and completes the operation.
+//!
+//! | Marker | Contents | Remaining work |
+//! |---|---|---|
+//! | `leaving` | Part of the old data | Move the rest in, and rename it to the next number: `1`, `2`, … |
+//! | `abandoning` | Part of a node with an empty log | Move the rest in, and delete it. |
+//! | `recovered` | The complete result of a recovery or restore | Set the old data aside, and rename it to `arriving`. |
+//! | `arriving` | Part of that result | Move the rest to the data directory, and delete the marker. |
+//! | `deleting` | Files that are no longer needed | Delete it. |
+//!
+//! # Invariants
+//!
+//! - Every step can be repeated, so a crash while completing an operation is handled in the same way.
+//! - Old and new data are never mixed: the old files have all left before the first new file arrives.
+//! - Files are moved only under the directory lock, so no node can have them open.
+//! - Foreign files in the data directory and in the numbered directories are never moved or deleted.
 
-use super::*;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::{Directory, ROOT, number_of};
+use crate::storage::{SET_ASIDE, StorageError, identity, layout};
 
 impl Directory {
-    /// Finishes the moves that a crash has interrupted.
+    /// Completes any operation that a crash interrupted. Call this before inspecting or opening the data.
     pub(crate) fn finish_interrupted_moves(&self) -> Result<(), StorageError> {
-        let under_way = [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING];
-        match under_way.iter().any(|path| self.exists(path)) {
-            true => self.locked(|| Ok(())),
-            false => Ok(()),
+        let markers = [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING];
+        if !markers.iter().any(|marker| self.exists(marker)) {
+            return Ok(());
         }
+        self.change_and_complete(|| Ok(()))
     }
 
-    /// Moves the data aside, if there is any.
+    /// Moves the node's files to a new numbered directory in `set-aside`.
     pub(crate) fn set_aside(&self) -> Result<(), StorageError> {
-        match self.has_data() {
-            true => self.begin_move(|| self.create_durably(LEAVING)),
-            false => Ok(()),
+        // An empty numbered directory would look like data of an unknown cluster, and would never be deleted.
+        if !self.has_data() {
+            return Ok(());
         }
+        self.move_out(|| self.create_durably(LEAVING))
     }
 
-    /// Deletes the data of a node that has never stored an entry.
+    /// Deletes the files of a node that has never stored a log entry.
     pub(crate) fn abandon(&self) -> Result<(), StorageError> {
-        self.begin_move(|| self.create_durably(ABANDONING))
+        self.move_out(|| self.create_durably(ABANDONING))
     }
 
-    /// Deletes one of the small files.
+    /// Sets the current data aside and replaces it with [`Self::NEW_DATA`], which must be complete and durable.
+    pub(crate) fn install_new_data(&self) -> Result<(), StorageError> {
+        self.move_out(|| {
+            // This rename is the commit point of the recovery or restore.
+            self.rename(Self::NEW_DATA, RECOVERED)?;
+            self.delete_atomically(Self::SCRATCH)
+        })
+    }
+
+    /// Deletes a corrupt metadata file. If a crash undoes this, the next start detects the corruption again.
     pub(crate) fn delete_file(&self, name: &str) -> Result<(), StorageError> {
-        self.locked(|| self.disk.remove(Path::new(name)))
+        self.change_and_complete(|| self.disk.remove(Path::new(name)))
     }
 
-    /// Deletes earlier directories, and the work of a recovery that was killed. The caller keeps other processes out.
-    pub(crate) fn delete_set_aside(&self, spare: &[PathBuf]) -> Result<(), StorageError> {
-        let deleted = spare
-            .iter()
-            .try_for_each(|path| self.delete_data(path))
-            .and_then(|()| self.delete(Self::SCRATCH));
-        // This fails while something is left.
+    /// Deletes the given numbered directories, and any scratch files of an interrupted recovery. The caller must hold
+    /// the directory lock, as a running node does.
+    pub(crate) fn delete_set_aside(&self, directories: &[PathBuf]) -> Result<(), StorageError> {
+        let result = self.delete_with_scratch(directories);
+        // This only succeeds if nothing is left in the directory.
         let _ = self.disk.remove_dir(Path::new(SET_ASIDE));
-        deleted.map_err(|error| self.storage_error(error))
+        result.map_err(|error| self.storage_error(error))
     }
 
-    /// Deletes the work of a recovery or a restore whose result is not used.
+    /// Deletes the files of a recovery or restore whose result will not be installed.
     pub(crate) fn discard_scratch(&self) -> Result<(), StorageError> {
         let _lock = (self.lock)()?;
         self.delete_set_aside(&[])
     }
 
-    /// Makes [`Self::SCRATCH`] an empty folder.
+    /// Makes [`Self::SCRATCH`] an empty directory.
     pub(crate) fn clear_scratch(&self) -> Result<(), StorageError> {
-        self.locked(|| {
-            self.delete(Self::SCRATCH)
-                .and_then(|()| self.create_durably(Self::SCRATCH))
+        self.change_and_complete(|| {
+            self.delete_atomically(Self::SCRATCH)?;
+            self.create_durably(Self::SCRATCH)
         })
     }
 
-    /// Sets the data aside, and puts the complete directory [`Self::NEW_DATA`] in its place.
-    pub(crate) fn install_new_data(&self) -> Result<(), StorageError> {
-        self.begin_move(|| {
-            self.rename(Self::NEW_DATA, RECOVERED)
-                .and_then(|()| self.delete(Self::SCRATCH))
-        })
-    }
-
-    /// As [`Self::locked`], for a change that moves the data out of the directory.
-    pub(super) fn begin_move(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+    /// Runs an operation that moves the current data out of the data directory.
+    fn move_out(&self, create_marker: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+        // There is no rollback. A move that ran out of space would keep every node from starting.
         self.check_move_fits()?;
-        self.locked(change)
+        self.change_and_complete(create_marker)
     }
 
-    /// Makes a change while no node can open the directory, and carries out the moves that it begins.
-    pub(super) fn locked(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+    /// Takes the directory lock, runs `change`, and completes the operations of all markers.
+    fn change_and_complete(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
         let _lock = (self.lock)()?;
-        (change().and_then(|()| self.complete_moves())).map_err(|error| self.storage_error(error))
+        change().map_err(|error| self.storage_error(error))?;
+        self.complete_moves().map_err(|error| self.storage_error(error))
     }
 
-    pub(super) fn complete_moves(&self) -> io::Result<()> {
-        // A killed process may have created or renamed a move's folder without syncing it.
+    /// Does the remaining work of each marker. Normal operation and crash recovery both use this function.
+    fn complete_moves(&self) -> io::Result<()> {
+        // A killed process may have left a marker unsynced. A power failure could then lose the marker, along with
+        // the files that were moved into it.
         if self.exists(SET_ASIDE) {
-            self.sync(SET_ASIDE).and_then(|()| self.sync(""))?;
+            self.sync_markers()?;
         }
+
+        // While `recovered` exists, any data in the data directory is old, and would be overwritten by the new data.
         if self.exists(RECOVERED) && self.has_data() {
             self.create_durably(LEAVING)?;
         }
         if self.exists(LEAVING) {
-            self.move_data("", LEAVING)?;
-            let last = self
-                .numbered_directories()?
-                .last()
-                .and_then(|path| number_of(path));
-            self.rename(LEAVING, format!("{SET_ASIDE}/{}", last.unwrap_or(0) + 1))?;
+            self.move_data(ROOT, LEAVING)?;
+            self.rename(LEAVING, self.next_numbered_directory()?)?;
         }
+        // From here on, any data in the data directory is new. Without this rename, a restart would set aside the
+        // part of the new data that had already arrived.
         if self.exists(RECOVERED) {
             self.rename(RECOVERED, ARRIVING)?;
         }
-        for (from, to, emptied) in [("", ABANDONING, ABANDONING), (ARRIVING, "", ARRIVING)] {
-            if self.exists(emptied) {
-                self.move_data(from, to).and_then(|()| self.delete(emptied))?;
-            }
+
+        // If these files were deleted in place, a crash would leave some behind, which would look like corrupt data.
+        if self.exists(ABANDONING) {
+            self.move_data(ROOT, ABANDONING)?;
+            self.delete_atomically(ABANDONING)?;
         }
-        // A file that cannot be deleted must not keep a node from starting. A running one tries again, and reports it.
+        if self.exists(ARRIVING) {
+            self.move_data(ARRIVING, ROOT)?;
+            self.delete_atomically(ARRIVING)?;
+        }
+
+        // A file that cannot be deleted must not keep a node from starting. The running node retries and reports it.
         let _ = self.remove_all(Path::new(DELETING));
         Ok(())
     }
 
-    /// Moves all that belongs to a node.
-    pub(super) fn move_data(&self, from: &str, to: &str) -> io::Result<()> {
+    fn next_numbered_directory(&self) -> io::Result<String> {
+        let highest = self
+            .numbered_directories()?
+            .last()
+            .and_then(|path| number_of(path));
+        Ok(format!("{SET_ASIDE}/{}", highest.unwrap_or(0) + 1))
+    }
+
+    /// Durably moves a node's files, and no foreign ones. A second call completes an interrupted move.
+    fn move_data(&self, from: &str, to: &str) -> io::Result<()> {
         layout::move_data(self.disk.as_ref(), Path::new(from), Path::new(to))
     }
 
-    /// Deletes a node's files in an earlier directory. Foreign files stay: release 0.2.1 moved whole subdirectories.
-    pub(super) fn delete_data(&self, root: &Path) -> io::Result<()> {
+    fn delete_with_scratch(&self, directories: &[PathBuf]) -> io::Result<()> {
+        for directory in directories {
+            self.delete_data(directory)?;
+        }
+        self.delete_atomically(Self::SCRATCH)
+    }
+
+    /// Deletes a node's files in the numbered directory `root`.
+    fn delete_data(&self, root: &Path) -> io::Result<()> {
+        let is_set_aside = root.parent() == Some(Path::new(SET_ASIDE)) && number_of(root).is_some();
+        assert!(
+            is_set_aside,
+            "{root:?} would be deleted without having been set aside"
+        );
+
         let mut contents = self.contents(root)?;
         if contents.other.is_empty() {
-            return self.delete(root);
+            return self.delete_atomically(root);
         }
-        // The identity goes last, so that an interrupted deletion is recognized and repeated.
+
+        // Release 0.2.1 set whole subdirectories aside, including foreign files, so delete file by file. The identity
+        // file is last, so that after a crash the rest is still recognized as this cluster's data and deleted.
         contents
             .data
             .sort_by_key(|path| path == Path::new(identity::FILE));
@@ -127,61 +184,77 @@ impl Directory {
         Ok(())
     }
 
-    /// Deletes a folder if it exists. No part of it is left under its name.
-    pub(super) fn delete(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        if self.exists(&path) {
+    /// Deletes a directory in `set-aside`, if it exists. A crash leaves all or nothing under its name.
+    fn delete_atomically(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let path = path.as_ref();
+        assert_eq!(
+            path.parent(),
+            Some(Path::new(SET_ASIDE)),
+            "only a directory in `set-aside` may be deleted as a whole"
+        );
+
+        if self.exists(path) {
+            // The remains of an earlier deletion would make the rename fail.
             self.remove_all(Path::new(DELETING))?;
             self.rename(path, DELETING)?;
         }
         self.remove_all(Path::new(DELETING))
     }
 
-    /// Removes a file or a folder, and follows no link.
-    pub(super) fn remove_all(&self, path: &Path) -> io::Result<()> {
-        match self.disk.remove(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            // Systems differ in the error that they give for a folder.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::IsADirectory | io::ErrorKind::PermissionDenied
-                ) =>
-            {
-                let names = self.disk.list(path).map_err(|_| error)?;
-                names
-                    .iter()
-                    .try_for_each(|name| self.remove_all(&path.join(name)))?;
-                self.disk.remove_dir(path)
-            }
-            removed => removed,
+    /// Removes a file or a directory tree, if it exists.
+    fn remove_all(&self, path: &Path) -> io::Result<()> {
+        // Unlink before listing, so that a symbolic link is removed instead of the files that it points to.
+        let Err(error) = self.disk.remove(path) else {
+            return Ok(());
+        };
+        if error.kind() == io::ErrorKind::NotFound {
+            return Ok(());
         }
+        // Operating systems differ in the error that they return for unlinking a directory.
+        let may_be_directory = matches!(
+            error.kind(),
+            io::ErrorKind::IsADirectory | io::ErrorKind::PermissionDenied
+        );
+        if !may_be_directory {
+            return Err(error);
+        }
+
+        for name in self.disk.list(path).map_err(|_| error)? {
+            self.remove_all(&path.join(name))?;
+        }
+        self.disk.remove_dir(path)
     }
 
-    pub(super) fn create_durably(&self, path: &str) -> io::Result<()> {
+    fn create_durably(&self, path: &str) -> io::Result<()> {
         self.disk.create_dir(Path::new(path))?;
-        self.sync(SET_ASIDE).and_then(|()| self.sync(""))
+        self.sync_markers()
     }
 
-    pub(super) fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-        (self.disk.rename(from.as_ref(), to.as_ref())).and_then(|()| self.sync(SET_ASIDE))
+    /// Durably renames a directory to `to`, which is in `set-aside`.
+    fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+        self.disk.rename(from.as_ref(), to.as_ref())?;
+        self.sync(SET_ASIDE)
     }
 
-    pub(super) fn sync(&self, folder: impl AsRef<Path>) -> io::Result<()> {
-        self.disk.sync_dir(folder.as_ref())
+    fn sync_markers(&self) -> io::Result<()> {
+        self.sync(SET_ASIDE)?;
+        // `set-aside` itself may have just been created.
+        self.sync(ROOT)
     }
 
-    pub(super) fn storage_error(&self, source: io::Error) -> StorageError {
+    fn sync(&self, directory: impl AsRef<Path>) -> io::Result<()> {
+        self.disk.sync_dir(directory.as_ref())
+    }
+
+    fn storage_error(&self, source: io::Error) -> StorageError {
         let path = format!("{}/{SET_ASIDE}", self.name);
         StorageError::Io { path, source }
     }
 }
 
+// These names are part of the on-disk format: a release must complete the operations that an earlier one began.
 const LEAVING: &str = "set-aside/leaving";
-
 const ABANDONING: &str = "set-aside/abandoning";
-
 const DELETING: &str = "set-aside/deleting";
-
 const RECOVERED: &str = "set-aside/recovered";
-
 const ARRIVING: &str = "set-aside/arriving";

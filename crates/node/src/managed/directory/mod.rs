@@ -1,17 +1,16 @@
-//! A managed data directory, and its folder `set-aside`, which holds the data of its earlier ids.
+//! Inspects the data directory of a managed member. The operations that modify it are in [`changes`].
 //!
-//! That folder is inside the directory, because the directory is often a volume of its own. Only the files that a node
-//! writes are moved. Each move begins with a folder whose name says what is under way, so the next start can finish it.
+//! When a process gets a new member ID, the files of its previous ID are *set aside*: moved to `set-aside/1`,
+//! `set-aside/2` and so on, where the highest number is the newest. These are inside the data directory because that
+//! is often a volume of its own. A *foreign* file is one that no node wrote, such as an operator's certificate.
 //!
-//! | name in it | content |
-//! |---|---|
-//! | `1`, `2`, … | a whole earlier directory; the highest number is the newest |
-//! | `leaving` | a directory on its way here |
-//! | `abandoning` | the same, for a directory that is to be deleted |
-//! | `deleting` | files that are no longer needed |
-//! | `scratch` | the work of a recovery or a restore |
-//! | `recovered` | its result, which waits until the old data has left |
-//! | `arriving` | the same on its way up |
+//! # Invariants
+//!
+//! - Data that is set aside or unreadable still counts as data. Reporting it as absent could let the members
+//!   bootstrap an empty cluster.
+//! - A directory in `set-aside` is offered for deletion only if it is known to belong to the current cluster, and
+//!   records no committed entries that a leader lacked.
+//! - Sizes are estimates, which exclude foreign and unreadable files.
 
 mod changes;
 
@@ -25,16 +24,16 @@ use quorate_wal::{Disk, Folder, OpenMode};
 
 use super::PriorData;
 use crate::codec::frame::ClusterId;
-use crate::storage::layout::{self, Contents};
+use crate::storage::layout::Contents;
 use crate::storage::{
     Identity, KnownPeers, ProgressFile, SET_ASIDE, StorageError, identity, is_proof_of_node,
     refuse_data_store,
 };
 
-/// Keeps other processes out of a directory until its result is dropped.
+/// A function that locks the data directory against other processes until the returned guard is dropped.
 pub type Lock = Box<dyn Fn() -> Result<Box<dyn Any>, StorageError> + Send + Sync>;
 
-/// A data directory and what is set aside in it.
+/// A data directory, including the data of earlier member IDs in its `set-aside` subdirectory.
 pub struct Directory {
     disk: Arc<dyn Disk>,
     name: String,
@@ -42,110 +41,93 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The folder for the work of a recovery or a restore.
+    /// The working directory of a recovery or an automatic restore. Its contents never count as data.
     pub const SCRATCH: &str = "set-aside/scratch";
-    /// The folder in which the caller builds the new data directory of a recovery or a restore.
+    /// The directory in which the caller builds the result of a recovery or an automatic restore.
     pub const NEW_DATA: &str = "set-aside/scratch/data";
-    /// The folder in which a person's restore writes until it is complete.
+    /// The directory that an operator's restore writes to until it is complete.
     pub const UNFINISHED_RESTORE: &str = "unfinished-restore";
 
-    /// The directory at the root of `disk`. `name` is its path in errors.
+    /// Uses the root of `disk` as the data directory. `name` is the path to show in errors.
     pub fn new(disk: Arc<dyn Disk>, name: String, lock: Lock) -> Self {
         Self { disk, name, lock }
     }
 
-    /// True if the directory has anything of a node, usable or not, or files beside which no node starts.
+    /// True unless a new node can start here. Besides a node's complete data, this covers a log that has lost its
+    /// identity file, another database's files, and a directory that cannot be listed. It ignores `set-aside`.
     pub(super) fn has_data(&self) -> bool {
         self.exists(identity::FILE) || refuse_data_store(self.disk.as_ref(), &self.name).is_err()
     }
 
+    /// True if an operator's restore is running or was interrupted. Once the identity file exists, the data is
+    /// complete, and a leftover working directory must not block the node.
     pub(super) fn is_being_restored(&self) -> bool {
         self.exists(Self::UNFINISHED_RESTORE) && !self.exists(identity::FILE)
     }
 
+    /// Returns the cluster and member ID of the current data, if the identity file is readable.
     pub(super) fn owner(&self) -> Option<Identity> {
         identity::owner(self.disk.as_ref())
     }
 
-    /// True if a node has run here. A wrong path can lead to another program's files with the same names.
+    /// True if a node has run here. A wrong path can lead to another program's `wal` or `snapshots` directory, which
+    /// must not be treated as corrupt data and moved.
     pub(super) fn belongs_to_quorate(&self) -> bool {
-        let is_proven = |names: Vec<String>| names.iter().any(|name| is_proof_of_node(name));
-        self.owner().is_some() || self.disk.list(Path::new("")).is_ok_and(is_proven)
+        if self.owner().is_some() {
+            return true;
+        }
+        // The identity file may be the corrupt one, so look for other file names that only a node uses.
+        let names = self.disk.list(Path::new(ROOT)).unwrap_or_default();
+        names.iter().any(|name| is_proof_of_node(name))
     }
 
-    /// The cluster that the newest data belongs to: the data in the directory itself, or else the last set aside.
+    /// Returns the cluster that the newest data belongs to.
     pub(super) fn prior_data(&self) -> PriorData {
-        let newest = match (self.has_data(), self.set_aside_directories()) {
-            (true, _) => Some(PathBuf::new()),
-            (false, Ok(mut kept)) => kept.pop(),
-            // A folder that cannot be read may hold the last copy.
-            (false, Err(_)) => return PriorData::Unknown,
-        };
-        match newest.map(|path| identity::owner(self.subdirectory(&path).as_ref())) {
-            None => PriorData::Nothing,
-            Some(None) => PriorData::Unknown,
-            Some(Some(owner)) => PriorData::Cluster(owner.cluster),
+        let has_current_data = self.has_data();
+        let set_aside = self.set_aside_directories();
+        if has_current_data {
+            return self.cluster_of(Path::new(ROOT));
+        }
+
+        match set_aside.as_deref() {
+            Ok([]) => PriorData::Nothing,
+            // A process that crashed right after setting its data aside must not look like a new one.
+            Ok([.., newest]) => self.cluster_of(newest),
+            // An unreadable directory may hold the last copy.
+            Err(_) => PriorData::Unknown,
         }
     }
 
-    /// The earlier directories, oldest first, whose history is a part of that of the cluster with these members. Only
-    /// these are used for repairs, and deleted later.
+    fn cluster_of(&self, path: &Path) -> PriorData {
+        match identity::owner(self.subdirectory(path).as_ref()) {
+            Some(owner) => PriorData::Cluster(owner.cluster),
+            None => PriorData::Unknown,
+        }
+    }
+
+    /// Returns the directories in `set-aside`, oldest first, that an intact copy of `cluster` makes redundant. Only
+    /// these may be used for repairs and deleted. The caller decides when such a copy exists.
     pub(super) fn deletable_directories(&self, cluster: ClusterId, members: &Configuration) -> Vec<PathBuf> {
-        let is_spare = |path: &PathBuf| {
-            let folder = self.subdirectory(path);
-            let has_met_member = |peers: KnownPeers| peers.nodes().iter().any(|it| members.is_member(*it));
-            let is_of_cluster = match identity::owner(folder.as_ref()) {
-                Some(owner) => owner.cluster == cluster,
-                None => KnownPeers::open(Arc::clone(&folder), "").is_ok_and(has_met_member),
-            };
-            is_of_cluster && !ProgressFile::is_disputed_in(folder.as_ref())
-        };
-        Vec::from_iter(
-            self.set_aside_directories()
-                .unwrap_or_default()
-                .into_iter()
-                .filter(is_spare),
-        )
+        let mut directories = self.set_aside_directories().unwrap_or_default();
+        directories.retain(|path| {
+            let data = self.subdirectory(path);
+            // Another cluster's data, such as that from before a recovery, may have writes that exist nowhere else.
+            // So may disputed data, whose node saw a leader that lacked some of its committed entries.
+            belongs_to_cluster(&data, cluster, members) && !ProgressFile::is_disputed_in(data.as_ref())
+        });
+        directories
     }
 
-    pub(super) fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
-        Folder::of(&self.disk, path)
-    }
-
-    pub(super) fn free(&self) -> io::Result<u64> {
-        self.disk.free()
-    }
-
-    /// The size of the data in the directory itself.
-    pub(super) fn bytes_in_use(&self) -> u64 {
-        self.data_bytes(Path::new(""))
-    }
-
-    /// The size of a node's own files in the data directory at `root`.
-    pub(super) fn data_bytes(&self, root: &Path) -> u64 {
-        let contents = self.contents(root).unwrap_or_default();
-        contents
-            .data
-            .iter()
-            .map(|path| self.bytes_of(&root.join(path)))
-            .sum()
-    }
-
-    /// The size of a file or a folder, as far as it can be read.
-    fn bytes_of(&self, path: &Path) -> u64 {
-        match self.disk.list(path) {
-            Ok(names) => names.iter().map(|name| self.bytes_of(&path.join(name))).sum(),
-            Err(_) => (self.disk.open(path, OpenMode::Read).and_then(|file| file.len())).unwrap_or(0),
-        }
-    }
-
-    /// Refuses a move that cannot fit. Once a move has begun, it must finish before any node can start.
+    /// Checks that there is space to set the data aside. Once a move has begun, no node can start until it finishes.
     pub(super) fn check_move_fits(&self) -> Result<(), StorageError> {
         let copied_bytes = self.bytes_on_other_file_systems();
         // If the disk cannot be queried, the move itself reports what is wrong.
         let free_bytes = self.free().unwrap_or(u64::MAX);
         let missing_bytes = (copied_bytes + METADATA_BYTES).saturating_sub(free_bytes);
-        if copied_bytes == 0 || missing_bytes == 0 {
+
+        // Renames need no margin. Requiring one would prevent the replacement of a member with a nearly full disk.
+        let only_renames = copied_bytes == 0;
+        if only_renames || missing_bytes == 0 {
             return Ok(());
         }
         Err(StorageError::NoSpaceToSetAside {
@@ -154,9 +136,9 @@ impl Directory {
         })
     }
 
-    /// The size of the files that a move has to copy, because their subdirectory is a mount point or a link.
+    /// Returns the size of the files that a move has to copy, because their subdirectory is a mount point or a link.
     fn bytes_on_other_file_systems(&self) -> u64 {
-        let root = Path::new("");
+        let root = Path::new(ROOT);
         let file_system = |directory: &Path| self.disk.file_system_id(directory).ok();
         let is_elsewhere = |path: &&PathBuf| file_system(path.parent().unwrap_or(root)) != file_system(root);
         let files = self.contents(root).unwrap_or_default().data;
@@ -167,30 +149,65 @@ impl Directory {
             .sum()
     }
 
-    /// The earlier directories, the oldest first.
-    fn set_aside_directories(&self) -> io::Result<Vec<PathBuf>> {
-        let is_only_foreign = |contents: Contents| contents.data.is_empty() && !contents.other.is_empty();
-        let mut kept = self.numbered_directories()?;
-        kept.retain(|path| !self.contents(path).is_ok_and(is_only_foreign));
-        Ok(kept)
+    pub(super) fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
+        Folder::of(&self.disk, path)
     }
 
-    /// As [`Self::set_aside_directories`], including directories in which only foreign files are left.
+    /// Returns the free disk space in bytes.
+    pub(super) fn free(&self) -> io::Result<u64> {
+        self.disk.free()
+    }
+
+    /// Returns the size of the current node's files.
+    pub(super) fn bytes_in_use(&self) -> u64 {
+        self.data_bytes(Path::new(ROOT))
+    }
+
+    /// Returns the size of a node's files in the data directory at `root`.
+    pub(super) fn data_bytes(&self, root: &Path) -> u64 {
+        let contents = self.contents(root).unwrap_or_default();
+        contents
+            .data
+            .iter()
+            .map(|path| self.bytes_of(&root.join(path)))
+            .sum()
+    }
+
+    /// Returns the size of a file or a directory tree.
+    fn bytes_of(&self, path: &Path) -> u64 {
+        if let Ok(names) = self.disk.list(path) {
+            return names.iter().map(|name| self.bytes_of(&path.join(name))).sum();
+        }
+        let file = self.disk.open(path, OpenMode::Read);
+        file.and_then(|file| file.len()).unwrap_or(0)
+    }
+
+    /// Returns the directories of earlier member IDs, oldest first.
+    fn set_aside_directories(&self) -> io::Result<Vec<PathBuf>> {
+        // A deletion leaves foreign files behind. They would otherwise count as unreadable data forever.
+        let is_only_foreign = |contents: Contents| contents.data.is_empty() && !contents.other.is_empty();
+        let mut directories = self.numbered_directories()?;
+        directories.retain(|path| !self.contents(path).is_ok_and(is_only_foreign));
+        Ok(directories)
+    }
+
+    /// Returns all numbered directories in `set-aside`, in ascending order.
     fn numbered_directories(&self) -> io::Result<Vec<PathBuf>> {
         let names = match self.disk.list(Path::new(SET_ASIDE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
         };
-        let mut kept = Vec::from_iter(names.iter().map(|name| Path::new(SET_ASIDE).join(name)));
-        kept.retain(|path| number_of(path).is_some());
-        kept.sort_by_key(|path| number_of(path));
-        Ok(kept)
+        let mut directories = Vec::from_iter(names.iter().map(|name| Path::new(SET_ASIDE).join(name)));
+        directories.retain(|path| number_of(path).is_some());
+        directories.sort_by_key(|path| number_of(path));
+        Ok(directories)
     }
 
     fn contents(&self, root: &Path) -> io::Result<Contents> {
         Contents::of(self.disk.as_ref(), root)
     }
 
+    /// True if the parent directory can be listed and contains `path`.
     fn exists(&self, path: impl AsRef<Path>) -> bool {
         let path = path.as_ref();
         let names = self.disk.list(path.parent().unwrap_or(path));
@@ -198,11 +215,28 @@ impl Directory {
     }
 }
 
+/// True if the data directory `data` is known to belong to `cluster`, whose configuration is `members`.
+fn belongs_to_cluster(data: &Arc<dyn Disk>, cluster: ClusterId, members: &Configuration) -> bool {
+    if let Some(owner) = identity::owner(data.as_ref()) {
+        return owner.cluster == cluster;
+    }
+
+    // Data with a corrupt identity file would otherwise be kept forever. Managed members have random IDs, so a
+    // recorded peer that is a current member also identifies the cluster.
+    let Ok(peers) = KnownPeers::open(Arc::clone(data), "") else {
+        return false;
+    };
+    peers.nodes().iter().any(|node| members.is_member(*node))
+}
+
+/// Parses the number of a directory in `set-aside`. It is limited to 32 bits, so that adding one cannot overflow.
 fn number_of(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.parse::<u32>().ok().map(u64::from)
 }
 
-/// A margin for the directories and partly used blocks of a copy.
+/// The data directory itself. All paths are relative to it.
+const ROOT: &str = "";
+/// A margin for the directory entries and partly used blocks of a copy, which file sizes do not include.
 const METADATA_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
