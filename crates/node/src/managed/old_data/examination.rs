@@ -1,132 +1,272 @@
-//! Verifies and repairs the new data.
+//! Verifies that a member which rejoined with a new member ID has an intact copy of the data, and repairs that copy.
+//!
+//! The *old data* is what the member moved to `set-aside` when it rejoined. The caller deletes it once the new copy is
+//! verified, so a wrong verdict can destroy the last intact copy of a record. Records are stored in *segment* files,
+//! at a [`Position`] that is the same on all members. The *live* segments are those that the state machine uses now. A
+//! snapshot lists the segments that it would use after a restart.
+//!
+//! # Invariants
+//!
+//! - The examination deletes nothing. If a read of the new data fails or stalls, the copy is not verified.
+//! - Verification reads a snapshot, not the live segments. A repair is not durable until a snapshot includes it, so a
+//!   crash could bring the corruption back after the old data is gone.
+//! - The scan never advances past a corrupt record that is still needed.
+//! - Progress is only in memory. After a crash, the scan starts over.
 
-use super::*;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-/// The reading of the old data and the new, a part in each round. It deletes nothing.
+use bytes::Bytes;
+use quorate_raft::Status;
+use quorate_segments::{Position, Segments};
+
+use super::is_witness;
+use crate::codec::frame::ClusterId;
+use crate::managed::Directory;
+use crate::storage::{Snapshots, StorageError};
+
+/// An incremental check of whether a member still needs the data of its earlier member IDs.
 #[derive(derive_more::Debug)]
-#[debug("Examination({folders:?})")]
+#[debug("Examination({directories:?})")]
 pub struct Examination {
-    pub(super) directory: Arc<Directory>,
-    pub(super) cluster: ClusterId,
-    pub(super) least_free: u64,
-    pub(super) folders: Vec<PathBuf>,
-    /// True once the folders were looked for while the members were known.
-    pub(super) has_found_all: bool,
-    /// The free bytes that a copy of them needs, with the room for a node's work.
-    pub(super) wanted_free: u64,
-    /// Their records, once any was needed.
-    pub(super) records: Option<Vec<Segments>>,
-    /// The records of the member's own snapshot, while they are being read.
-    pub(super) saved: Option<Segments>,
-    /// The first of these that has not been read yet.
-    pub(super) unread: Position,
-    /// The records in use at the last step.
-    pub(super) own: Option<Segments>,
-    pub(super) is_in_the_way: bool,
-    /// True if the last step found that the new data replaces the old (case 1 above).
-    pub(super) is_replaced: bool,
+    directory: Arc<Directory>,
+    cluster: ClusterId,
+    /// The free disk space, in bytes, that the node needs to operate.
+    least_free: u64,
+    /// The directories that contain old data of this cluster.
+    directories: Vec<PathBuf>,
+    /// True once `directories` is final.
+    has_found_all: bool,
+    /// The estimated size of a complete new copy plus `least_free`, in bytes.
+    required_space: u64,
+    /// The segments of the old data, which are opened for the first repair.
+    old_segments: Option<Vec<Segments>>,
+    /// The segments of the snapshot that is being scanned.
+    snapshot_segments: Option<Segments>,
+    /// The position at which the scan continues.
+    resume_at: Position,
+    /// The live segments as of the last step.
+    live_segments: Option<Segments>,
+    /// The result of [`Self::lacks_space`] in the last step.
+    lacked_space: bool,
+    /// True if the last step found that the new copy makes the old data redundant.
+    is_verified: bool,
 }
 
 impl Examination {
-    /// Does the work of one round.
+    pub(super) fn new(directory: Arc<Directory>, cluster: ClusterId, least_free: u64) -> Self {
+        Self {
+            directory,
+            cluster,
+            least_free,
+            directories: Vec::new(),
+            has_found_all: false,
+            required_space: 0,
+            old_segments: None,
+            snapshot_segments: None,
+            resume_at: Position::START,
+            live_segments: None,
+            lacked_space: false,
+            is_verified: false,
+        }
+    }
+
+    /// Repairs known corruption, or verifies the next batch of records. May block on the disk.
     pub fn step(&mut self, status: &Status, snapshots: &Snapshots) {
         if !self.has_found_all {
-            self.has_found_all = !status.configuration.is_unknown();
-            self.folders = self
-                .directory
-                .deletable_directories(self.cluster, &status.configuration);
-            let bytes = self
-                .folders
-                .iter()
-                .map(|folder| self.directory.data_bytes(folder))
-                .max();
-            self.wanted_free = bytes.map_or(0, |bytes| bytes + self.least_free);
-            self.records = None;
+            self.find_old_data(status);
         }
-        if self.folders.is_empty() {
-            (self.is_replaced, self.is_in_the_way) = (has_caught_up(status), false);
+        // Without old data, the verdict only triggers the cleanup of temporary files, so no scan is needed.
+        if self.directories.is_empty() {
+            self.is_verified = has_caught_up(status);
+            self.lacked_space = false;
             return;
         }
-        self.is_in_the_way = self.lacks_space();
-        let own = snapshots.records().map(|records| records.segments());
-        self.own.clone_from(&own);
-        let is_repaired = own.as_ref().is_none_or(|own| self.repair(own));
-        self.is_replaced = !is_witness(status)
-            && has_caught_up(status)
-            && is_repaired
-            && own.is_none_or(|own| self.verify_snapshot(snapshots, &own));
+
+        self.lacked_space = self.lacks_space();
+        let live = snapshots.records().map(|records| records.segments());
+        self.live_segments.clone_from(&live);
+        self.is_verified = self.repair_and_verify(status, snapshots, live.as_ref());
     }
 
-    /// True if the disk lacks the room for the rest of a copy of the old data.
+    /// True if the last step verified the new copy, and the node has detected no corruption since. Call this once per
+    /// step, immediately before deleting the old data.
+    pub(super) fn confirm_verified_copy(&mut self) -> bool {
+        let is_still_intact = self
+            .live_segments
+            .take()
+            .is_none_or(|live| live.damages().is_empty());
+        self.is_verified && is_still_intact
+    }
+
+    /// True if the disk cannot hold the rest of the new copy next to the old data.
     pub(super) fn lacks_space(&self) -> bool {
-        let is_short =
-            |free| free < self.wanted_free && free + self.directory.bytes_in_use() < self.wanted_free;
-        self.directory.free().is_ok_and(is_short)
-    }
-
-    /// Repairs the known damage. True if there was none.
-    pub(super) fn repair(&mut self, own: &Segments) -> bool {
-        let damages = own.damages();
-        for damage in &damages {
-            let open = |folder: &PathBuf| {
-                let snapshots = Snapshots::of(self.directory.subdirectory(folder));
-                let mut ids = snapshots.ids().ok()?.into_iter().rev();
-                ids.find_map(|id| snapshots.salvage_segments(id).ok()?)
-            };
-            let old = (self.records).get_or_insert_with(|| self.folders.iter().filter_map(open).collect());
-            let copy = old
-                .iter()
-                .find_map(|old| old.place(damage.position).ok()??.read().ok());
-            // If there is no memory for it now, the damage stays known.
-            let _ = copy.map(|copy| own.repair(damage.position, copy));
-        }
-        damages.is_empty()
-    }
-
-    /// Reads some further records of the member's newest snapshot. True once all have been read.
-    pub(super) fn verify_snapshot(&mut self, snapshots: &Snapshots, own: &Segments) -> bool {
-        let newest = || match snapshots.ids()?.pop() {
-            Some(id) => snapshots.salvage_segments(id),
-            None => Ok(None),
+        // A shortage allows an earlier deletion, so a failed query must not count as one.
+        let Ok(free) = self.directory.free() else {
+            return false;
         };
-        let saved = match self.saved.take().map_or_else(newest, |saved| Ok(Some(saved))) {
-            Ok(Some(saved)) => saved,
-            // All of its records are in its log.
+        if free >= self.required_space {
+            return false;
+        }
+        // The part of the copy that has already arrived needs no further space.
+        free + self.directory.bytes_in_use() < self.required_space
+    }
+
+    /// Closes the files of the old data. Deleting them frees no space while they are open.
+    pub(super) fn close_old_segments(&mut self) {
+        self.old_segments = None;
+    }
+
+    pub(super) fn directories(&self) -> &[PathBuf] {
+        &self.directories
+    }
+
+    pub(super) fn has_found_all(&self) -> bool {
+        self.has_found_all
+    }
+
+    pub(super) fn lacked_space(&self) -> bool {
+        self.lacked_space
+    }
+
+    fn find_old_data(&mut self, status: &Status) {
+        // A directory with a corrupt identity file is recognized by its peers, which requires the configuration.
+        self.has_found_all = !status.configuration.is_unknown();
+        self.directories = self
+            .directory
+            .deletable_directories(self.cluster, &status.configuration);
+
+        // Each directory is a full or partial copy of the same data, so the largest is the best estimate.
+        let largest = self
+            .directories
+            .iter()
+            .map(|path| self.directory.data_bytes(path))
+            .max();
+        self.required_space = largest.map_or(0, |bytes| bytes + self.least_free);
+        self.close_old_segments();
+    }
+
+    /// Returns true if the new copy is complete and intact. `live` is `None` if the state machine uses no segments.
+    fn repair_and_verify(&mut self, status: &Status, snapshots: &Snapshots, live: Option<&Segments>) -> bool {
+        // Repairs come first, because a corrupt record can keep the member from catching up.
+        if let Some(live) = live {
+            let damages = live.damages();
+            for damage in &damages {
+                self.repair(live, damage.position);
+            }
+            if !damages.is_empty() {
+                return false;
+            }
+        }
+
+        // A witness catches up without storing any data, and its old data may be that of a full member.
+        if is_witness(status) || !has_caught_up(status) {
+            return false;
+        }
+        live.is_none_or(|live| self.verify_snapshot(snapshots, live))
+    }
+
+    /// Replaces a corrupt live record with a readable copy from the old data, if there is one.
+    fn repair(&mut self, live: &Segments, position: Position) {
+        let old_segments = self.old_segments.get_or_insert_with(|| {
+            self.directories
+                .iter()
+                .filter_map(|path| open_old_segments(&self.directory, path))
+                .collect()
+        });
+        if let Some(record) = old_segments.iter().find_map(|old| read_record(old, position)) {
+            // If too many repairs are pending, the record stays marked as corrupt and the next step retries.
+            let _ = live.repair(position, record);
+        }
+    }
+
+    /// Reads the next batch of the snapshot's records. Returns true once all needed records have been read.
+    fn verify_snapshot(&mut self, snapshots: &Snapshots, live: &Segments) -> bool {
+        let snapshot = match self.take_or_open_snapshot(snapshots) {
+            Ok(Some(snapshot)) => snapshot,
+            // No snapshot refers to segments, so a restart does not depend on any segment file.
             Ok(None) => return true,
             Err(_) => return false,
         };
-        let Ok(records) = saved.from(self.unread) else {
+        let Ok(records) = snapshot.from(self.resume_at) else {
             return false;
         };
-        let (mut bytes, mut is_whole) = (0, true);
+
+        let mut bytes_read = 0;
+        let mut is_intact = true;
         for (position, record) in records {
-            if is_whole {
-                self.unread = position;
+            // After a corrupt record, the batch continues only to find more records to repair.
+            if is_intact {
+                self.resume_at = position;
             }
-            if bytes >= READ_BYTES {
-                self.saved = is_whole.then_some(saved);
+            if bytes_read >= BYTES_PER_STEP {
+                // A corrupt snapshot stays corrupt. Drop it, so that a later step opens one that has the repair.
+                self.snapshot_segments = is_intact.then_some(snapshot);
                 return false;
             }
-            // An unreadable record does not matter if it was compacted since. Otherwise it is read through `own`, which
-            // notes the damage for `repair`.
-            let is_needed = || {
-                own.place(position)
-                    .map(|place| place.map(|place| drop(place.read())))
-            };
-            is_whole &= record.is_ok() || matches!(is_needed(), Ok(None));
-            bytes += record.map_or(READ_BYTES / 64, |record| record.len());
+
+            match record {
+                Ok(record) => bytes_read += record.len(),
+                Err(_) => {
+                    bytes_read += FAILED_READ_COST;
+                    if report_if_needed(live, position) {
+                        is_intact = false;
+                    }
+                }
+            }
         }
-        is_whole
+        is_intact
+    }
+
+    /// Returns the segments of the snapshot that the last step was scanning, or else those of the newest snapshot.
+    fn take_or_open_snapshot(&mut self, snapshots: &Snapshots) -> Result<Option<Segments>, StorageError> {
+        if let Some(snapshot) = self.snapshot_segments.take() {
+            return Ok(Some(snapshot));
+        }
+        match snapshots.ids()?.pop() {
+            Some(newest) => snapshots.salvage_segments(newest),
+            None => Ok(None),
+        }
     }
 }
 
-/// True if the member votes, and has stored and applied the entry that says so.
-pub(super) fn has_caught_up(status: &Status) -> bool {
-    let reached = status.applied_index.min(status.durable_index);
-    status.configuration_index <= reached
-        && status.leader.is_some()
-        && status.configuration.is_voter(status.id)
+/// True if the member durably has everything that was committed under its old ID.
+fn has_caught_up(status: &Status) -> bool {
+    // The entry that made the new ID a voter follows all of those entries in the log. It must be applied, which
+    // implies that it is committed, and durable, so that a crash cannot lose the entries before it.
+    let is_voter = status.configuration.is_voter(status.id);
+    let has_stored_promotion = status.configuration_index <= status.applied_index.min(status.durable_index);
+    // Without a leader, the cluster may have lost its quorum, and the operator may need every copy.
+    is_voter && has_stored_promotion && status.leader.is_some()
 }
 
-/// The bytes of records that are read in one round.
-const READ_BYTES: usize = 16 << 20;
+/// Handles a record that is unreadable in the snapshot. Returns true if the record may still be needed.
+fn report_if_needed(live: &Segments, position: Position) -> bool {
+    match live.place(position) {
+        // The record has been compacted since the snapshot.
+        Ok(None) => false,
+        Ok(Some(location)) => {
+            // A failed read through the live segments marks the record as corrupt, so the next step repairs it.
+            drop(location.read());
+            true
+        }
+        Err(_) => true,
+    }
+}
+
+/// Opens the segments of the newest usable snapshot in the old data at `path`, tolerating corrupt files.
+fn open_old_segments(directory: &Directory, path: &Path) -> Option<Segments> {
+    let snapshots = Snapshots::of(directory.subdirectory(path));
+    let mut newest_first = snapshots.ids().ok()?.into_iter().rev();
+    newest_first.find_map(|id| snapshots.salvage_segments(id).ok().flatten())
+}
+
+fn read_record(segments: &Segments, position: Position) -> Option<Bytes> {
+    let location = segments.place(position).ok().flatten()?;
+    location.read().ok()
+}
+
+/// With at most four steps per second, this limits the scan to about 64 MiB/s and leaves disk bandwidth for the node.
+const BYTES_PER_STEP: usize = 16 << 20;
+/// An unreadable record has no known size. This cost ends a step after 64 failed reads.
+const FAILED_READ_COST: usize = BYTES_PER_STEP / 64;

@@ -1,153 +1,194 @@
-//! The old data that a member moved to `set-aside` when it got a new node id. It is used to repair damaged records in
-//! the member's new segment files.
+//! Decides when a running member deletes its *old data*: the directories that it moved to `set-aside` when it
+//! rejoined the same cluster with a new member ID.
 //!
-//! The old data is deleted in either of two cases:
+//! Old data may hold the only intact copy of a record, so it is kept to repair the new data. The decision is made once
+//! per *round*, in which the member can also request its peers' status. The evidence from disk comes from an
+//! [`Examination`], which the caller advances on another thread so that a stalled read cannot block the rounds.
 //!
-//! 1. The new id votes, has applied all that the old one can have had, and has read each record of a snapshot of its
-//!    own. A repair is only in memory until a snapshot has it.
-//! 2. Two other voters keep the data and know of no damage in it. This is enough only if the disk has no room
-//!    for both copies, or the new id is a witness.
+//! # Invariants
 //!
-//! A replacement that is interrupted repeatedly leaves one directory per attempt. The [`superseded`] ones are deleted
-//! when the next attempt starts, so that they cannot fill the disk.
+//! Apart from the partial copies that repeated attempts to rejoin leave behind (see [`superseded()`]), old data is
+//! deleted in only two cases:
 //!
-//! A round is one pass of the loop that manages the members (see [`ROUND`](super::ROUND)).
-//! Records are read in an [`Examination`], which runs beside the rounds. If it hangs, the data stays and the rounds go on.
-//! The deletion itself, and the last look at the free space before it, are a part of a round.
-
-mod superseded;
+//! 1. The member has verified its own copy: it votes, has caught up, and has read every record of its snapshot.
+//! 2. The member cannot get its own copy, because it is a witness or the disk cannot hold both, and two other voters
+//!    report intact copies.
+//!
+//! Nothing is deleted while the examination is reading. No evidence is persisted: after a crash before or during a
+//! deletion, the remaining directories are examined again. After the deletion, the durable copies above suffice.
 
 mod examination;
+mod superseded;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_raft::{MemberKind, Status};
-use quorate_segments::{Position, Segments};
+use quorate_raft::{Configuration, MemberKind, NodeId, Status};
 
 pub use self::examination::Examination;
 pub(super) use self::superseded::superseded;
-use super::{Actions, Answers, Assignment, Directory, Membership};
+use super::{Actions, Answers, Directory, Membership};
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
-use crate::storage::{Snapshots, identity};
+use crate::storage::Snapshots;
 
-/// Decides when to delete the directories in `set-aside` that hold earlier data of this cluster.
+/// Deletes a running member's old data once that is safe.
 pub(super) struct OldData {
+    directory: Arc<Directory>,
     cluster: ClusterId,
-    /// `None` while it is handed out in [`Actions::examination`], and once the data is deleted.
-    examination: Option<Examination>,
-    /// The number of rounds since the examination was handed out. `None` once it is back.
-    rounds_away: Option<u32>,
-    /// True if the last examination has found such directories.
+    phase: Phase,
+    /// True if the last step of the examination found old data, and it has not been deleted since.
     exists: bool,
     /// The number of consecutive steps that found too little disk space to finish the new copy.
-    rounds_in_the_way: u32,
+    steps_without_space: u32,
     /// The directories to delete in the first round.
     superseded: Vec<PathBuf>,
 }
 
+enum Phase {
+    /// No step of the examination is running, so the next round can act on its results.
+    Ready(Box<Examination>),
+    /// The caller has had the examination for this many rounds.
+    Examining { rounds: u32 },
+    /// No old data is left to delete.
+    Finished,
+}
+
 impl OldData {
+    /// `least_free` is the free disk space, in bytes, that the node needs to operate.
     pub(super) fn new(directory: Arc<Directory>, cluster: ClusterId, least_free: u64) -> Self {
-        let examination = Examination {
+        let examination = Examination::new(Arc::clone(&directory), cluster, least_free);
+        Self {
             directory,
             cluster,
-            least_free,
-            folders: Vec::new(),
-            has_found_all: false,
-            wanted_free: 0,
-            records: None,
-            saved: None,
-            unread: Position::START,
-            own: None,
-            is_in_the_way: false,
-            is_replaced: false,
-        };
-        Self {
-            cluster,
-            examination: Some(examination),
-            rounds_away: None,
+            phase: Phase::Ready(Box::new(examination)),
             exists: false,
-            rounds_in_the_way: 0,
+            steps_without_space: 0,
             superseded: Vec::new(),
         }
     }
 
-    /// Schedules the deletion of the [`superseded`] directories.
+    /// Schedules the deletion of the directories that [`superseded()`] has selected.
     pub(super) fn with_superseded(self, superseded: Vec<PathBuf>) -> Self {
         Self { superseded, ..self }
     }
 
-    /// True if the answers of the others can allow the deletion (case 2 above). A witness keeps no copy, and its old
-    /// data may be a full one.
+    /// True if case 2 may apply, which requires the peers' status. Waiting for case 1 could then take forever.
     pub(super) fn needs_answers(&self, status: &Status) -> bool {
-        self.exists && (self.rounds_in_the_way > 0 || is_witness(status))
+        self.exists && (self.steps_without_space > 0 || is_witness(status))
     }
 
-    /// Ends a round: deletes the data if that is safe, and otherwise hands out the next step of the examination.
+    /// Deletes the old data if that is safe, and otherwise asks the caller for another step of the examination.
     pub(super) fn end_round(&mut self, status: &Status, answers: &Answers, actions: &mut Actions) {
-        if let Some(mut examined) = self.examination.take() {
-            let superseded = std::mem::take(&mut self.superseded);
-            if !superseded.is_empty() {
-                // After a failure they are deleted with the rest of the old data.
-                actions.not_deleted = examined.directory.delete_set_aside(&superseded).err();
-            }
-            // Damage may have become known since the step, and room may have been made.
-            let is_elsewhere = self.needs_answers(status)
-                && self.count_intact_copies(status, answers) >= 2
-                && (is_witness(status) || examined.lacks_space());
-            let is_whole = examined.own.take().is_none_or(|own| own.damages().is_empty());
-            if examined.is_replaced && is_whole || is_elsewhere {
-                examined.records = None;
-                actions.not_deleted = examined.directory.delete_set_aside(&examined.folders).err();
-                if actions.not_deleted.is_none() {
-                    actions.has_deleted = std::mem::take(&mut self.exists);
-                    // Some folders are recognized only once the members are known. That may take the snapshot for which
-                    // this deletion has made room, so the search goes on until then.
-                    if examined.has_found_all {
-                        return;
-                    }
+        self.phase = match std::mem::replace(&mut self.phase, Phase::Finished) {
+            Phase::Ready(examination) => self.act_on(*examination, status, answers, actions),
+            Phase::Examining { rounds } => Phase::Examining {
+                rounds: rounds.saturating_add(1),
+            },
+            Phase::Finished => Phase::Finished,
+        };
+        actions.findings.extend(self.warning(status));
+    }
+
+    /// Accepts the examination back after one step.
+    pub(super) fn on_examined(&mut self, examination: Examination) {
+        if examination.lacked_space() {
+            self.steps_without_space = self.steps_without_space.saturating_add(1);
+        } else {
+            self.steps_without_space = 0;
+        }
+        self.exists = !examination.directories().is_empty();
+        self.phase = Phase::Ready(Box::new(examination));
+    }
+
+    /// Performs the deletions that the examination and the answers allow. Returns the next phase.
+    fn act_on(
+        &mut self,
+        mut examination: Examination,
+        status: &Status,
+        answers: &Answers,
+        actions: &mut Actions,
+    ) -> Phase {
+        let superseded = std::mem::take(&mut self.superseded);
+        if !superseded.is_empty() {
+            // After a failure, these directories are deleted with the rest of the old data.
+            actions.not_deleted = self.directory.delete_set_aside(&superseded).err();
+        }
+
+        let may_rely_on_peers = self.may_rely_on_peers(&examination, status, answers);
+        let has_verified_copy = examination.confirm_verified_copy();
+        if has_verified_copy || may_rely_on_peers {
+            examination.close_old_segments();
+            actions.not_deleted = self.directory.delete_set_aside(examination.directories()).err();
+            if actions.not_deleted.is_none() {
+                actions.has_deleted = self.exists;
+                self.exists = false;
+                // Some directories are recognized only once the configuration is known. It may arrive with the
+                // snapshot that this deletion has made space for, so stopping earlier would leave them behind.
+                if examination.has_found_all() {
+                    return Phase::Finished;
                 }
             }
-            (actions.examination, self.rounds_away) = (Some(examined), Some(0));
         }
-        self.rounds_away = self.rounds_away.map(|rounds| rounds.saturating_add(1));
+
+        actions.examination = Some(examination);
+        Phase::Examining { rounds: 1 }
+    }
+
+    /// Case 2: true if the old data may be deleted although this member has no verified copy.
+    fn may_rely_on_peers(&self, examination: &Examination, status: &Status, answers: &Answers) -> bool {
+        if !self.needs_answers(status) {
+            return false;
+        }
+        // This applies to a witness too, because its old data may be that of a full member.
+        if self.count_intact_copies(status, answers) < REQUIRED_PEER_COPIES {
+            return false;
+        }
+        // The last step is a round old. If space has been added since, wait for the stronger evidence of case 1.
+        is_witness(status) || examination.lacks_space()
+    }
+
+    /// Counts member IDs rather than answers, because one member can answer at two addresses.
+    fn count_intact_copies(&self, status: &Status, answers: &Answers) -> usize {
+        let mut holders = BTreeSet::new();
+        for peer in answers.members() {
+            if self.has_intact_copy(peer, status.id) {
+                holders.insert(peer.node);
+            }
+        }
+        holders.len()
+    }
+
+    /// True if `peer` durably stores every committed entry that the old data can contain.
+    fn has_intact_copy(&self, peer: &Membership, own_id: NodeId) -> bool {
+        let is_other_member = peer.cluster == self.cluster && peer.node != own_id;
+        // Peers report only committed configurations. The entry that added this member's new ID follows everything
+        // that was committed under its old ID, so a peer that reports the new ID is not missing any of that.
+        let is_up_to_date = peer.members.is_member(own_id);
+        // A peer can learn that an entry is committed before it has synced the entry, and lose it in a crash.
+        let is_durable = peer.durable_index >= peer.commit_index;
+        // A peer with a corrupt record may need this very data for its repair.
+        let is_intact = peer.is_whole;
+
+        is_other_member && is_full_voter(&peer.members, peer.node) && is_up_to_date && is_durable && is_intact
+    }
+
+    /// Returns a health warning if the old data cannot be deleted without the operator's help.
+    fn warning(&self, status: &Status) -> Option<Finding> {
         let warning =
             |cause, detail: &str| Finding::new(status.id, cause, Effect::Warning, detail.to_owned());
-        if self.rounds_away > Some(HUNG_ROUNDS) {
-            actions.findings.push(warning(Cause::DiskSlow, HUNG));
-        } else if self.exists && self.rounds_in_the_way > QUIET_ROUNDS {
-            actions.findings.push(warning(Cause::SpaceLow, IN_THE_WAY));
+        if matches!(self.phase, Phase::Examining { rounds } if rounds > STALLED_ROUNDS) {
+            return Some(warning(Cause::DiskSlow, READ_STALLED));
         }
-    }
-
-    pub(super) fn on_examined(&mut self, examined: Examination) {
-        self.rounds_in_the_way = match examined.is_in_the_way {
-            true => self.rounds_in_the_way.saturating_add(1),
-            false => 0,
-        };
-        self.exists = !examined.folders.is_empty();
-        (self.examination, self.rounds_away) = (Some(examined), None);
-    }
-
-    /// The number of other voters with data that have committed this member's new id, and so all that its old one had.
-    fn count_intact_copies(&self, status: &Status, answers: &Answers) -> usize {
-        let counts = |peer: &&Membership| {
-            let is_full_voter =
-                peer.members.is_voter(peer.node) && peer.members.kind(peer.node) == MemberKind::Full;
-            let is_current = peer.members.is_member(status.id) && peer.durable_index >= peer.commit_index;
-            peer.cluster == self.cluster
-                && peer.node != status.id
-                && is_full_voter
-                && is_current
-                && peer.is_whole
-        };
-        let nodes = answers.members().filter(counts).map(|peer| peer.node);
-        std::collections::BTreeSet::from_iter(nodes).len()
+        if self.exists && self.steps_without_space > SPACE_WARNING_STEPS {
+            return Some(warning(Cause::SpaceLow, NO_SPACE));
+        }
+        None
     }
 }
 
-/// True if a node knows of no damaged record.
+/// True if the node knows of no corrupt record. Peers receive this as [`Membership::is_whole`].
 #[must_use]
 pub fn is_whole(snapshots: &Snapshots) -> bool {
     snapshots
@@ -159,17 +200,25 @@ fn is_witness(status: &Status) -> bool {
     status.configuration.kind(status.id) == MemberKind::Witness
 }
 
+/// Only such a member counts as a copy. A witness stores no data, and a learner may not have received it yet.
+fn is_full_voter(members: &Configuration, node: NodeId) -> bool {
+    members.is_voter(node) && members.kind(node) == MemberKind::Full
+}
+
+/// A peer reports only the corruption that it has detected, so a second copy must exist to repair the first.
+const REQUIRED_PEER_COPIES: usize = 2;
+/// About three seconds, in which peers can confirm their copies. A shortage that case 2 resolves causes no warning.
+const SPACE_WARNING_STEPS: u32 = 12;
+/// At least 30 seconds, which is far longer than a working disk needs for one step.
+const STALLED_ROUNDS: u32 = 120;
+
 /// The directory name `set-aside` in this text is part of the protocol and must not be reworded: dashboards, including
 /// released ones, use it to distinguish this finding from the other [`Cause::SpaceLow`] findings.
-const IN_THE_WAY: &str = "may not have enough disk space to resynchronize: its old data in the `set-aside` \
+const NO_SPACE: &str = "may not have enough disk space to resynchronize: its old data in the `set-aside` \
     subdirectory is retained because fewer than two other members have an intact copy; add disk space, or \
     move that directory to another disk";
-const HUNG: &str = "has a stalled disk read in its current data or its old data in the `set-aside` \
+const READ_STALLED: &str = "has a stalled disk read in its current data or its old data in the `set-aside` \
     subdirectory; the old data is retained while the read is pending";
-/// The rounds that the others get to answer that they have the data.
-const QUIET_ROUNDS: u32 = 12;
-/// The rounds after which a step of the examination counts as hung: at least 30 seconds.
-const HUNG_ROUNDS: u32 = 120;
 
 #[cfg(test)]
 mod tests {
@@ -177,6 +226,6 @@ mod tests {
 
     #[test]
     fn the_space_finding_names_the_directory_that_dashboards_look_for() {
-        assert!(IN_THE_WAY.contains(identity::SET_ASIDE));
+        assert!(NO_SPACE.contains(crate::storage::SET_ASIDE));
     }
 }

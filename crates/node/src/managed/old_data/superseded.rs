@@ -1,27 +1,63 @@
-//! The data of unfinished replacements.
+//! Selects the leftovers of unfinished member replacements for deletion.
+//!
+//! Each time a process rejoins with a new member ID, it moves its data to a new numbered directory in `set-aside`. The
+//! new ID is a learner until it has caught up. If that is interrupted repeatedly, each attempt leaves a partial copy,
+//! and the copies would fill the disk. The attempts between the voter's data and the newest attempt are *superseded*:
+//!
+//! ```text
+//! set-aside/1   set-aside/2     set-aside/3   set-aside/4   set-aside/5
+//! older data    current voter   attempt       attempt       newest attempt
+//! kept          kept            superseded    superseded    kept
+//! ```
+//!
+//! # Invariants
+//!
+//! - The ID of a superseded directory is not a voter in the committed configuration, so no quorum relies on its data.
+//! - The oldest and the newest directory are always kept, and so is the data of other clusters.
+//! - The selection is only in memory. If the process crashes before deleting it, the directories are deleted by the
+//!   next attempt, or with the rest of `set-aside` once the member has caught up.
 
-use super::*;
+use std::path::{Path, PathBuf};
 
-/// The directories in `set-aside` that unfinished replacements have left, except for the newest.
-///
-/// Their ids do not vote in the committed configuration of `place`, so no quorum relies on them. The data of the voter
-/// that is being replaced stays, with everything older. If there is no such directory, the oldest one stays. Nothing is
-/// superseded unless a voter reports an intact copy, because even a partial copy could repair a corrupted record.
+use quorate_raft::Configuration;
+
+use super::is_full_voter;
+use crate::managed::{Answers, Assignment, Directory};
+use crate::storage::identity;
+
+/// Returns the superseded directories. `assignment` has the committed configuration that includes the process's new
+/// ID, and `answers` has the latest status of its peers.
 pub(crate) fn superseded(directory: &Directory, assignment: &Assignment, answers: &Answers) -> Vec<PathBuf> {
-    let members = &assignment.members;
-    let has_intact_copy = |peer: &Membership| {
-        let is_full_voter = members.is_voter(peer.node) && members.kind(peer.node) == MemberKind::Full;
-        peer.cluster == assignment.cluster && is_full_voter && peer.is_whole
-    };
-    if !answers.members().any(has_intact_copy) {
+    // If every voter has corrupt records, even a partial copy may be the only source for a repair.
+    if !voter_has_intact_copy(assignment, answers) {
         return Vec::new();
     }
-    let may_be_voter = |path: &PathBuf| {
-        let owner = identity::owner(directory.subdirectory(path).as_ref());
-        owner.is_none_or(|owner| members.is_voter(owner.node))
-    };
-    let mut folders = directory.deletable_directories(assignment.cluster, members);
-    let last_kept = folders.iter().rposition(may_be_voter).unwrap_or(0);
-    folders.pop();
-    folders.into_iter().skip(last_kept + 1).collect()
+
+    let members = &assignment.members;
+    let mut oldest_first = directory.deletable_directories(assignment.cluster, members);
+    // The voter may have acknowledged writes, and older data may still be needed to repair its records. If no
+    // directory belongs to a voter, keep the oldest, which is the data from before the first attempt.
+    let last_kept = oldest_first
+        .iter()
+        .rposition(|path| may_belong_to_voter(directory, path, members))
+        .unwrap_or(0);
+
+    // The newest attempt may have recent records that the older data lacks.
+    oldest_first.pop();
+    oldest_first.into_iter().skip(last_kept + 1).collect()
+}
+
+/// True if a voter of this cluster that stores data, unlike a witness, reports no corrupt record.
+fn voter_has_intact_copy(assignment: &Assignment, answers: &Answers) -> bool {
+    answers.members().any(|peer| {
+        peer.cluster == assignment.cluster && is_full_voter(&assignment.members, peer.node) && peer.is_whole
+    })
+}
+
+fn may_belong_to_voter(directory: &Directory, path: &Path, members: &Configuration) -> bool {
+    match identity::owner(directory.subdirectory(path).as_ref()) {
+        Some(owner) => members.is_voter(owner.node),
+        // A corrupt identity file may be the very reason why the voter is being replaced.
+        None => true,
+    }
 }
