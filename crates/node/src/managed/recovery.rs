@@ -1,49 +1,63 @@
-//! Decides whether a member may keep running while a `recover` line in the list names its cluster.
+//! Decides whether a member may run while its cluster may be being replaced after quorum loss. Performs no I/O.
 //!
-//! The line names the *survivor*, from whose data a new cluster begins, and the last entry of its log. The survivor may
-//! begin that cluster at any time, and the old cluster's later writes would be missing there. So a member takes part
-//! only while the survivor answers with the old cluster's data. The line is void once the survivor has stored and
-//! committed a later entry. A member whose list lacks the line learns of the recovery when the survivor refuses it, and
-//! waits for the operator.
+//! An operator starts a recovery by adding a `recover` line to the members file ([`Wanted`]). The line names the old
+//! cluster, the *survivor* whose data bootstraps the new cluster, and the last entry in the survivor's log. The
+//! survivor acts only while its log ends at that entry. If the other members came back and formed a quorum without
+//! it, they would acknowledge writes that the new cluster lacks: split brain.
+//!
+//! # Invariants
+//!
+//! - A member whose file has the line runs only while the survivor answers status requests with the old cluster's
+//!   data, or once the line can no longer take effect.
+//! - A member whose file lacks the line learns of the recovery when the survivor refuses its connection. It then waits
+//!   for the operator. Only the line authorizes it to give up its member ID.
+//! - Nothing is persisted. After a restart, the member reads the line again or is refused again.
 
 use super::{Answers, Membership, PriorData, Recovery, State, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::roster::address_of;
 
-/// Follows the line in a process's list.
+/// What a process has learned about the recovery of its cluster.
 #[derive(Debug, Default)]
 pub(super) struct RecoveryWatch {
-    /// A line that can never take effect.
-    void: Option<Recovery>,
-    /// A cluster, and the address at which its survivor has refused this member.
-    pub(super) survivor: Option<(ClusterId, String)>,
+    /// A line that can never take effect. It is remembered so that a later outage of its survivor stops no member.
+    expired_line: Option<Recovery>,
+    pub(super) refusal: Option<Refusal>,
 }
 
-/// The state of a recovery after a round of questions.
+/// A peer has refused this member's connection because it has recovered the member's cluster.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    pub(super) old_cluster: ClusterId,
+    pub(super) survivor_address: String,
+}
+
+/// How far a recovery has progressed, according to the latest answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecoveryStage {
-    /// There is no line, or the survivor still takes part in the old cluster.
+    /// No recovery is requested, or the survivor still belongs to the old cluster. The member may run.
     NotStarted,
-    /// The survivor may have begun a new cluster. The member stops its node, and waits.
+    /// The survivor may have bootstrapped a new cluster. The member stops its node, but keeps its ID and data.
     Unknown,
-    /// The survivor has begun a new cluster. The member gives up its id, to join that one.
+    /// The survivor has bootstrapped a new cluster. The member gives up its ID in order to join that cluster.
     Done,
 }
 
 impl RecoveryWatch {
-    /// The line that may still end this cluster.
+    /// Returns the line that may still replace `cluster`. The new cluster has another ID, and so ignores the line.
     pub(super) fn pending<'a>(&self, cluster: ClusterId, wanted: &'a Wanted) -> Option<&'a Recovery> {
         let line = wanted.recovery()?;
-        (line.cluster == cluster && self.void.as_ref() != Some(line)).then_some(line)
+        let is_expired = self.expired_line.as_ref() == Some(line);
+        (line.cluster == cluster && !is_expired).then_some(line)
     }
 
-    /// The address at which a survivor of this cluster has answered.
+    /// Returns the address of the survivor of `cluster`, if it has refused this member.
     pub(super) fn survivor_of(&self, cluster: ClusterId) -> Option<&String> {
-        let (of, address) = self.survivor.as_ref()?;
-        (*of == cluster).then_some(address)
+        let refusal = self.refusal.as_ref()?;
+        (refusal.old_cluster == cluster).then_some(&refusal.survivor_address)
     }
 
-    /// Judges the answers of all listed addresses, for the member `name`.
+    /// Evaluates the answers from the addresses in the members file, for the member `name` of `cluster`.
     pub(super) fn stage(
         &mut self,
         name: &str,
@@ -51,55 +65,82 @@ impl RecoveryWatch {
         wanted: &Wanted,
         answers: &Answers,
     ) -> RecoveryStage {
-        // A silent survivor may still run. Forget it only if its address answers and no answer shows another cluster.
-        self.survivor.take_if(|(of, address)| {
-            answers.0.contains_key(address)
-                && !answers
-                    .0
-                    .values()
-                    .any(|it| it.state.has_data_of_other_cluster(*of))
-        });
-        let is_known = self.survivor_of(cluster).is_some();
-        let Some(line) = self.pending(cluster, wanted) else {
-            return if is_known {
-                RecoveryStage::Unknown
-            } else {
-                RecoveryStage::NotStarted
-            };
+        self.refusal.take_if(|refusal| refusal.is_obsolete(answers));
+
+        let line = self.pending(cluster, wanted);
+        if line.is_some() && has_survivor_bootstrapped(cluster, wanted, answers) {
+            return RecoveryStage::Done;
+        }
+        // Either cluster may have writes that the other lacks, so the operator has to choose between them.
+        if self.survivor_of(cluster).is_some() {
+            return RecoveryStage::Unknown;
+        }
+        let Some(line) = line else {
+            return RecoveryStage::NotStarted;
         };
-        match wanted.named(&line.survivor).and_then(|it| answers.of(it)) {
-            _ if has_survivor_bootstrapped(cluster, wanted, answers) => RecoveryStage::Done,
-            _ if is_known => RecoveryStage::Unknown,
+
+        match wanted.named(&line.survivor).and_then(|listed| answers.of(listed)) {
             Some(State::Member(survivor)) => {
-                // Release 0.2.0 reports neither its list nor its durable index.
-                let is_durable = survivor.list_checksum.is_none() || survivor.durable_index > line.last.index;
-                if survivor.commit_index > line.last.index && is_durable {
-                    self.void = Some(line.clone());
+                assert_eq!(
+                    survivor.cluster, cluster,
+                    "a survivor in another cluster has completed the recovery"
+                );
+                if has_passed(survivor, line) {
+                    self.expired_line = Some(line.clone());
                 }
                 RecoveryStage::NotStarted
             }
-            // It asks for a new id, and its newest data is still of the old cluster.
-            Some(State::Unjoined(it)) if it.prior_data == PriorData::Cluster(cluster) => {
+            // The survivor's newest data is still from the old cluster, which must run to give it a new ID.
+            Some(State::Unjoined(joiner)) if joiner.prior_data == PriorData::Cluster(cluster) => {
                 RecoveryStage::NotStarted
             }
+            // Only a running node starts a recovery, so the survivor must not wait for its own answer.
             Some(State::Unjoined(_)) | None if line.survivor == name => RecoveryStage::NotStarted,
+            // The survivor may run a new cluster behind a partition, or may have lost its disk after creating one.
             Some(State::Unjoined(_)) | None => RecoveryStage::Unknown,
         }
     }
 }
 
-/// True if the list names a survivor of `cluster`, and that is a member of another cluster now.
+impl Refusal {
+    /// True if the new cluster no longer exists, for example because the operator chose to keep the old one.
+    fn is_obsolete(&self, answers: &Answers) -> bool {
+        // An unreachable survivor may still be running.
+        let survivor_answered = answers.0.contains_key(&self.survivor_address);
+        // The new cluster can continue on other members after the survivor has lost its disk.
+        let other_cluster_exists = answers
+            .0
+            .values()
+            .any(|answer| answer.state.has_data_of_other_cluster(self.old_cluster));
+        survivor_answered && !other_cluster_exists
+    }
+}
+
+/// True if the survivor's log can never again end at the entry in `line`.
+fn has_passed(survivor: &Membership, line: &Recovery) -> bool {
+    // A later entry could be truncated unless it is committed, and lost in a crash unless it is durable.
+    let is_committed = survivor.commit_index > line.last.index;
+    let is_durable = survivor.durable_index > line.last.index;
+    // Release 0.2.0 reports neither a checksum nor a durable index, so its line would never expire.
+    let omits_durable_index = survivor.list_checksum.is_none();
+    is_committed && (is_durable || omits_durable_index)
+}
+
+/// True if the members file names a survivor of `cluster`, and that survivor is a member of another cluster.
 pub(super) fn has_survivor_bootstrapped(cluster: ClusterId, wanted: &Wanted, answers: &Answers) -> bool {
-    let recovery = wanted.recovery().filter(|recovery| recovery.cluster == cluster);
-    let Some(survivor) = recovery.and_then(|recovery| wanted.named(&recovery.survivor)) else {
+    let line = wanted.recovery().filter(|line| line.cluster == cluster);
+    let Some(survivor) = line.and_then(|line| wanted.named(&line.survivor)) else {
         return false;
     };
-    // The survivor's own address says nothing if an old copy has been put back there. The new cluster lists it.
-    // So do the remains of any earlier cluster, but they have no leader.
-    let lists_survivor = |peer: &Membership| {
-        let is_there = |node| address_of(&peer.members, node).as_ref() == Some(&survivor.address);
-        peer.cluster != cluster && peer.has_leader && peer.members.members().into_iter().any(is_there)
-    };
-    matches!(answers.of(survivor), Some(State::Member(peer)) if peer.cluster != cluster)
-        || answers.members().any(lists_survivor)
+    if matches!(answers.of(survivor), Some(State::Member(peer)) if peer.cluster != cluster) {
+        return true;
+    }
+
+    // The survivor may be down, or may have been restarted from an old copy of its directory. The new cluster's
+    // configuration still has its address. So do leftover members of earlier clusters, but those have no leader.
+    answers.members().any(|peer| {
+        let has_survivor_address = |node| address_of(&peer.members, node).as_ref() == Some(&survivor.address);
+        let is_other_live_cluster = peer.cluster != cluster && peer.has_leader;
+        is_other_live_cluster && peer.members.members().into_iter().any(has_survivor_address)
+    })
 }

@@ -1,21 +1,50 @@
-//! The reasons why no node starts.
+//! Reports why a managed process is not running a node, and what the operator can do about it.
+//!
+//! The *survivor* is the member that a `recover` line in the members file ([`Wanted`]) selects to bootstrap a new
+//! cluster after quorum loss. Members of the old cluster wait while that may have happened, to avoid split brain.
+//!
+//! # Invariants
+//!
+//! - Nothing here changes any state. Callers that act on the reason use [`Blocker`], never the message text.
+//! - No message advises deleting a data directory, because it may hold the only copy of acknowledged writes.
 
-use super::*;
+use super::{Lifecycle, State};
+use crate::codec::frame::ClusterId;
+use crate::managed::{PriorData, Recovery, Wait, Wanted};
+use crate::storage::StorageError;
+
+/// The condition that keeps a member from starting its node.
+#[derive(Clone, Copy, Debug)]
+pub enum Blocker<'a> {
+    /// The data is corrupt, and the disk has no space to move it to the `set-aside` subdirectory.
+    DiskSpace(&'a StorageError),
+    /// The survivor at this address has bootstrapped a new cluster to replace this one.
+    Recovered(ClusterId, &'a str),
+    /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
+    RecoveryLine(&'a Recovery),
+    /// A restore into the data directory has not finished.
+    Restore,
+    /// The member has no usable data, and cannot join or bootstrap a cluster yet.
+    Joining(PriorData, &'a Wait),
+}
 
 impl Lifecycle {
-    /// The reason why a joiner waits.
+    /// Returns the reason why a process without usable data cannot join or bootstrap a cluster yet.
     #[must_use]
     pub fn wait(&self) -> Option<&Wait> {
         self.joining()?.wait.as_ref()
     }
 
-    /// The reason why no node starts.
+    /// Returns the reason why no node can start, or `None` if no reason is known.
     #[must_use]
     pub fn blocker<'a>(&'a self, wanted: &'a Wanted) -> Option<Blocker<'a>> {
         if let State::AwaitingSpace { error, .. } = &self.state {
             return Some(Blocker::DiskSpace(error));
         }
+
         if let State::AwaitingSurvivor(cluster) = self.state {
+            // A survivor that refused this member proves that the new cluster exists. That takes precedence, because
+            // the advice for a line alone is to start the survivor or delete the line, and neither would help.
             if let Some(address) = self.recovery.survivor_of(cluster) {
                 return Some(Blocker::Recovered(cluster, address));
             }
@@ -23,13 +52,15 @@ impl Lifecycle {
                 return Some(Blocker::RecoveryLine(line));
             }
         }
+
+        // Joining is suspended during a restore, so the last reason for not joining would be stale.
         if self.directory.is_being_restored() {
             return Some(Blocker::Restore);
         }
         Some(Blocker::Joining(self.joining()?.found, self.wait()?))
     }
 
-    /// The sentence that says why no node starts, and what to do.
+    /// Formats [`Self::blocker`] as a message for the operator.
     #[must_use]
     pub fn waiting(&self, wanted: &Wanted) -> Option<String> {
         let name = &self.name;
@@ -62,19 +93,4 @@ impl Lifecycle {
             }
         })
     }
-}
-
-/// The condition that keeps a member from starting its node.
-#[derive(Clone, Copy, Debug)]
-pub enum Blocker<'a> {
-    /// The disk is too full.
-    DiskSpace(&'a StorageError),
-    /// The survivor at this address has bootstrapped a new cluster to replace this one.
-    Recovered(ClusterId, &'a str),
-    /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
-    RecoveryLine(&'a Recovery),
-    /// A restore into the data directory has not finished.
-    Restore,
-    /// The member has no usable data, and cannot join or bootstrap a cluster yet.
-    Joining(PriorData, &'a Wait),
 }

@@ -1,44 +1,48 @@
-//! All that a managed process decides from its start to its end: with which data a node starts, and when it stops.
+//! The state machine of a managed process, and its decision about which data a node starts with.
+//!
+//! A *process* outlives the Raft *nodes* that it runs: when its data becomes unusable, it starts another node with a
+//! new member ID. The caller runs the nodes and the network, and executes each [`Next`] step.
 //!
 //! ```text
-//! start ─┬─ Open ───────────────────────────────> on_started, keep … ─> comes_back ─> start
+//! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> comes_back ─> start
 //!        ├─ Recover ─> end_recovery ─> start           ^
 //!        └─ decide … ─┬─ Open, Begin, Join ────────────┘
 //!                     ├─ Restore ─> end_recovery ─> start
 //!                     └─ Retry ─> start
 //! ```
 //!
-//! The *owner* is the caller, which runs the nodes and the network. A *line* is the list's `recover` line. It names the
-//! *survivor*: the member from whose data a new cluster begins after the majority is lost.
+//! `decide` (in [`waiting`]) and `reconcile` (in [`running`]) each end a *round* of status requests to the addresses in
+//! the members file ([`Wanted`]). After quorum loss, a `recover` line in that file selects the *survivor*, whose data
+//! bootstraps a new cluster. To *set data aside* is to move it to the `set-aside` subdirectory.
 //!
-//! - Data is moved or deleted only here, and only in the directory that the decision was about.
-//! - Nothing but the directory outlasts the process. After a crash it finds each reason again.
-
-mod running;
-
-mod waiting;
+//! # Invariants
+//!
+//! - A decision to move or delete data applies only to the directory that it was made for. Mounting another volume
+//!   cancels it.
+//! - Marking data as unusable changes nothing on disk. After a crash, the process detects the reason again.
+//! - A recovery or restore builds its result in a scratch directory, and checks its preconditions again before it
+//!   installs the result.
 
 mod blocker;
+mod running;
+mod waiting;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_raft::{Index, NodeId, Status, Target};
+use quorate_raft::{Index, NodeId};
 
 pub use self::blocker::Blocker;
+use self::running::Running;
 pub use self::running::{Actions, Stop};
-use super::old_data::{Examination, OldData, superseded};
-use super::recovery::{RecoveryStage, RecoveryWatch};
-use super::{
-    Action, Answers, Assignment, Backup, Directory, GiveUpReason, JoinDecision, Joiner, PriorData,
-    ProcessStatus, Reconciler, Recovery, Wait, Wanted,
-};
+use self::waiting::Joining;
+use super::recovery::RecoveryWatch;
+use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
-use crate::health::Finding;
-use crate::storage::{Damage, ProgressFile, Remedy, StorageError};
+use crate::storage::{Damage, Remedy, StorageError};
 
-/// One process of a cluster that manages its members. It outlives the nodes that it starts.
+/// Decides when a process in a managed cluster starts, stops and replaces its node.
 pub struct Lifecycle {
     name: String,
     directory: Arc<Directory>,
@@ -50,21 +54,20 @@ pub struct Lifecycle {
 
 #[derive(Debug, PartialEq, Eq)]
 enum UnusableData {
-    /// It cannot be opened now.
+    /// A node failed to start from the data. A peer may be able to repair it later.
     Corrupt,
-    /// The node id of the data was given up, for example because the cluster has removed it.
+    /// The member ID was given up, for example because the cluster has removed it.
     Outdated,
-    /// Its log is empty, and stays so.
+    /// The log is empty, and no leader will ever replicate to it.
     Abandoned,
-    /// This `recover` line names the member as the survivor, so a new cluster is to be made from its data.
+    /// This `recover` line selects the data as the source of a new cluster.
     Survivor(Recovery),
 }
 
 enum State {
-    /// No node runs, and [`Lifecycle::start`] comes next.
+    /// No node is running, and no round is needed.
     Stopped,
-    /// The process has usable data of this cluster, but must first ask whether a survivor has begun a new one. Either
-    /// the list names that survivor, or the survivor has refused this member.
+    /// The process has usable data of this cluster, but must first find out whether a survivor has replaced it.
     AwaitingSurvivor(ClusterId),
     /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
     /// that can repair the data.
@@ -72,77 +75,67 @@ enum State {
         error: StorageError,
         since: Option<Duration>,
     },
-    /// The process has no usable data. The value says what the directory shows of an earlier cluster.
+    /// The process needs a new member ID, which it draws in the next round.
     NoUsableData(PriorData),
-    /// The process has drawn a new id, and waits to join or begin a cluster.
+    /// The process has drawn a new ID, and waits to join or bootstrap a cluster.
     Joining(Box<Joining>),
-    /// A node starts in an empty directory.
+    /// The caller is starting a node with the new ID in an empty directory.
     Assigned(Assigned),
-    /// A new cluster is being made: of the backup, or of the old data by this line.
-    Recovering(Option<Recovery>),
+    /// The caller is building the data of a new cluster.
+    Recovering(RecoverySource),
     Running(Box<Running>),
 }
 
-struct Joining {
-    joiner: Joiner,
-    found: PriorData,
-    since: Duration,
-    line: Option<Recovery>,
-    wait: Option<Wait>,
+/// The origin of a new cluster's data.
+enum RecoverySource {
+    Backup,
+    /// This member's own data, as authorized by this line.
+    Survivor(Recovery),
 }
 
-/// What a process has learned when it joined. The first members of a cluster have the default.
+/// What a process learned when it joined. The initial members of a cluster use the default.
 #[derive(Default)]
 struct Assigned {
-    /// A commit index at which the new id is a member.
+    /// A commit index at which the new ID is a member.
     joined_at: Index,
     /// The directories in `set-aside` to delete once the node runs, and so holds the lock on the data directory.
     superseded: Vec<PathBuf>,
 }
 
-struct Running {
-    cluster: ClusterId,
-    reconciler: Reconciler,
-    progress: ProgressFile,
-    old_data: OldData,
-    /// True if it was stopped only until the survivor answers.
-    is_held: bool,
-}
-
-/// What the owner knows in a round without a node.
+/// The caller's inputs to a round in which no node is running.
 #[derive(Clone, Debug)]
 pub struct Inputs {
-    /// The list of members.
+    /// The members file.
     pub wanted: Arc<Wanted>,
-    /// The time.
+    /// The current time, measured from an arbitrary origin.
     pub now: Duration,
-    /// A random id, for the case that a new one is needed.
+    /// A newly drawn random member ID, which is used if the process needs one.
     pub fresh_id: NodeId,
-    /// The latest look at the continuous backup.
+    /// The latest known state of the continuous backup.
     pub backup: Backup,
-    /// True if the settings say that there has been a cluster. No empty cluster begins then.
+    /// True if the process is configured to join an existing cluster. It then never bootstraps an empty one.
     pub expects_cluster: bool,
 }
 
-/// What the owner of a [`Lifecycle`] does next.
+/// The step that the caller of a [`Lifecycle`] executes next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// It starts a node from the directory.
+    /// Start a node from the existing data.
     Open,
-    /// It starts one of the first members in the directory, which is empty.
+    /// Start an initial member of a new cluster in the empty directory.
     Begin(Assignment),
-    /// It starts a node that joins in the directory, which is empty.
+    /// Start a new member of an existing cluster in the empty directory.
     Join(Assignment),
-    /// It makes a cluster of this member alone in [`Directory::NEW_DATA`], from the data of this cluster.
+    /// Build a single-member cluster in [`Directory::NEW_DATA`] from the local data, which belongs to this cluster.
     Recover(Option<ClusterId>),
-    /// It makes such a cluster from the continuous backup.
+    /// Build a single-member cluster in [`Directory::NEW_DATA`] from the continuous backup.
     Restore,
-    /// It calls [`Lifecycle::start`] again.
+    /// Call [`Lifecycle::start`] again.
     Retry,
 }
 
 impl Lifecycle {
-    /// The process with this name.
+    /// Creates the lifecycle of the member `name`.
     #[must_use]
     pub fn new(name: &str, directory: Directory) -> Self {
         Self {
@@ -154,106 +147,154 @@ impl Lifecycle {
         }
     }
 
-    /// Replaces the directory with the one to which the path leads now. No node may be running.
+    /// Switches to the directory that the data path refers to after a mount or unmount. No node may be running.
     pub fn mount(&mut self, directory: Directory) {
-        (self.directory, self.unusable) = (Arc::new(directory), None);
-        // A joiner whose volume was unmounted remembers that it had data, and so begins no empty cluster.
-        if !matches!(self.state, State::Joining(_)) || self.directory.prior_data() != PriorData::Nothing {
+        self.directory = Arc::new(directory);
+        // The verdict on the previous volume must not cause this one to be moved or deleted.
+        self.unusable = None;
+
+        // A joiner whose volume was unmounted must remember that it had data, or it could bootstrap an empty cluster.
+        let keeps_joining =
+            matches!(self.state, State::Joining(_)) && self.directory.prior_data() == PriorData::Nothing;
+        if !keeps_joining {
             self.state = State::Stopped;
         }
     }
 
-    /// Looks at the directory. Returns `None` if rounds of [`Self::questions`] and [`Self::decide`] must come first.
+    /// Inspects the data directory. Returns `None` if rounds of [`Self::questions`] and [`Self::decide`] must follow.
     ///
     /// # Errors
-    /// If the disk fails, or another process uses the directory.
+    /// Fails if the disk fails or is too full, or if another process has locked the directory.
     pub fn start(&mut self, wanted: &Wanted) -> Result<Option<Next>, StorageError> {
         self.state = State::Stopped;
+        // A partially moved directory would look corrupt or empty.
         self.directory.finish_interrupted_moves()?;
-        // Without this check, each restart would make the cluster admit a new id that can never start.
+
+        // Without this check, each restart would make the cluster admit a new ID that can never start.
         if let Some(unusable) = &self.unusable
             && let Err(error) = self.directory.check_move_fits()
         {
+            // Only corrupt data can become usable again without a move, through a repair.
             if *unusable != UnusableData::Corrupt {
                 return Err(error);
             }
             self.state = State::AwaitingSpace { error, since: None };
             return Ok(None);
         }
+
         let cluster = self.directory.owner().map(|owner| owner.cluster);
-        if self
-            .unusable
-            .take_if(|unusable| *unusable == UnusableData::Abandoned)
-            .is_some()
-        {
-            self.directory.abandon()?;
-        }
-        if let Some(UnusableData::Survivor(line)) = self
-            .unusable
-            .take_if(|unusable| matches!(unusable, UnusableData::Survivor(_)))
-            && wanted.recovery() == Some(&line)
-        {
-            self.directory.clear_scratch()?;
-            self.state = State::Recovering(Some(line));
-            return Ok(Some(Next::Recover(cluster)));
-        }
-        let is_held = |it: &ClusterId| {
-            self.recovery.pending(*it, wanted).is_some() || self.recovery.survivor_of(*it).is_some()
-        };
-        self.state = match cluster.filter(is_held) {
-            _ if self.unusable.is_some()
-                || !self.directory.has_data()
-                || self.directory.is_being_restored() =>
-            {
-                State::NoUsableData(self.directory.prior_data())
+        match self.unusable.take() {
+            // If these files were set aside instead, they would count as data and prevent a new bootstrap. After a
+            // crash, the next start either completes the deletion or finds the empty log again.
+            Some(UnusableData::Abandoned) => self.directory.abandon()?,
+            Some(UnusableData::Survivor(line)) if wanted.recovery() == Some(&line) => {
+                self.begin_recovery(RecoverySource::Survivor(line))?;
+                return Ok(Some(Next::Recover(cluster)));
             }
-            Some(cluster) => State::AwaitingSurvivor(cluster),
-            None => return Ok(Some(Next::Open)),
-        };
-        Ok(None)
+            // The operator withdrew the line while the node was stopping, so the data is usable again.
+            Some(UnusableData::Survivor(_)) => {}
+            // The data may be the last copy. It stays in place until the cluster has committed a new ID.
+            Some(reason @ (UnusableData::Corrupt | UnusableData::Outdated)) => self.unusable = Some(reason),
+            None => {}
+        }
+
+        if !self.has_usable_data() {
+            self.state = State::NoUsableData(self.directory.prior_data());
+            return Ok(None);
+        }
+        // Starting the node could give the old cluster a quorum next to the recovered one.
+        if let Some(cluster) = cluster
+            && self.may_have_been_recovered(cluster, wanted)
+        {
+            self.state = State::AwaitingSurvivor(cluster);
+            return Ok(None);
+        }
+        Ok(Some(Next::Open))
     }
 
-    /// Ends a recovery or a restore, which can take minutes. If it `is_made`, and the answers of the
-    /// [others](Wanted::others) still allow it, its result becomes this member's data. Returns whether it has.
+    /// Ends a recovery or restore. If the caller has built the new data (`is_made`), and fresh answers from the
+    /// [other members](Wanted::others) still allow it, installs that data. Returns whether it was installed.
+    ///
+    /// A crash before the installation leaves the old data in use. Once the installation has begun, the next start
+    /// completes it. The old data is set aside, not deleted.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// See [`Self::start`].
     pub fn end_recovery(
         &mut self,
         is_made: bool,
         wanted: &Wanted,
         answers: &Answers,
     ) -> Result<bool, StorageError> {
-        // A volume that was mounted meanwhile has changed the state, and must not get the result.
-        let State::Recovering(line) = std::mem::replace(&mut self.state, State::Stopped) else {
+        // Mounting a volume resets the state. That volume's data must not be replaced with the result.
+        let State::Recovering(source) = std::mem::replace(&mut self.state, State::Stopped) else {
             return Ok(false);
         };
-        let is_allowed = match line {
-            None => !answers.show_data() && !self.directory.has_data(),
-            Some(line) => {
-                let has_rival = answers
-                    .members()
-                    .any(|it| it.cluster != line.cluster || it.has_leader);
-                wanted.recovery() == Some(&line) && !has_rival
-            }
-        };
-        match is_made && is_allowed {
-            true => self.directory.install_new_data().map(|()| true),
-            false => self.directory.discard_scratch().map(|()| false),
+
+        let is_allowed = self.may_install(&source, wanted, answers);
+        if is_made && is_allowed {
+            self.directory.install_new_data()?;
+            Ok(true)
+        } else {
+            self.directory.discard_scratch()?;
+            Ok(false)
         }
     }
 
-    /// Handles damage that has kept a node from starting, and deletes the damaged file if a node can do without it.
-    /// Returns true if the next [`Self::start`] gets past the damage.
+    /// Handles corruption that prevented a node from starting. Returns true if the caller should call [`Self::start`]
+    /// again, and false if it should report the error.
     pub fn on_damage(&mut self, damage: &Damage, wanted: &Wanted) -> bool {
+        // With a wrong path, another program's files look like corrupt data. They must not be moved or deleted.
+        if !self.directory.belongs_to_quorate() {
+            return false;
+        }
+
         match damage.remedy {
-            _ if !self.directory.belongs_to_quorate() => false,
-            // What these files knew of the peers is lost either way, and a new id would cost a voter meanwhile.
+            // A node can start without this metadata file. Its contents are lost either way, and a new ID would also
+            // cost the cluster a voter for a while. If a crash undoes the deletion, the next start repeats it.
             Remedy::DeleteFile { name, .. } => self.directory.delete_file(name).is_ok(),
+            // A sole member has no peer to get the data from, and would wait forever.
             Remedy::ReplaceMember if wanted.members().len() == 1 => false,
             Remedy::ReplaceMember => {
                 self.unusable = Some(UnusableData::Corrupt);
                 true
+            }
+        }
+    }
+
+    /// Files that an operator's restore is still writing are incomplete, and so are not usable yet.
+    fn has_usable_data(&self) -> bool {
+        self.unusable.is_none() && self.directory.has_data() && !self.directory.is_being_restored()
+    }
+
+    /// True if a `recover` line names `cluster`, or a survivor has refused a connection from this member.
+    fn may_have_been_recovered(&self, cluster: ClusterId, wanted: &Wanted) -> bool {
+        self.recovery.pending(cluster, wanted).is_some() || self.recovery.survivor_of(cluster).is_some()
+    }
+
+    fn begin_recovery(&mut self, source: RecoverySource) -> Result<(), StorageError> {
+        assert!(
+            !matches!(self.state, State::Running(_)),
+            "a recovery would miss the later writes of the running node"
+        );
+        // Files from an attempt that crashed must not become part of the result.
+        self.directory.clear_scratch()?;
+        self.state = State::Recovering(source);
+        Ok(())
+    }
+
+    /// Checks the preconditions of a recovery or restore again, because building the data can take minutes.
+    fn may_install(&self, source: &RecoverySource, wanted: &Wanted, answers: &Answers) -> bool {
+        match source {
+            // Data that has appeared on any member may be newer than the backup.
+            RecoverySource::Backup => !answers.show_data() && !self.directory.has_data(),
+            RecoverySource::Survivor(line) => {
+                let is_still_requested = wanted.recovery() == Some(line);
+                // Another member has recovered first, or the old cluster has regained its quorum.
+                let would_split_brain = answers
+                    .members()
+                    .any(|peer| peer.cluster != line.cluster || peer.has_leader);
+                is_still_requested && !would_split_brain
             }
         }
     }

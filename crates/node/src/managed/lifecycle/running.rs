@@ -1,9 +1,75 @@
-//! The rounds of a running node.
+//! The rounds of a managed process that runs a node. Decides when the node stops, and whether another one follows.
+//!
+//! In each *round*, the caller requests the status of the processes at the addresses from
+//! [`Lifecycle::reconciler_questions`], passes the answers to [`Lifecycle::reconcile`], and executes the [`Actions`].
+//! *Old data* is the data of the process's earlier member IDs. The *survivor* is the member that a `recover` line in
+//! the members file ([`Wanted`]) selects to bootstrap a new cluster after quorum loss.
+//!
+//! # Invariants
+//!
+//! - The running node's data is only marked as unusable here, in memory. It is moved or deleted after the node has
+//!   stopped. A crash in between loses the mark, and the restarted node detects the reason again.
+//! - A node's files are marked for deletion only if its log is empty.
+//! - While a survivor may have replaced the cluster, no membership change is proposed and no old data is deleted.
 
-use super::*;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_raft::{Index, Status, Target};
+
+use super::{Assigned, Lifecycle, State, UnusableData};
+use crate::codec::frame::ClusterId;
+use crate::health::Finding;
+use crate::managed::old_data::OldData;
+use crate::managed::recovery::{RecoveryStage, Refusal};
+use crate::managed::{Action, Answers, Examination, GiveUpReason, Reconciler, Recovery, Wanted};
+use crate::storage::{ProgressFile, StorageError};
+
+/// The state that belongs to one run of a node.
+pub(super) struct Running {
+    cluster: ClusterId,
+    reconciler: Reconciler,
+    progress: ProgressFile,
+    old_data: OldData,
+    /// True if the node was stopped only until the survivor's state is known. It keeps its member ID.
+    awaits_survivor: bool,
+}
+
+/// The reason why a node has stopped without a shutdown request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The node was stopped because of [`Actions::stop`], or the cluster has removed it.
+    Removed,
+    /// The survivor at this address has refused the node's connection, because it has recovered the cluster.
+    Recovered(String),
+    /// The node has failed, or its data directory was found to be an outdated copy.
+    Failed,
+}
+
+/// What the caller must do or report after a round of a running node.
+#[derive(Debug, Default)]
+pub struct Actions {
+    /// The membership to propose, on the condition that the configuration is still the one it was planned from.
+    pub change: Option<Target>,
+    /// The reason to stop the node.
+    pub stop: Option<&'static str>,
+    /// Set together with `stop` if the member gives up its member ID.
+    pub give_up: Option<GiveUpReason>,
+    /// The instructions to log if the cluster has lost its quorum.
+    pub halted: Option<String>,
+    /// The warnings to include in the health report.
+    pub findings: Vec<Finding>,
+    /// Disk reads to run on another thread, because they may block. Return the value to [`Lifecycle::on_examined`].
+    pub examination: Option<Examination>,
+    /// True if old data was deleted in this round.
+    pub has_deleted: bool,
+    /// The error that prevented the deletion of old data.
+    pub not_deleted: Option<StorageError>,
+}
 
 impl Lifecycle {
-    /// Registers a started node, which needs `least_free` bytes of disk. Returns a reason if it must stop at once.
+    /// Registers a started node, which needs `least_free` bytes of free disk space to operate. Returns the reason if
+    /// the node must stop immediately.
     pub fn on_started(
         &mut self,
         (cluster, status): (ClusterId, &Status),
@@ -11,48 +77,51 @@ impl Lifecycle {
         election_timeout: Duration,
         least_free: u64,
     ) -> Option<&'static str> {
-        let is_new = matches!(self.state, State::Assigned(_));
+        let is_restart = !matches!(self.state, State::Assigned(_));
         let assigned = if let State::Assigned(assigned) = &mut self.state {
             std::mem::take(assigned)
         } else {
             Assigned::default()
         };
+
         self.state = State::Running(Box::new(Running {
             cluster,
             reconciler: Reconciler::new(&self.name, cluster, election_timeout).joined_at(assigned.joined_at),
             progress,
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
                 .with_superseded(assigned.superseded),
-            is_held: false,
+            awaits_survivor: false,
         }));
-        // The known survivor concerned the previous data, and must not hold back the new node.
-        self.recovery.survivor = None;
-        // A node that was stopped before it received a configuration knows no peer that it could reply to.
-        (!is_new && status.configuration.is_unknown()).then(|| match status.last.index.0 {
-            0 => self.abandon(status),
-            _ => self.stop(
-                UnusableData::Outdated,
-                "this member was previously shut down before it received the cluster membership",
-            ),
-        })
+        // A survivor's refusal concerned the previous data, and must not stop the new node.
+        self.recovery.refusal = None;
+
+        // A joining node knows its peers only from memory until it receives a configuration. If it restarts before
+        // that, it cannot reply to the leader and would never catch up.
+        if is_restart && status.configuration.is_unknown() {
+            return Some(self.give_up_interrupted_join(status));
+        }
+        None
     }
 
-    /// Begins a round of a running node. Returns the addresses to ask.
+    /// Starts a round of a running node. Returns the addresses to poll.
     pub fn reconciler_questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         let State::Running(running) = &mut self.state else {
             return Vec::new();
         };
-        let mut asked = running.reconciler.questions(status, wanted, now);
-        if running.old_data.needs_answers(status) || self.recovery.pending(running.cluster, wanted).is_some()
-        {
-            asked.extend(wanted.members().iter().map(|member| member.address.clone()));
-            asked.sort();
-            asked.dedup();
+        let mut addresses = running.reconciler.questions(status, wanted, now);
+
+        // The reconciler polls nothing in a healthy cluster. But a survivor that is not polled would look unreachable
+        // and stop this node, and deleting old data early requires peers to confirm their copies.
+        let is_recovery_pending = self.recovery.pending(running.cluster, wanted).is_some();
+        if is_recovery_pending || running.old_data.needs_answers(status) {
+            addresses.extend(wanted.members().iter().map(|listed| listed.address.clone()));
+            addresses.sort();
+            addresses.dedup();
         }
-        asked
+        addresses
     }
 
-    /// Ends a round of a running node, with the status after it.
+    /// Ends a round of a running node. `status` is its Raft status after the answers arrived.
     pub fn reconcile(
         &mut self,
         status: &Status,
@@ -64,47 +133,49 @@ impl Lifecycle {
         let State::Running(running) = &mut self.state else {
             return actions;
         };
-        let action = match self.recovery.stage(&self.name, running.cluster, wanted, answers) {
-            RecoveryStage::NotStarted => running.reconciler.decide(status, wanted, answers, now),
-            RecoveryStage::Unknown | RecoveryStage::Done => {
-                running.is_held = true;
-                actions.stop = Some(
-                    "the member named in the `recover` line of the members file may have bootstrapped a \
-                     new cluster",
-                );
-                return actions;
-            }
-        };
+
+        // If this node kept running, the old cluster could acknowledge writes that the recovered one lacks.
+        let stage = self.recovery.stage(&self.name, running.cluster, wanted, answers);
+        if stage != RecoveryStage::NotStarted {
+            running.awaits_survivor = true;
+            actions.stop = Some(MAY_BE_RECOVERED);
+            return actions;
+        }
+
+        let action = running.reconciler.decide(status, wanted, answers, now);
         actions.findings = running.reconciler.findings(status, wanted, answers, now);
         running.old_data.end_round(status, answers, &mut actions);
+
         match action {
             None => {}
             Some(Action::Change(target)) => actions.change = Some(target),
             Some(Action::Halted) => actions.halted = Some(running.reconciler.advice(status, wanted, answers)),
             Some(Action::GiveUp(reason)) => {
+                self.unusable = Some(UnusableData::Outdated);
                 actions.give_up = Some(reason);
-                actions.stop = Some(self.stop(UnusableData::Outdated, reason.message()));
+                actions.stop = Some(reason.message());
             }
-            Some(Action::Abandon) => actions.stop = Some(self.abandon(status)),
+            Some(Action::Abandon) => {
+                self.mark_for_deletion(status);
+                actions.stop = Some(EMPTY_LOG);
+            }
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
-                actions.stop = Some(self.stop(
-                    UnusableData::Survivor(line),
-                    "the `recover` line in the members file selects this member to recover the cluster",
-                ));
+                self.unusable = Some(UnusableData::Survivor(line));
+                actions.stop = Some(SELECTED_AS_SURVIVOR);
             }
         }
         actions
     }
 
-    /// Takes back the [work](Actions::examination) that the running node has handed out.
+    /// Accepts the [examination](Actions::examination) back after the caller has run one step of it.
     pub fn on_examined(&mut self, examination: Examination) {
         if let State::Running(running) = &mut self.state {
             running.old_data.on_examined(examination);
         }
     }
 
-    /// The reconciler of the running node.
+    /// Returns the reconciler, if a node is running.
     #[must_use]
     pub fn reconciler(&self) -> Option<&Reconciler> {
         let State::Running(running) = &self.state else {
@@ -113,67 +184,67 @@ impl Lifecycle {
         Some(&running.reconciler)
     }
 
-    /// True if a node that has stopped by itself is to be followed by another.
+    /// Records why the node has stopped. Returns true if the caller should call [`Self::start`] again.
     pub fn comes_back(&mut self, stop: Stop, wanted: &Wanted) -> bool {
         let State::Running(running) = &self.state else {
             return false;
         };
-        if let Stop::Recovered(address) = stop {
-            self.recovery.survivor = Some((running.cluster, address));
+        // The data may have writes that the new cluster lacks, so it stays usable while the process waits.
+        if let Stop::Recovered(survivor_address) = stop {
+            self.recovery.refusal = Some(Refusal {
+                old_cluster: running.cluster,
+                survivor_address,
+            });
             return true;
         }
-        let needs_id =
-            wanted.named(&self.name).is_some() && (stop == Stop::Removed || running.progress.is_retired());
-        if needs_id && !running.is_held {
+        // If the recovery does not happen, the old cluster may need this ID's vote, even if it is no longer listed.
+        if running.awaits_survivor {
+            return true;
+        }
+        // The operator has removed this member from the file, so no leader would add it again.
+        if wanted.named(&self.name).is_none() {
+            return false;
+        }
+
+        // A retired directory is known to be an outdated copy. Other failures, such as I/O errors, leave the ID valid
+        // and are reported instead of causing a replacement.
+        let needs_new_id = stop == Stop::Removed || running.progress.is_retired();
+        if needs_new_id {
+            // Overwriting an existing reason would cancel the recovery or deletion for which the node was stopped.
             self.unusable.get_or_insert(UnusableData::Outdated);
         }
-        // Even a member that is no longer listed may have to vote until it is removed.
-        needs_id || running.is_held
+        needs_new_id
     }
 
-    pub(super) fn abandon(&mut self, status: &Status) -> &'static str {
-        let (node, last) = (status.id, status.last);
-        assert!(last.index.0 == 0, "{node} would delete a log up to {last}");
-        self.stop(
-            UnusableData::Abandoned,
-            "this member's Raft log is empty, and no leader can replicate to it",
-        )
+    /// Gives up the member ID of a node that has no configuration. Returns the reason to stop the node.
+    fn give_up_interrupted_join(&mut self, status: &Status) -> &'static str {
+        if status.last.index == Index::ZERO {
+            self.mark_for_deletion(status);
+            EMPTY_LOG
+        } else {
+            // Even a partial log is kept. It proves that a cluster exists, which prevents an empty bootstrap.
+            self.unusable = Some(UnusableData::Outdated);
+            INTERRUPTED_JOIN
+        }
     }
 
-    pub(super) fn stop(&mut self, unusable: UnusableData, reason: &'static str) -> &'static str {
-        self.unusable = Some(unusable);
-        reason
+    /// Makes the next start delete the node's files. No write is lost, because the node has stored no entry.
+    fn mark_for_deletion(&mut self, status: &Status) {
+        let node = status.id;
+        let last = status.last;
+        assert!(
+            last.index == Index::ZERO,
+            "{node} would delete a log up to {last}"
+        );
+        self.unusable = Some(UnusableData::Abandoned);
     }
 }
 
-/// The reason why a node has stopped by itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// [`Actions::stop`] has stopped it, or the cluster has removed it.
-    Removed,
-    /// The survivor of its cluster has answered at this address.
-    Recovered(String),
-    /// It has failed, or its directory was retired.
-    Failed,
-}
-
-/// The result of a running member's round.
-#[derive(Debug, Default)]
-pub struct Actions {
-    /// The membership change to propose, on the condition that the present members are still those of the status.
-    pub change: Option<Target>,
-    /// The reason to stop the node.
-    pub stop: Option<&'static str>,
-    /// Set together with `stop` if the member gives up its member ID.
-    pub give_up: Option<GiveUpReason>,
-    /// The advice for the log, if the cluster has lost its majority.
-    pub halted: Option<String>,
-    /// The findings for health.
-    pub findings: Vec<Finding>,
-    /// The work on the old data, for a thread that may hang. [`Lifecycle::on_examined`] takes it back.
-    pub examination: Option<Examination>,
-    /// True if old data was deleted in this round.
-    pub has_deleted: bool,
-    /// The error with which old data could not be deleted.
-    pub not_deleted: Option<StorageError>,
-}
+// The reasons for stopping a node, as shown to the operator.
+const EMPTY_LOG: &str = "this member's Raft log is empty, and no leader can replicate to it";
+const INTERRUPTED_JOIN: &str =
+    "this member was previously shut down before it received the cluster membership";
+const MAY_BE_RECOVERED: &str =
+    "the member named in the `recover` line of the members file may have bootstrapped a new cluster";
+const SELECTED_AS_SURVIVOR: &str =
+    "the `recover` line in the members file selects this member to recover the cluster";

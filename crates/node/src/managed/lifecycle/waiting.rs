@@ -1,143 +1,227 @@
-//! The rounds of a process without a node.
+//! The rounds of a managed process that runs no node. Decides when the wait ends, and when old data is set aside.
+//!
+//! In each *round*, the caller requests the status of the processes at the addresses from [`Lifecycle::questions`],
+//! and passes the answers to [`Lifecycle::decide`]. The process waits for one of three things:
+//!
+//! - An [`Assignment`]: a configuration that includes its new member ID. The [`Joiner`] decides when it has one.
+//! - Disk space to *set aside* corrupt data, which means moving it to the `set-aside` subdirectory.
+//! - An answer from the *survivor*: the member that a `recover` line in the members file selects to bootstrap a new
+//!   cluster after quorum loss.
+//!
+//! # Invariants
+//!
+//! - Data is set aside only if it was found unusable, and a committed configuration includes the new ID. Until then it
+//!   may be the last copy.
+//! - A node with a new ID starts only in a directory without data.
+//! - [`Next::Retry`] is always safe: it makes the caller inspect the directory again.
 
-use super::*;
+use std::time::Duration;
+
+use super::{Assigned, Inputs, Lifecycle, Next, RecoverySource, State, UnusableData};
+use crate::codec::frame::ClusterId;
+use crate::managed::old_data::superseded;
+use crate::managed::recovery::RecoveryStage;
+use crate::managed::{Answers, Assignment, JoinDecision, Joiner, PriorData, ProcessStatus, Wait, Wanted};
+use crate::storage::StorageError;
+
+/// An attempt to join or bootstrap a cluster with one new member ID.
+pub(super) struct Joining {
+    joiner: Joiner,
+    /// What the data directory contained when it was inspected.
+    pub(super) found: PriorData,
+    since: Duration,
+    /// True if the members file had a `recover` line at the start. The old ID may have been given up because of it.
+    had_recover_line: bool,
+    /// The outcome of the last round.
+    pub(super) wait: Option<Wait>,
+}
 
 impl Lifecycle {
-    /// Begins a round without a node. Returns the addresses to ask.
+    /// Starts a round in which no node is running. Returns the addresses to poll.
     pub fn questions(&mut self, inputs: &Inputs) -> Vec<String> {
         if let State::NoUsableData(found) = self.state {
             self.start_joiner(found, inputs);
         }
-        let State::Joining(joining) = &mut self.state else {
-            let mut asked = inputs.wanted.others(&self.name);
-            let survivor = self.recovery.survivor.iter().map(|(_, address)| address.clone());
-            asked.extend(Vec::from_iter(survivor.filter(|it| !asked.contains(it))));
-            return asked;
-        };
-        joining.joiner.set_backup(inputs.backup.clone());
-        joining.joiner.questions(&inputs.wanted)
+        if let State::Joining(joining) = &mut self.state {
+            joining.joiner.set_backup(inputs.backup.clone());
+            return joining.joiner.questions(&inputs.wanted);
+        }
+
+        let mut addresses = inputs.wanted.others(&self.name);
+        // A survivor that refused this member may not be in its file, but only its answer can lift the refusal.
+        if let Some(refusal) = &self.recovery.refusal
+            && !addresses.contains(&refusal.survivor_address)
+        {
+            addresses.push(refusal.survivor_address.clone());
+        }
+        addresses
     }
 
-    /// The answer to others while no node runs. `None` if it gives none.
+    /// Returns the status to report while no node is running. Returns `None` unless the process is ready to join,
+    /// because a leader responds to this status by replacing the member.
     #[must_use]
     pub fn process_status(&self, wanted: &Wanted) -> Option<ProcessStatus> {
         Some(self.joining()?.joiner.process_status(wanted))
     }
 
-    /// Notes that a node of `cluster` has dialed this process while it runs none.
+    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap.
     pub fn note_call(&mut self, cluster: ClusterId) {
         if let State::Joining(joining) = &mut self.state {
             joining.joiner.note_call(cluster);
         }
     }
 
-    /// Ends a round without a node. Returns `None` if another one is to follow.
+    /// Ends a round in which no node is running. Returns `None` if another round must follow.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// See [`Self::start`].
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
-        if let State::AwaitingSpace { since, .. } = &mut self.state {
-            let is_repair_due = inputs.now >= *since.get_or_insert(inputs.now) + REPAIR_RETRY_INTERVAL;
-            if is_repair_due {
-                self.unusable = None;
-            } else if self.directory.check_move_fits().is_err() {
-                return Ok(None);
+        match self.state {
+            State::AwaitingSpace { ref mut since, .. } => {
+                let since = *since.get_or_insert(inputs.now);
+                Ok(self.decide_awaiting_space(since, inputs.now))
+            }
+            State::AwaitingSurvivor(cluster) => {
+                Ok(self.decide_awaiting_survivor(cluster, &inputs.wanted, answers))
+            }
+            State::Joining(_) => self.decide_joining(inputs, answers),
+            // The state changed during the round, for example because a volume was mounted.
+            State::Stopped
+            | State::NoUsableData(_)
+            | State::Assigned(_)
+            | State::Recovering(_)
+            | State::Running(_) => Ok(Some(Next::Retry)),
+        }
+    }
+
+    fn decide_awaiting_space(&mut self, since: Duration, now: Duration) -> Option<Next> {
+        // Space may never be added, but a peer that can repair the data may have come back.
+        if now >= since + REPAIR_RETRY_INTERVAL {
+            return Some(self.reconsider_data());
+        }
+        self.directory.check_move_fits().is_ok().then_some(Next::Retry)
+    }
+
+    fn decide_awaiting_survivor(
+        &mut self,
+        cluster: ClusterId,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Option<Next> {
+        match self.recovery.stage(&self.name, cluster, wanted, answers) {
+            RecoveryStage::NotStarted => Some(Next::Open),
+            // Starting the node could give the old cluster a quorum next to the recovered one.
+            RecoveryStage::Unknown => None,
+            RecoveryStage::Done => {
+                self.unusable = Some(UnusableData::Outdated);
+                Some(Next::Retry)
             }
         }
-        if let State::AwaitingSurvivor(cluster) = self.state {
-            match self.recovery.stage(&self.name, cluster, &inputs.wanted, answers) {
-                RecoveryStage::NotStarted => return Ok(Some(Next::Open)),
-                RecoveryStage::Unknown => return Ok(None),
-                RecoveryStage::Done => self.unusable = Some(UnusableData::Outdated),
-            }
-        }
+    }
+
+    fn decide_joining(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
         let State::Joining(joining) = &mut self.state else {
-            return Ok(Some(Next::Retry));
+            unreachable!("only a joining process has a joiner");
         };
+        // An operator is restoring into the directory. A new node would mix its files with the restored ones.
         if self.directory.is_being_restored() {
             return Ok(None);
         }
-        // The operator may have put data there, or removed the `recover` line for which the old id was given up.
-        let has_other_data = ![joining.found, PriorData::Nothing].contains(&self.directory.prior_data());
-        if has_other_data
-            || self.unusable.is_some() && joining.line.is_some() && inputs.wanted.recovery().is_none()
-        {
-            self.unusable = None;
-            return Ok(Some(Next::Retry));
+
+        let has_new_data = joining.is_new_data(self.directory.prior_data());
+        // If the operator has canceled the recovery, the old cluster may need the old ID for its quorum.
+        let is_recovery_canceled =
+            self.unusable.is_some() && joining.had_recover_line && inputs.wanted.recovery().is_none();
+        if has_new_data || is_recovery_canceled {
+            return Ok(Some(self.reconsider_data()));
         }
-        let mut assigned = Assigned::default();
-        let next = match joining.joiner.decide(&inputs.wanted, answers) {
+
+        match joining.joiner.decide(&inputs.wanted, answers) {
             JoinDecision::Wait(wait) => {
-                let has_waited = |time| wait != Wait::ForLeader && inputs.now >= joining.since + time;
-                let is_due = |unusable: &mut UnusableData| match *unusable == UnusableData::Corrupt {
-                    // Other members may have come that can repair it.
-                    true => has_waited(REPAIR_RETRY_INTERVAL),
-                    // The cluster that has looked like the survivor's may have been another one, and be gone.
-                    false => joining.line.is_some() && has_waited(RECOVERY_RECHECK_INTERVAL),
-                };
-                let next = self.unusable.take_if(is_due).map(|_| Next::Retry);
                 joining.wait = Some(wait);
-                return Ok(next);
+                if let Some(unusable) = &self.unusable
+                    && joining.should_retry_old_data(unusable, inputs.now)
+                {
+                    return Ok(Some(self.reconsider_data()));
+                }
+                Ok(None)
             }
             JoinDecision::Withdraw => {
                 let found = joining.found;
                 self.start_joiner(found, inputs);
-                return Ok(None);
+                Ok(None)
             }
             JoinDecision::Restore => {
-                self.directory.clear_scratch()?;
-                self.state = State::Recovering(None);
-                return Ok(Some(Next::Restore));
+                self.begin_recovery(RecoverySource::Backup)?;
+                Ok(Some(Next::Restore))
             }
-            JoinDecision::Bootstrap(assignment) => Next::Begin(assignment),
+            JoinDecision::Bootstrap(assignment) => Ok(Some(
+                self.start_if_empty(Assigned::default(), Next::Begin(assignment)),
+            )),
             JoinDecision::Join(assignment) => {
-                assigned = self.prepare_join(&assignment, answers)?;
-                Next::Join(assignment)
+                let assigned = self.prepare_join(&assignment, answers)?;
+                Ok(Some(self.start_if_empty(assigned, Next::Join(assignment))))
             }
-        };
-        (self.state, self.unusable) = (State::Assigned(assigned), None);
-        Ok(Some(if self.directory.has_data() {
-            Next::Retry
-        } else {
-            next
-        }))
+        }
     }
 
-    /// Sets the old data aside, now that a committed configuration has the new id.
-    pub(super) fn prepare_join(
-        &self,
-        assignment: &Assignment,
-        answers: &Answers,
-    ) -> Result<Assigned, StorageError> {
+    /// Sets the old data aside, now that a committed configuration includes the new ID.
+    ///
+    /// After a crash before the move, the data is found unusable again. After a later crash, the next start completes
+    /// the move. If the node has not stored the new ID by then, the process draws another. The lost ID never voted.
+    fn prepare_join(&self, assignment: &Assignment, answers: &Answers) -> Result<Assigned, StorageError> {
+        let node = assignment.node;
         assert!(
-            assignment.members.is_member(assignment.node),
-            "{} has no place to join",
-            assignment.node
+            assignment.members.is_member(node),
+            "{node} would join with a configuration that omits it"
         );
-        // If no data was found unusable, the directory was empty, and whatever is there now has not been judged.
+
+        // If no data was found unusable, the directory was empty. Anything in it now may be valid, and must stay.
         if self.unusable.is_some() {
             self.directory.set_aside()?;
         }
-        let informed = answers
+
+        let joined_at = answers
             .members()
-            .filter(|peer| peer.members.is_member(assignment.node));
+            .filter(|peer| peer.members.is_member(node))
+            .map(|peer| peer.commit_index)
+            .min()
+            .expect("the assignment was taken from one of these answers");
         Ok(Assigned {
-            joined_at: informed.map(|peer| peer.commit_index).min().unwrap_or_default(),
+            joined_at,
             superseded: superseded(&self.directory, assignment, answers),
         })
     }
 
-    /// Goes on as a joiner with a new id.
-    pub(super) fn start_joiner(&mut self, found: PriorData, inputs: &Inputs) {
+    /// Ends the wait with `start`, unless data has appeared. That data belongs to another ID and must be inspected.
+    fn start_if_empty(&mut self, assigned: Assigned, start: Next) -> Next {
+        self.state = State::Assigned(assigned);
+        self.unusable = None;
+        if self.directory.has_data() {
+            return Next::Retry;
+        }
+        start
+    }
+
+    /// Makes the next start try the data again. If the data is still unusable, the same checks detect that again.
+    fn reconsider_data(&mut self) -> Next {
+        self.unusable = None;
+        Next::Retry
+    }
+
+    /// Starts an attempt to join with a new member ID.
+    fn start_joiner(&mut self, found: PriorData, inputs: &Inputs) {
+        // An unmounted volume looks empty. The setting tells all peers not to bootstrap an empty cluster.
         let is_declared = found == PriorData::Nothing && inputs.expects_cluster;
         let prior_data = if is_declared { PriorData::Declared } else { found };
+
         let mut joiner = Joiner::new(&self.name, inputs.fresh_id, prior_data);
         joiner.set_backup(inputs.backup.clone());
         self.state = State::Joining(Box::new(Joining {
             joiner,
             found,
             since: inputs.now,
-            line: inputs.wanted.recovery().cloned(),
+            had_recover_line: inputs.wanted.recovery().is_some(),
             wait: None,
         }));
     }
@@ -150,8 +234,29 @@ impl Lifecycle {
     }
 }
 
-/// The interval at which a damaged directory is opened again while no leader can replace it.
-const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+impl Joining {
+    /// True if an operator has put other data into the directory, which must not be set aside without inspection.
+    /// Vanished data does not count: forgetting an unmounted volume could allow the bootstrap of an empty cluster.
+    fn is_new_data(&self, current: PriorData) -> bool {
+        current != self.found && current != PriorData::Nothing
+    }
 
-/// The same for a directory that was given up while the list names a survivor.
+    /// True if it is time to try the old data again. Without a leader, that may be the only way to regain a quorum.
+    fn should_retry_old_data(&self, unusable: &UnusableData, now: Duration) -> bool {
+        // A retry would discard the ID that the leader is about to add.
+        if self.wait == Some(Wait::ForLeader) {
+            return false;
+        }
+        // A peer that can repair the data may have come back.
+        if *unusable == UnusableData::Corrupt {
+            return now >= self.since + REPAIR_RETRY_INTERVAL;
+        }
+        // The cluster that looked like the survivor's may have been an unrelated one, and may be gone.
+        self.had_recover_line && now >= self.since + RECOVERY_RECHECK_INTERVAL
+    }
+}
+
+/// How often corrupt data is opened again. This is long, because each attempt reads the data and interrupts joining.
+const REPAIR_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a recovery is checked again. This is short, because the check costs only a round of status requests.
 const RECOVERY_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
