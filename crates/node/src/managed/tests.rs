@@ -1,4 +1,8 @@
-//! The list of members, the directory, and the encoding of process statuses. The simulator's profile `healing` tests the rest.
+//! Unit tests for managed clusters: parsing the members file, bootstrap and recovery preconditions, crash safety of
+//! the data directory, and the status encoding.
+//!
+//! Each test drives one component with constructed peer answers and an in-memory disk. The simulator's `healing`
+//! profile tests how several processes interact.
 
 mod membership;
 mod space;
@@ -112,7 +116,8 @@ fn only_the_process_at_the_listed_address_bootstraps_a_single_member_cluster() {
 
 #[test]
 fn single_member_does_not_bootstrap_while_an_existing_cluster_connects_to_it() {
-    let (wanted, answers) = ("a=h:1".parse().unwrap(), Answers::default());
+    let wanted = "a=h:1".parse().unwrap();
+    let answers = Answers::default();
     let mut alone = Joiner::new("a", NodeId(1), PriorData::Nothing);
     for round in 0..100 {
         if round % 4 == 0 {
@@ -126,7 +131,7 @@ fn single_member_does_not_bootstrap_while_an_existing_cluster_connects_to_it() {
     assert!((0..8).any(|_| matches!(alone.decide(&wanted, &answers), JoinDecision::Bootstrap(_))));
 }
 
-/// The status of a member of three that has no leader.
+/// Returns the status of node 1 in a three-member cluster without a leader. Its log ends at index 12, term 3.
 fn status() -> Status {
     let config = Config {
         id: NodeId(1),
@@ -166,52 +171,54 @@ fn recover_line_must_match_the_name_cluster_and_last_log_entry() {
 
 #[test]
 fn stalled_examination_is_reported_and_not_started_twice() {
-    let (status, disk) = (status(), MemDisk::new());
+    let status = status();
+    let disk = MemDisk::new();
     let mut old_data = old_data::OldData::new(Arc::new(directory(&disk)), ClusterId(8), 0);
     let round = |old_data: &mut old_data::OldData| {
         let mut actions = Actions::default();
         old_data.end_round(&status, &Answers::default(), &mut actions);
-        (
-            actions.examination,
-            Vec::from_iter(actions.findings.iter().map(|it| it.cause)),
-        )
+        actions
     };
-    let (hung, _) = round(&mut old_data);
+
+    let stalled = round(&mut old_data).examination.unwrap();
     let rounds = Vec::from_iter((0..200).map(|_| round(&mut old_data)));
-    assert!(rounds.iter().all(|(examination, _)| examination.is_none()));
-    assert_eq!(
-        (&rounds[100].1[..], &rounds[199].1[..]),
-        (&[][..], &[crate::health::Cause::DiskSlow][..])
-    );
-    old_data.on_examined(hung.unwrap());
-    let (next, causes) = round(&mut old_data);
-    assert!(next.is_some() && causes.is_empty());
+    assert!(rounds.iter().all(|actions| actions.examination.is_none()));
+    assert!(rounds[100].findings.is_empty());
+    let causes = Vec::from_iter(rounds[199].findings.iter().map(|finding| finding.cause));
+    assert_eq!(causes, [crate::health::Cause::DiskSlow]);
+
+    old_data.on_examined(stalled);
+    let actions = round(&mut old_data);
+    assert!(actions.examination.is_some());
+    assert!(actions.findings.is_empty());
 }
 
 #[test]
 fn witness_keeps_old_data_unless_peers_report_intact_copies() {
     for (kind, is_deleted) in [(MemberKind::Full, true), (MemberKind::Witness, false)] {
-        let (mut status, disk) = (status(), MemDisk::new());
+        let mut status = status();
+        let disk = MemDisk::new();
         let info = MemberInfo {
             kind,
             ..MemberInfo::default()
         };
         let members = Configuration::clone(&status.configuration).with_info([(status.id, info)]);
-        (status.configuration, status.leader) = (Arc::new(members.unwrap()), Some(NodeId(2)));
+        status.configuration = Arc::new(members.unwrap());
+        status.leader = Some(NodeId(2));
+
         let directory = Arc::new(directory(&disk));
         write_node_files(&disk, "set-aside/1", "old");
-        let (cluster, node, incarnation) = (ClusterId(8), NodeId(9), Incarnation(9));
+        let cluster = ClusterId(8);
+        let owner = Identity {
+            cluster,
+            node: NodeId(9),
+            incarnation: Incarnation(9),
+        };
         let old = directory.subdirectory(Path::new("set-aside/1"));
-        identity::write(
-            old.as_ref(),
-            Identity {
-                cluster,
-                node,
-                incarnation,
-            },
-        )
-        .unwrap();
-        let (mut old_data, mut actions) = (old_data::OldData::new(directory, cluster, 0), Actions::default());
+        identity::write(old.as_ref(), owner).unwrap();
+
+        let mut old_data = old_data::OldData::new(directory, cluster, 0);
+        let mut actions = Actions::default();
         old_data.end_round(&status, &Answers::default(), &mut actions);
         let mut examination = actions.examination.take().unwrap();
         examination.step(&status, &Snapshots::of(Arc::new(disk)));
@@ -221,12 +228,11 @@ fn witness_keeps_old_data_unless_peers_report_intact_copies() {
     }
 }
 
-/// Runs a process through a restore, during which this data appears. Returns whether the result is used.
+/// Runs an automatic restore, during which node files with the contents `data` appear in the data directory. Returns
+/// whether the restored data was installed.
 fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
-    let (wanted, mut process) = (
-        Arc::new("a=h:1".parse().unwrap()),
-        Lifecycle::new("a", directory(disk)),
-    );
+    let wanted = Arc::new("a=h:1".parse().unwrap());
+    let mut process = Lifecycle::new("a", directory(disk));
     let inputs = Inputs {
         wanted,
         now: Duration::ZERO,
@@ -238,7 +244,9 @@ fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
     process.questions(&inputs);
     while process.decide(&inputs, &Answers::default())? != Some(Next::Restore) {}
     write_node_files(disk, Directory::NEW_DATA, "new");
-    data.iter().for_each(|text| write_node_files(disk, "", text));
+    for text in data {
+        write_node_files(disk, "", text);
+    }
     process.end_recovery(true, &inputs.wanted, &Answers::default())
 }
 
@@ -260,9 +268,9 @@ fn write_node_files(disk: &MemDisk, root: &str, text: &str) {
             .and_then(|()| file.sync_data())
             .unwrap();
     }
-    root.join("wal")
-        .ancestors()
-        .for_each(|root| disk.sync_dir(root).unwrap());
+    for ancestor in root.join("wal").ancestors() {
+        disk.sync_dir(ancestor).unwrap();
+    }
 }
 
 fn has_node_files(disk: &MemDisk, root: &str, text: &str) -> bool {
@@ -289,14 +297,14 @@ fn crash_while_installing_new_data_rolls_back_or_keeps_both_copies() {
         .into_iter()
         .flat_map(|op| (1..20).map(move |nth| (op, nth)))
     {
-        for end in [MemDisk::kill_process, MemDisk::lose_unsynced] {
+        for crash in [MemDisk::kill_process, MemDisk::lose_unsynced] {
             let disk = MemDisk::new();
             write_node_files(&disk, "", "old");
             write_node_files(&disk, Directory::NEW_DATA, "new");
             disk.fail_nth(op, nth);
             let is_done = directory(&disk).install_new_data().is_ok();
             disk.clear_faults();
-            end(&disk);
+            crash(&disk);
             directory(&disk).finish_interrupted_moves().unwrap();
             let is_undone = !is_done && has_node_files(&disk, "", "old");
             assert!(
@@ -315,12 +323,13 @@ fn prior_data_includes_set_aside_and_unreadable_data_but_not_partial_restores() 
     assert_eq!(directory.prior_data(), PriorData::Nothing);
     write_node_files(&disk, "", "old");
     directory.set_aside().unwrap();
-    assert_eq!(
-        (directory.has_data(), directory.prior_data()),
-        (false, PriorData::Unknown)
-    );
+    assert!(!directory.has_data());
+    assert_eq!(directory.prior_data(), PriorData::Unknown);
+
     directory.delete_set_aside(&["set-aside/1".into()]).unwrap();
     assert_eq!(disk.list(Path::new("")).unwrap(), [""; 0]);
+
+    // A file with this name makes listing the directory fail.
     disk.open(Path::new("set-aside"), OpenMode::CreateNew).unwrap();
     assert_eq!(directory.prior_data(), PriorData::Unknown);
 }

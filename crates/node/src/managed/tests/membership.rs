@@ -1,4 +1,7 @@
-//! Replacements under a new leader, renames, and manual changes.
+//! Tests for member replacement across leader changes, renames, and manual membership changes.
+//!
+//! The *list* is the members file. A *newcomer* is a learner that becomes a voter once it has caught up. Dropping it
+//! discards the data that it has fetched, so neither an election nor a lagging peer may cause that.
 
 use quorate_raft::{PeerMode, PeerStatus, RoleKind, Target};
 

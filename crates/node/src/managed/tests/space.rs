@@ -1,4 +1,5 @@
-//! A member whose corrupt data does not fit into `set-aside`.
+//! Tests for a member whose corrupt data cannot be moved to `set-aside`, because the log is on another file system
+//! and a copy does not fit. The member must not offer a new member ID that it could not start, and must not exit.
 
 use std::io;
 
@@ -9,7 +10,11 @@ use crate::storage::{Damage, Remedy};
 
 #[test]
 fn member_without_space_retries_the_repair() {
-    let (_disk, mut process, mut inputs) = waiting_for_space();
+    let WaitingMember {
+        mut process,
+        mut inputs,
+        ..
+    } = waiting_for_space();
     inputs.now += Duration::from_secs(60);
     let next = process.decide(&inputs, &Answers::default()).unwrap();
     assert_eq!(next, Some(Next::Retry));
@@ -18,7 +23,11 @@ fn member_without_space_retries_the_repair() {
 
 #[test]
 fn member_asks_to_join_once_space_returns() {
-    let (disk, mut process, inputs) = waiting_for_space();
+    let WaitingMember {
+        disk,
+        mut process,
+        inputs,
+    } = waiting_for_space();
     disk.set_capacity(1 << 30);
     let next = process.decide(&inputs, &Answers::default()).unwrap();
     assert_eq!(next, Some(Next::Retry));
@@ -27,7 +36,13 @@ fn member_asks_to_join_once_space_returns() {
     assert!(process.process_status(&inputs.wanted).is_some());
 }
 
-fn waiting_for_space() -> (MemDisk, Lifecycle, Inputs) {
+struct WaitingMember {
+    disk: MemDisk,
+    process: Lifecycle,
+    inputs: Inputs,
+}
+
+fn waiting_for_space() -> WaitingMember {
     let disk = MemDisk::new();
     write_node_files(&disk, "", "corrupt");
     disk.set_capacity(1_000);
@@ -54,7 +69,11 @@ fn waiting_for_space() -> (MemDisk, Lifecycle, Inputs) {
     assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), None);
     // Without a status, the leader cannot admit a new member ID.
     assert!(process.process_status(&inputs.wanted).is_none());
-    (disk, process, inputs)
+    WaitingMember {
+        disk,
+        process,
+        inputs,
+    }
 }
 
 /// Reports `wal` as a file system of its own.
