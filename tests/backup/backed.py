@@ -62,16 +62,16 @@ class BackedCluster(Cluster):
         # Variables for the members alone. They override those of the store.
         self.environment: dict[str, str] = {}
 
-    def begin(self, names: str, *flags: str) -> list[Node]:
+    def bootstrap(self, names: str, *flags: str) -> list[Node]:
         self.flags += flags
         self.enlist(names)
-        return self.start_safely()
+        return self.start_and_back_up()
 
-    def start_safely(self) -> list[Node]:
+    def start_and_back_up(self) -> list[Node]:
         self.start_all()
         self.settle()
         if self.url:
-            self.wait_until_safe()
+            self.wait_for_backup()
         return self.listed
 
     def start(self, node: Node) -> None:
@@ -110,7 +110,7 @@ class BackedCluster(Cluster):
         found = json.loads(result.stdout)["spans"] if result.stdout else []
         return [Span(each["lineage"], each["first"]["revision"], each["last"]["revision"]) for each in found]
 
-    def wait_until_safe(self, lineage: int | None = 1) -> int:
+    def wait_for_backup(self, lineage: int | None = 1) -> int:
         """Waits until that lineage, or any, is the newest and has the current revision, and returns the revision."""
         revision = current_revision(self, self.leader())
 

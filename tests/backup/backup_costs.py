@@ -21,10 +21,10 @@ sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
 from backed import BackedCluster, make_key, succeed
+from backup_scenario import Scenario
 from history import current_revision
 from launcher import Failure, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
-from trial import Trial
 
 
 class Round(NamedTuple):
@@ -44,8 +44,8 @@ def main() -> None:
                 cleanup.enter_context(claim)
                 service = cleanup.enter_context(closing(Seaweed(f"{network}.1", Path(folder) / "seaweed")))
                 service.start()
-            trial = Trial(options.quorate.resolve(), Path(folder), service, Random(), True, 0, cleanup)
-            (measure_restore if options.what == "restore" else measure_puts)(trial, options)
+            scenario = Scenario(options.quorate.resolve(), Path(folder), service, Random(), True, 0, cleanup)
+            (measure_restore if options.what == "restore" else measure_puts)(scenario, options)
         except (Failure, SeaweedError) as error:
             sys.exit(str(error))
 
@@ -70,9 +70,9 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def backed_cluster(trial: Trial, options: argparse.Namespace) -> BackedCluster:
-    cluster = trial.cluster()
-    cluster.key = make_key(trial.folder / "key") if options.encrypt else None
+def backed_cluster(scenario: Scenario, options: argparse.Namespace) -> BackedCluster:
+    cluster = scenario.new_cluster()
+    cluster.key = make_key(scenario.workdir / "key") if options.encrypt else None
     return cluster
 
 
@@ -85,10 +85,10 @@ def bench(cluster: BackedCluster, options: argparse.Namespace, *flags: str) -> d
     return result
 
 
-def measure_restore(trial: Trial, options: argparse.Namespace) -> None:
+def measure_restore(scenario: Scenario, options: argparse.Namespace) -> None:
     """Fills a member with different keys, and restores its latest state as a directory and as a file."""
-    cluster = backed_cluster(trial, options)
-    (node,) = cluster.begin("a")
+    cluster = backed_cluster(scenario, options)
+    (node,) = cluster.bootstrap("a")
     keys = str(options.megabytes * 1_000_000 // options.value_bytes)
     bench(cluster, options, "--total", keys, "--key-space", keys)
     revision = current_revision(cluster, node)
@@ -107,17 +107,17 @@ def measure_restore(trial: Trial, options: argparse.Namespace) -> None:
         raise Failure("the restored member has another hash")
     node.destroy()
     began = time.monotonic()
-    cluster.backup("restore", "--file", str(trial.folder / "backup.db"))
+    cluster.backup("restore", "--file", str(scenario.workdir / "backup.db"))
     print(f"file: {time.monotonic() - began:.1f} s")
 
 
-def measure_puts(trial: Trial, options: argparse.Namespace) -> None:
+def measure_puts(scenario: Scenario, options: argparse.Namespace) -> None:
     """Loads two clusters of three members in turn, of which one has a backup. Each pair begins with the other one."""
-    backed, plain = backed_cluster(trial, options), trial.cluster()
+    backed, plain = backed_cluster(scenario, options), scenario.new_cluster()
     plain.url = None
     rounds: dict[BackedCluster, list[Round]] = {backed: [], plain: []}
     for cluster in rounds:
-        cluster.begin("abc")
+        cluster.bootstrap("abc")
         bench(cluster, options, "--duration", "1s")
     backed.wait_for_no_finding()
     for number in range(options.rounds):

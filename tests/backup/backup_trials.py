@@ -5,8 +5,8 @@ The trials need Linux, `weed` of SeaweedFS, and etcd with `etcdutl` or `etcdctl`
 under $TMPDIR. The short form runs the main trials, each with either the folder or the bucket, and only reports times.
 The long form runs all with both, and also fails if a time is too long, so it needs a machine that is not overloaded.
 
-`--store` runs every trial that makes sense with that store. Azure's needs `azurite-blob` of the npm package azurite.
-The trials that bring a server of their own count as those of the folder. A trial is skipped if it lacks what it needs:
+`--store` runs every scenario that makes sense with that store. Azure's needs `azurite-blob` of the npm package azurite.
+The trials that bring a server of their own count as those of the folder. A scenario is skipped if it lacks what it needs:
 root, libfaketime (or its path in $LIBFAKETIME), rclone with FUSE, openssl, ssh-keygen, or `--old`.
 """
 
@@ -28,25 +28,25 @@ from typing import NamedTuple
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
-import certificates
-import clouds
-import folders
-import honesty
-import keys
-import losses
-import mistakes
-import outages
-import owners
-import providers
-import replaced
-import restores
-import settings
-import times
+import test_azure_gcs_errors
+import test_backup_health
+import test_backup_settings
+import test_bad_input
+import test_cluster_loss
+import test_directories
+import test_key_files
+import test_lineages
+import test_replaced_objects
+import test_restore
+import test_restore_by_time
+import test_s3_errors
+import test_store_outages
+import test_store_tls
 from azurite import Azurite, AzuriteError
+from backup_scenario import Scenario
 from launcher import Failure, Skipped, claim_network, interrupted
 from seaweed import Seaweed, SeaweedError
 from stores import Service
-from trial import Trial
 
 FOLDER, BUCKET, CONTAINER = "folder", "bucket", "container"
 STORES = {"folder": FOLDER, "s3": BUCKET, "azure": CONTAINER}
@@ -60,7 +60,7 @@ class Outcome(Enum):
 
 
 class Kind(NamedTuple):
-    play: Callable[[Trial], None]
+    play: Callable[[Scenario], None]
     short: list[str]
     # What makes sense with a bucket also does with a container.
     long: tuple[str, ...] = (FOLDER, BUCKET)
@@ -71,75 +71,75 @@ class Kind(NamedTuple):
 KINDS = {
     kind.play.__name__: kind
     for kind in (
-        Kind(losses.three_lost, [FOLDER]),
-        Kind(losses.one_lost, [FOLDER]),
-        Kind(owners.two_histories, [FOLDER]),
-        Kind(owners.staging, [FOLDER]),
-        Kind(owners.back_twice, [FOLDER]),
-        Kind(honesty.deleted, [BUCKET], (BUCKET,)),
-        Kind(honesty.unmounted, [FOLDER], (FOLDER,)),
-        Kind(honesty.swapped, [FOLDER], (FOLDER,)),
-        Kind(honesty.restarted, [BUCKET], (BUCKET,)),
-        Kind(replaced.replaced_while_down, []),
-        Kind(replaced.moved_one, [], (FOLDER,)),
-        Kind(replaced.moved_three, [FOLDER], (FOLDER,)),
-        Kind(replaced.moved_as_documented, [], (FOLDER,)),
-        Kind(replaced.base_truncated, [FOLDER], (FOLDER,)),
-        Kind(replaced.base_overwritten, [FOLDER], (FOLDER,)),
-        Kind(replaced.foreign_log, [], (FOLDER,)),
-        Kind(replaced.verified_once, [], (FOLDER,)),
-        Kind(settings.retention_differs, [FOLDER], (FOLDER,)),
-        Kind(settings.settings_differ, [], (FOLDER,)),
-        Kind(settings.misread_keys, [FOLDER], (FOLDER,)),
-        Kind(settings.key_removed, [FOLDER], (FOLDER,)),
-        Kind(settings.group_refused, [], (FOLDER,)),
-        Kind(clouds.throttled, [FOLDER], (FOLDER,)),
-        Kind(clouds.true_causes, [FOLDER], (FOLDER,)),
-        Kind(clouds.overwriting, [FOLDER], (FOLDER,)),
-        Kind(clouds.undeletable, [FOLDER], (FOLDER,)),
-        Kind(clouds.hiccups, [FOLDER], (FOLDER,)),
-        Kind(restores.plain_history, [FOLDER]),
-        Kind(restores.secret_history, [BUCKET]),
-        Kind(outages.dead, [BUCKET], (BUCKET,)),
-        Kind(outages.hanging, [BUCKET], (BUCKET,)),
-        Kind(outages.crawling, [BUCKET], (BUCKET,)),
-        Kind(outages.overflow, [], (BUCKET,), is_heavy=True),
-        Kind(outages.idle, [BUCKET], (BUCKET,)),
-        Kind(mistakes.no_access, [BUCKET]),
-        Kind(mistakes.wrong_key, [FOLDER]),
-        Kind(mistakes.other_cluster, [BUCKET]),
-        Kind(mistakes.copied_cluster, [FOLDER]),
-        Kind(mistakes.damage, [FOLDER]),
-        Kind(restores.one_prefix, [FOLDER]),
-        Kind(restores.retention, [FOLDER]),
-        Kind(losses.recovered, [FOLDER]),
-        Kind(losses.all_killed, [BUCKET]),
-        Kind(losses.lost_again, []),
-        Kind(losses.restored_beside, [FOLDER]),
-        Kind(owners.staging_stays, []),
-        Kind(owners.forgetful_heir, []),
-        Kind(owners.upgraded, []),
-        Kind(times.clock_ahead, []),
-        Kind(times.clock_behind, []),
-        Kind(times.gap, []),
-        Kind(times.unwatched, []),
-        Kind(times.time_forms, [], (FOLDER,)),
-        Kind(restores.one_namespace, []),
-        Kind(keys.key_files, []),
-        Kind(keys.raw_key_changed, []),
-        Kind(keys.old_key_files, []),
-        Kind(folders.local_folders, [], (FOLDER,)),
-        Kind(folders.not_mounted, [], (FOLDER,)),
-        Kind(folders.no_hard_links, [], (FOLDER,)),
-        Kind(folders.several_users, [], (FOLDER,)),
-        Kind(clouds.backs_off, [], (FOLDER,)),
-        Kind(certificates.private_tls, [], (FOLDER,)),
-        Kind(certificates.wrong_tls, [], (FOLDER,)),
-        Kind(providers.azure_errors, [], (FOLDER,)),
-        Kind(providers.azure_deletions, [], (FOLDER,)),
-        Kind(providers.google_errors, [], (FOLDER,)),
-        Kind(providers.google_locked, [], (FOLDER,)),
-        Kind(providers.federated, [], (FOLDER,)),
+        Kind(test_cluster_loss.three_lost, [FOLDER]),
+        Kind(test_cluster_loss.one_lost, [FOLDER]),
+        Kind(test_lineages.two_histories, [FOLDER]),
+        Kind(test_lineages.staging, [FOLDER]),
+        Kind(test_lineages.back_twice, [FOLDER]),
+        Kind(test_backup_health.deleted, [BUCKET], (BUCKET,)),
+        Kind(test_backup_health.unmounted, [FOLDER], (FOLDER,)),
+        Kind(test_backup_health.swapped, [FOLDER], (FOLDER,)),
+        Kind(test_backup_health.restarted, [BUCKET], (BUCKET,)),
+        Kind(test_replaced_objects.replaced_while_down, []),
+        Kind(test_replaced_objects.moved_one, [], (FOLDER,)),
+        Kind(test_replaced_objects.moved_three, [FOLDER], (FOLDER,)),
+        Kind(test_replaced_objects.moved_as_documented, [], (FOLDER,)),
+        Kind(test_replaced_objects.base_truncated, [FOLDER], (FOLDER,)),
+        Kind(test_replaced_objects.base_overwritten, [FOLDER], (FOLDER,)),
+        Kind(test_replaced_objects.foreign_log, [], (FOLDER,)),
+        Kind(test_replaced_objects.verified_once, [], (FOLDER,)),
+        Kind(test_backup_settings.retention_differs, [FOLDER], (FOLDER,)),
+        Kind(test_backup_settings.settings_differ, [], (FOLDER,)),
+        Kind(test_backup_settings.misread_keys, [FOLDER], (FOLDER,)),
+        Kind(test_backup_settings.key_removed, [FOLDER], (FOLDER,)),
+        Kind(test_backup_settings.group_refused, [], (FOLDER,)),
+        Kind(test_s3_errors.throttled, [FOLDER], (FOLDER,)),
+        Kind(test_s3_errors.true_causes, [FOLDER], (FOLDER,)),
+        Kind(test_s3_errors.overwriting, [FOLDER], (FOLDER,)),
+        Kind(test_s3_errors.undeletable, [FOLDER], (FOLDER,)),
+        Kind(test_s3_errors.hiccups, [FOLDER], (FOLDER,)),
+        Kind(test_restore.plain_history, [FOLDER]),
+        Kind(test_restore.secret_history, [BUCKET]),
+        Kind(test_store_outages.dead, [BUCKET], (BUCKET,)),
+        Kind(test_store_outages.hanging, [BUCKET], (BUCKET,)),
+        Kind(test_store_outages.crawling, [BUCKET], (BUCKET,)),
+        Kind(test_store_outages.overflow, [], (BUCKET,), is_heavy=True),
+        Kind(test_store_outages.idle, [BUCKET], (BUCKET,)),
+        Kind(test_bad_input.no_access, [BUCKET]),
+        Kind(test_bad_input.wrong_key, [FOLDER]),
+        Kind(test_bad_input.other_cluster, [BUCKET]),
+        Kind(test_bad_input.copied_cluster, [FOLDER]),
+        Kind(test_bad_input.damage, [FOLDER]),
+        Kind(test_restore.one_prefix, [FOLDER]),
+        Kind(test_restore.retention, [FOLDER]),
+        Kind(test_cluster_loss.recovered, [FOLDER]),
+        Kind(test_cluster_loss.all_killed, [BUCKET]),
+        Kind(test_cluster_loss.lost_again, []),
+        Kind(test_cluster_loss.restored_beside, [FOLDER]),
+        Kind(test_lineages.staging_stays, []),
+        Kind(test_lineages.forgetful_heir, []),
+        Kind(test_lineages.upgraded, []),
+        Kind(test_restore_by_time.clock_ahead, []),
+        Kind(test_restore_by_time.clock_behind, []),
+        Kind(test_restore_by_time.gap, []),
+        Kind(test_restore_by_time.unwatched, []),
+        Kind(test_restore_by_time.time_forms, [], (FOLDER,)),
+        Kind(test_restore.one_namespace, []),
+        Kind(test_key_files.key_files, []),
+        Kind(test_key_files.raw_key_changed, []),
+        Kind(test_key_files.old_key_files, []),
+        Kind(test_directories.local_folders, [], (FOLDER,)),
+        Kind(test_directories.not_mounted, [], (FOLDER,)),
+        Kind(test_directories.no_hard_links, [], (FOLDER,)),
+        Kind(test_directories.several_users, [], (FOLDER,)),
+        Kind(test_s3_errors.backs_off, [], (FOLDER,)),
+        Kind(test_store_tls.private_tls, [], (FOLDER,)),
+        Kind(test_store_tls.wrong_tls, [], (FOLDER,)),
+        Kind(test_azure_gcs_errors.azure_errors, [], (FOLDER,)),
+        Kind(test_azure_gcs_errors.azure_deletions, [], (FOLDER,)),
+        Kind(test_azure_gcs_errors.google_errors, [], (FOLDER,)),
+        Kind(test_azure_gcs_errors.google_locked, [], (FOLDER,)),
+        Kind(test_azure_gcs_errors.federated, [], (FOLDER,)),
     )
 }
 
@@ -206,7 +206,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--logs", type=Path, metavar="DIR", help="a folder for the whole logs of failed trials")
     options = parser.parse_intermixed_args()
     if unknown := [name for name in options.names if name not in KINDS]:
-        parser.error(f"{unknown[0]} is no kind of trial; the kinds are {', '.join(KINDS)}")
+        parser.error(f"{unknown[0]} is no kind of scenario; the kinds are {', '.join(KINDS)}")
     if any(number is not None and number < 1 for number in (options.restores, options.trials, options.jobs)):
         parser.error("--restores, --trials and --jobs must be at least 1")
     for program in filter(None, (options.quorate, options.old)):
@@ -220,29 +220,29 @@ def parse_options() -> argparse.Namespace:
 
 
 def play(name: str, place: str, service: Service | None, seed: int, options: argparse.Namespace) -> Outcome:
-    """Runs one trial, prints its outcome, and removes its processes and files."""
+    """Runs one scenario, prints its outcome, and removes its processes and files."""
     if interrupted.is_set():
         return Outcome.FAILED
     title = f"{name} with a {place}, seed {seed}"
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="quorate-backup-") as folder, ExitStack() as cleanup:
-        binary, chance = options.quorate.resolve(), random.Random(title)
-        trial = Trial(binary, Path(folder), service, chance, options.long, options.restores, cleanup)
-        trial.old_binary = options.old and options.old.resolve()
+        binary, rng = options.quorate.resolve(), random.Random(title)
+        scenario = Scenario(binary, Path(folder), service, rng, options.long, options.restores, cleanup)
+        scenario.old_binary = options.old and options.old.resolve()
         try:
-            KINDS[name].play(trial)
+            KINDS[name].play(scenario)
         except Skipped as lack:
             report(f"skip   {title}: {lack}")
             return Outcome.SKIPPED
         except Exception as error:  # noqa: BLE001 (the other trials go on)
             if not interrupted.is_set():
                 reason = str(error) if isinstance(error, Failure) else traceback.format_exc()
-                report(f"FAILED {title}: {reason}", *(cluster.last_lines() for cluster in trial.clusters))
+                report(f"FAILED {title}: {reason}", *(cluster.last_lines() for cluster in scenario.clusters))
                 if options.logs:
-                    for cluster in trial.clusters:
+                    for cluster in scenario.clusters:
                         cluster.save_logs(options.logs / title / cluster.folder.name)
             return Outcome.FAILED
-    report("; ".join([f"ok     {title}: {time.monotonic() - began:.0f} s", *trial.figures]))
+    report("; ".join([f"ok     {title}: {time.monotonic() - began:.0f} s", *scenario.figures]))
     return Outcome.PASSED
 
 

@@ -45,9 +45,9 @@ def current_revision(cluster: Cluster, node: Node) -> int:
 
 
 class History:
-    def __init__(self, cluster: Cluster, chance: random.Random) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.cluster = cluster
-        self.chance = chance
+        self.rng = rng
         self.states: dict[int, State] = {}
         self.answers: list[Answer] = []
         self.leases: list[str] = []
@@ -55,7 +55,7 @@ class History:
     def call(self, method: str, body: Json) -> Json:
         """One attempt through any running member. The states are read back, so its outcome may stay unknown."""
         began = time.time()
-        node = self.chance.choice([node for node in self.cluster.listed if node.process])
+        node = self.rng.choice([node for node in self.cluster.listed if node.process])
         with suppress(Unanswered):
             answer = node.call(method, body)
             if method in ("kv/put", "kv/txn", "kv/deleterange"):
@@ -66,22 +66,22 @@ class History:
 
     def write(self, calls: int) -> None:
         kinds = [self.put, self.transact, self.delete_range, self.put_with_lease, self.revoke]
-        for kind in self.chance.choices(kinds, [8, 4, 1, 2, 1], k=calls):
+        for kind in self.rng.choices(kinds, [8, 4, 1, 2, 1], k=calls):
             kind()
             self.cluster.pause(0.01)
 
     def key(self) -> str:
-        return f"key/{self.chance.randrange(KEYS):02}"
+        return f"key/{self.rng.randrange(KEYS):02}"
 
     def pair(self, key: str) -> Json:
-        size = self.chance.choices([0, 20, 300, 5000], [2, 30, 10, 1])[0]
-        return {"key": encode(key), "value": encode(self.chance.randbytes(size))}
+        size = self.rng.choices([0, 20, 300, 5000], [2, 30, 10, 1])[0]
+        return {"key": encode(key), "value": encode(self.rng.randbytes(size))}
 
     def put(self) -> None:
         self.call("kv/put", self.pair(self.key()))
 
     def transact(self) -> None:
-        first, second, third = (f"key/{number:02}" for number in self.chance.sample(range(KEYS), 3))
+        first, second, third = (f"key/{number:02}" for number in self.rng.sample(range(KEYS), 3))
         compare = {"key": encode(self.key()), "target": "VERSION", "result": "GREATER", "version": 1}
         success = [{"request_put": self.pair(first)}, {"request_delete_range": {"key": encode(second)}}]
         failure = [{"request_put": self.pair(key)} for key in (first, second, third)]
@@ -92,14 +92,14 @@ class History:
         self.call("kv/deleterange", {"key": encode(prefix), "range_end": encode(f"{prefix}~")})
 
     def put_with_lease(self) -> None:
-        if lease := self.call("lease/grant", {"TTL": self.chance.choice([2, 2, 3600])}).get("ID"):
+        if lease := self.call("lease/grant", {"TTL": self.rng.choice([2, 2, 3600])}).get("ID"):
             self.leases.append(lease)
             for _ in range(2):
                 self.call("kv/put", {**self.pair(self.key()), "lease": lease})
 
     def revoke(self) -> None:
         if self.leases:
-            self.call("lease/revoke", {"ID": self.leases.pop(self.chance.randrange(len(self.leases)))})
+            self.call("lease/revoke", {"ID": self.leases.pop(self.rng.randrange(len(self.leases)))})
 
     def expire_together(self, count: int) -> range:
         """Lets many leases with a key each end at about the same time. Returns the revisions of their ends."""
@@ -122,7 +122,7 @@ class History:
         return last
 
     def compact(self) -> None:
-        self.call("kv/compaction", {"revision": self.note() - 1, "physical": self.chance.random() < 0.5})
+        self.call("kv/compaction", {"revision": self.note() - 1, "physical": self.rng.random() < 0.5})
 
     def check_moment(self, moment: float, revision: int) -> float:
         """Fails if the revision has a write from after the moment. Returns the age of the first write that it lacks."""

@@ -11,7 +11,7 @@ from launcher import Failure
 QUICK_START = ["--heartbeat-interval", "10", "--election-timeout", "100"]
 
 
-class Way(Enum):
+class Target(Enum):
     DIRECTORY = "a data directory"
     FILE = "a file, for Quorate"
     ETCD = "a file, for etcd"
@@ -25,21 +25,21 @@ class Restorer:
         self.node = cluster.add("restored")
         self.file = self.node.folder / "backup.db"
 
-    def start(self, way: Way, *moment: str) -> int:
+    def start(self, target: Target, *moment: str) -> int:
         """Restores, starts a server on the result, and returns its revision."""
         cluster, node = self.cluster, self.node
         node.kill()
         shutil.rmtree(node.data, ignore_errors=True)
         self.file.unlink(missing_ok=True)
         member = [*node.restore_flags(), "--initial-cluster", f"{node.name}={node.peer_url}"]
-        target = member if way is Way.DIRECTORY else ["--file", str(self.file)]
-        revision: int = json.loads(cluster.backup("restore", "--output", "json", *moment, *target))["revision"]
-        if way is Way.ETCD:
+        destination = member if target is Target.DIRECTORY else ["--file", str(self.file)]
+        revision: int = json.loads(cluster.backup("restore", "--output", "json", *moment, *destination))["revision"]
+        if target is Target.ETCD:
             succeed([find("etcdutl", "etcdctl"), "snapshot", "restore", str(self.file), *member], {"ETCDCTL_API": "3"})
             urls = [*node.listen_flags(), "--advertise-client-urls", node.client_url]
             node.spawn([find("etcd"), *member, *urls, *QUICK_START], {})
         else:
-            if way is Way.FILE:
+            if target is Target.FILE:
                 succeed([str(cluster.binary), "snapshot", "restore", str(self.file), *member], {})
             cluster.launch(node, QUICK_START)
         cluster.wait("the restored server", node.status, every=0.02)
@@ -47,27 +47,29 @@ class Restorer:
         # Leases can end as soon as the server runs.
         is_leased = any("lease" in key for key in read_keys(cluster, node, min(found, revision)))
         if found < revision or (found > revision and not is_leased):
-            raise Failure(f"the restore of the revision {revision} into {way.value} has the revision {found}")
+            raise Failure(f"the restore of the revision {revision} into {target.value} has the revision {found}")
         return revision
 
-    def expect(self, way: Way, revision: int, state: State) -> None:
+    def assert_state(self, target: Target, revision: int, state: State) -> None:
         """Fails unless the running server has that state at the revision, and the leases of its latest keys."""
         cluster, node = self.cluster, self.node
         keys = read_keys(cluster, node, revision)
         # etcd has another hash.
-        found = State(state.hash, len(keys), digest(keys)) if way is Way.ETCD else read_state(cluster, node, revision)
+        found = (
+            State(state.hash, len(keys), digest(keys)) if target is Target.ETCD else read_state(cluster, node, revision)
+        )
         if found != state:
-            raise Failure(f"the revision {revision}, restored into {way.value}, has {found} instead of {state}")
-        if way is not Way.ETCD:
+            raise Failure(f"the revision {revision}, restored into {target.value}, has {found} instead of {state}")
+        if target is not Target.ETCD:
             leases = {lease["ID"] for lease in cluster.call(node, "lease/leases", {}).get("leases", [])}
             if orphans := [key for key in read_keys(cluster, node, 0) if key.get("lease") not in {None, *leases}]:
                 raise Failure(f"the restored revision {revision} has a key without its lease: {orphans[0]}")
         node.kill()
 
-    def check(self, way: Way, revision: int, state: State, *flags: str) -> None:
-        if (found := self.start(way, "--revision", str(revision), *flags)) != revision:
+    def check(self, target: Target, revision: int, state: State, *flags: str) -> None:
+        if (found := self.start(target, "--revision", str(revision), *flags)) != revision:
             raise Failure(f"the revision {found} was restored instead of {revision}")
-        self.expect(way, revision, state)
+        self.assert_state(target, revision, state)
 
 
 def find(*names: str) -> str:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Destroys the volumes of managed clusters of real processes, and checks that no acknowledged write is lost.
 
-The seed decides the victims, the orders and the pauses of each trial. It cannot decide the timing of the processes, so
+The seed decides the victims, the orders and the pauses of each scenario. It cannot decide the timing of the processes, so
 a failure may need several runs to appear again. The trials need Linux, and keep their files under $TMPDIR.
 """
 
@@ -22,10 +22,10 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parent.parent / "cluster"))
 
+from healing_scenario import Scenario
 from launcher import Cluster, Failure, Skipped, interrupted
 from relays import Relays
-from scenarios import SCENARIOS
-from steps import Trial
+from test_volume_loss import SCENARIOS
 from writer import Writer
 
 
@@ -79,7 +79,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--logs", type=Path, metavar="DIR", help="a folder for the whole logs of failed trials")
     options = parser.parse_intermixed_args()
     if unknown := [name for name in options.names if name not in SCENARIOS]:
-        parser.error(f"{unknown[0]} is no kind of trial; the kinds are {', '.join(SCENARIOS)}")
+        parser.error(f"{unknown[0]} is no kind of scenario; the kinds are {', '.join(SCENARIOS)}")
     if min(options.trials, options.volumes, options.jobs) < 1 or options.megabytes < 0:
         parser.error("--trials, --volumes and --jobs must be at least 1, and --megabytes at least 0")
     if not (options.quorate.is_file() and os.access(options.quorate, os.X_OK)):
@@ -88,7 +88,7 @@ def parse_options() -> argparse.Namespace:
 
 
 def run(name: str, seed: int, options: argparse.Namespace) -> Outcome | None:
-    """Runs one trial, and removes its processes and files. An interrupted trial has no outcome."""
+    """Runs one scenario, and removes its processes and files. An interrupted scenario has no outcome."""
     if interrupted.is_set():
         return None
     began = time.monotonic()
@@ -98,10 +98,12 @@ def run(name: str, seed: int, options: argparse.Namespace) -> Outcome | None:
         closing(Relays(cluster)) as relays,
         closing(Writer(cluster)) as writer,
     ):
-        trial = Trial(cluster, writer, relays, random.Random(f"{name} {seed}"), options.volumes, options.megabytes)
+        scenario = Scenario(
+            cluster, writer, relays, random.Random(f"{name} {seed}"), options.volumes, options.megabytes
+        )
         try:
-            SCENARIOS[name](trial)
-            trial.finish()
+            SCENARIOS[name](scenario)
+            scenario.verify_writes()
         except Skipped as why:
             return Outcome(f"SKIPPED {name}: {why}", False, 0, [], is_skipped=True)
         except Exception as error:  # noqa: BLE001 (the other trials go on)
@@ -115,9 +117,11 @@ def run(name: str, seed: int, options: argparse.Namespace) -> Outcome | None:
             return Outcome(f"FAILED {name}, seed {seed}: {reason}\n{cluster.last_lines()}", False, 0, [])
     writes = sum(map(writer.must_last, writer.acknowledged.values()))
     report = f"ok     {name}, seed {seed}: {writes} writes in {time.monotonic() - began:.0f} s"
-    if trial.healing_times:
-        report += f"; seconds until each voted again: {' '.join(f'{seconds:.1f}' for seconds in trial.healing_times)}"
-    return Outcome(report, True, writes, trial.healing_times)
+    if scenario.healing_times:
+        report += (
+            f"; seconds until each voted again: {' '.join(f'{seconds:.1f}' for seconds in scenario.healing_times)}"
+        )
+    return Outcome(report, True, writes, scenario.healing_times)
 
 
 if __name__ == "__main__":

@@ -6,93 +6,95 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
+from healing_scenario import (
+    FREQUENT_SNAPSHOTS,
+    WATCH_SECONDS,
+    Scenario,
+    recover_from,
+    return_volume,
+    take_volume,
+    wait_for_log,
+)
 from launcher import CLIENT_PORT, PEER_PORT, RELAY_PORT, Failure, Node, Skipped, encode
-from steps import WATCH_SECONDS, Trial, recover_from, return_volume, take_volume
-
-FREQUENT_SNAPSHOTS = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
 
 
-def wait_for_log(trial: Trial, node: Node, words: str) -> None:
-    trial.cluster.wait(f"the log of {node.name} to say {words!r}", lambda: words in node.log())
-
-
-def restart_all(trial: Trial, nodes: list[Node]) -> None:
+def restart_all(scenario: Scenario, nodes: list[Node]) -> None:
     for node in nodes:
         node.kill()
-    trial.start(nodes)
+    scenario.start(nodes)
 
 
-def wrong_port(trial: Trial) -> None:
+def wrong_port(scenario: Scenario) -> None:
     """Every file has the port for clients on every line, also while all members restart."""
-    nodes, ids = trial.begin()
+    nodes, ids = scenario.bootstrap()
     for node in nodes:
-        node.write_file(trial.cluster.text.replace(f":{PEER_PORT}", f":{CLIENT_PORT}"))
-    wait_for_log(trial, trial.cluster.leader(), "reloaded the members file")
-    trial.cluster.pause(WATCH_SECONDS)
-    restart_all(trial, nodes)
-    trial.writer.progress()
-    wait_for_log(trial, nodes[0], "has a members file that differs")
-    trial.cluster.write_file(nodes)
-    trial.healed(ids, [])
+        node.write_file(scenario.cluster.text.replace(f":{PEER_PORT}", f":{CLIENT_PORT}"))
+    wait_for_log(scenario, scenario.cluster.leader(), "reloaded the members file")
+    scenario.cluster.pause(WATCH_SECONDS)
+    restart_all(scenario, nodes)
+    scenario.writer.progress()
+    wait_for_log(scenario, nodes[0], "has a members file that differs")
+    scenario.cluster.write_file(nodes)
+    scenario.wait_until_healed(ids, [])
 
 
-def cut_off_file(trial: Trial) -> None:
+def cut_off_file(scenario: Scenario) -> None:
     """The leader's file lists only the leader, while another member is down for long."""
-    nodes, ids = trial.begin()
-    leader = trial.cluster.leader()
+    nodes, ids = scenario.bootstrap()
+    leader = scenario.cluster.leader()
     follower = next(node for node in nodes if node is not leader)
     leader.write_file(f"{leader.name}={leader.host}:{PEER_PORT}")
     follower.kill()
     # This takes longer than the silence after which an unlisted member is removed.
-    wait_for_log(trial, leader, "has a members file that differs")
-    trial.cluster.write_file(nodes)
-    trial.cluster.start(follower)
-    trial.healed(ids, [])
+    wait_for_log(scenario, leader, "has a members file that differs")
+    scenario.cluster.write_file(nodes)
+    scenario.cluster.start(follower)
+    scenario.wait_until_healed(ids, [])
 
 
-def empty_and_alone(trial: Trial) -> None:
+def empty_and_alone(scenario: Scenario) -> None:
     """A member loses its volume, and its file lists only itself. It must begin no cluster."""
-    (victim, *_), ids = trial.begin()
+    (victim, *_), ids = scenario.bootstrap()
     victim.destroy()
     victim.write_file(f"{victim.name}={victim.host}:{PEER_PORT}")
-    trial.cluster.start(victim)
-    wait_for_log(trial, victim, "expects a member at this peer address")
-    trial.waits(victim)
-    victim.write_file(trial.cluster.text)
-    trial.healed(ids, [victim])
+    scenario.cluster.start(victim)
+    wait_for_log(scenario, victim, "expects a member at this peer address")
+    scenario.assert_waiting(victim)
+    victim.write_file(scenario.cluster.text)
+    scenario.wait_until_healed(ids, [victim])
 
 
-def copies_elsewhere(trial: Trial) -> None:
+def copies_elsewhere(scenario: Scenario) -> None:
     """Copies of all directories run at other addresses with their own file. Then each original restarts."""
-    nodes, ids = trial.begin()
-    copies = [trial.cluster.add(node.name) for node in nodes]
+    nodes, ids = scenario.bootstrap()
+    copies = [scenario.cluster.add(node.name) for node in nodes]
     for node, copy in zip(nodes, copies, strict=True):
         node.send(signal.SIGSTOP)
         shutil.copytree(node.data, copy.data, dirs_exist_ok=True)
         node.send(signal.SIGCONT)
         copy.write_file("\n".join(f"{each.name}={each.host}:{PEER_PORT}" for each in copies))
     # One copy lacks a start of its original. The starts of the others are ahead of their originals' from the first on.
-    restart_all(trial, nodes[:1])
-    trial.healed(ids, [])
+    restart_all(scenario, nodes[:1])
+    scenario.wait_until_healed(ids, [])
     for _ in range(2):
-        restart_all(trial, copies)
+        restart_all(scenario, copies)
         for copy in copies:
-            wait_for_log(trial, copy, "must be using a copy of the member's data directory")
+            wait_for_log(scenario, copy, "must be using a copy of the member's data directory")
     for node in nodes:
-        restart_all(trial, [node])
-        trial.healed(ids, [])
+        restart_all(scenario, [node])
+        scenario.wait_until_healed(ids, [])
 
 
-def all_move(trial: Trial) -> None:
+def all_move(scenario: Scenario) -> None:
     """All members move at once, two of them to another's old address. No leader can record that."""
-    nodes, ids = trial.begin()
-    hosts = [f"{trial.cluster.network}.100", *(node.host for node in nodes)]
+    nodes, ids = scenario.bootstrap()
+    hosts = [f"{scenario.cluster.network}.100", *(node.host for node in nodes)]
     for node, host in zip(nodes, hosts, strict=False):
         node.kill()
         node.host = host
-    trial.cluster.write_file(nodes)
-    trial.start(nodes)
-    if trial.cluster.settle() != ids:
+    scenario.cluster.write_file(nodes)
+    scenario.start(nodes)
+    if scenario.cluster.settle() != ids:
         raise Failure("a member that has only moved has got a new id")
 
     def is_recorded(node: Node) -> bool:
@@ -100,14 +102,14 @@ def all_move(trial: Trial) -> None:
         return f"{node.host}:{PEER_PORT}" in str([it["peerURLs"] for it in members if it["ID"] == ids[node.name]])
 
     for node in nodes:
-        trial.cluster.wait(f"the new address of {node.name}", partial(is_recorded, node))
+        scenario.cluster.wait(f"the new address of {node.name}", partial(is_recorded, node))
 
 
-def two_put_back(trial: Trial) -> None:
+def two_put_back(scenario: Scenario) -> None:
     """Two machines return to earlier disks and go on. The third keeps the writes that they lack, also after a restart."""
-    nodes, ids = trial.begin()
-    trial.writer.close()
-    cluster, leader = trial.cluster, trial.cluster.leader()
+    nodes, ids = scenario.bootstrap()
+    scenario.writer.close()
+    cluster, leader = scenario.cluster, scenario.cluster.leader()
     keeper, other = (node for node in nodes if node is not leader)
     earlier = [leader, other]
 
@@ -126,17 +128,17 @@ def two_put_back(trial: Trial) -> None:
     for node in earlier:
         return_volume(node)
         node.flags = FREQUENT_SNAPSHOTS
-    trial.start(earlier)
+    scenario.start(earlier)
     put(leader, "second history", 1)
     keeper.send(signal.SIGCONT)
-    wait_for_log(trial, keeper, "Both histories are kept")
+    wait_for_log(scenario, keeper, "Both histories are kept")
     # The log says so before the disk has it.
     cluster.wait("the record of that", lambda: "disputed" in (keeper.data / "PROGRESS").read_text())
     keeper.kill()
     put(leader, "second history", 300)
     cluster.start(keeper)
     cluster.pause(2 * WATCH_SECONDS)
-    wait_for_log(trial, keeper, "that were missing from a leader's log")
+    wait_for_log(scenario, keeper, "that were missing from a leader's log")
     if "cause=behind" in keeper.log():
         raise Failure("health says that a member which refuses its leader catches up by itself")
     keeper.kill()
@@ -152,22 +154,22 @@ def two_put_back(trial: Trial) -> None:
         cluster.call(leader, "cluster/member/add", {"peerURLs": [f"http://{keeper.host}:{PEER_PORT}"]})
     cluster.start(keeper)
     cluster.settle()
-    trial.writer.resume(leader)
+    scenario.writer.resume(leader)
 
 
-def renamed(trial: Trial) -> None:
+def renamed(scenario: Scenario) -> None:
     """An empty process with a new name takes the address of a member, and all files say so."""
-    nodes, ids = trial.begin()
+    nodes, ids = scenario.bootstrap()
     nodes[0].destroy()
     nodes[0].name = "renamed"
-    trial.cluster.write_file(nodes)
-    trial.cluster.start(nodes[0])
-    trial.healed(ids, [])
+    scenario.cluster.write_file(nodes)
+    scenario.cluster.start(nodes[0])
+    scenario.wait_until_healed(ids, [])
 
 
-def on_anothers_copy(trial: Trial) -> None:
+def on_anothers_copy(scenario: Scenario) -> None:
     """Each member in turn is started on a copy of the next one's directory, and then on its own again."""
-    nodes, ids = trial.begin()
+    nodes, ids = scenario.bootstrap()
     for victim, source in zip(nodes, nodes[1:] + nodes[:1], strict=True):
         own = victim.folder / "own"
         victim.kill()
@@ -175,69 +177,71 @@ def on_anothers_copy(trial: Trial) -> None:
         source.send(signal.SIGSTOP)
         shutil.copytree(source.data, victim.data)
         source.send(signal.SIGCONT)
-        trial.cluster.start(victim)
+        scenario.cluster.start(victim)
         # A member logs one cause only once a minute.
         if victim is nodes[0]:
-            wait_for_log(trial, source, f'member "{victim.name}" is using the data directory of member "{source.name}"')
-        trial.cluster.pause(3)
-        trial.cluster.wait("a write", partial(trial.writer.put, source, f"small/beside {victim.name}", b"copy"))
+            wait_for_log(
+                scenario, source, f'member "{victim.name}" is using the data directory of member "{source.name}"'
+            )
+        scenario.cluster.pause(3)
+        scenario.cluster.wait("a write", partial(scenario.writer.put, source, f"small/beside {victim.name}", b"copy"))
         victim.kill()
         shutil.rmtree(victim.data)
         own.rename(victim.data)
-        trial.cluster.start(victim)
-        trial.healed(ids, [])
+        scenario.cluster.start(victim)
+        scenario.wait_until_healed(ids, [])
 
 
-def unmanaged_copies(trial: Trial) -> None:
+def unmanaged_copies(scenario: Scenario) -> None:
     """As copies-elsewhere, without a file of members."""
-    trial.cluster.is_managed = False
-    copies_elsewhere(trial)
+    scenario.cluster.is_managed = False
+    copies_elsewhere(scenario)
 
 
-def unmanaged_put_back(trial: Trial) -> None:
+def unmanaged_put_back(scenario: Scenario) -> None:
     """As two-put-back, without a file of members."""
-    trial.cluster.is_managed = False
-    two_put_back(trial)
+    scenario.cluster.is_managed = False
+    two_put_back(scenario)
 
 
-def mistyped_update(trial: Trial) -> None:
+def mistyped_update(scenario: Scenario) -> None:
     """Without a file, `member update` gives every member a wrong port. Writes go on, and so it can be corrected."""
-    trial.cluster.is_managed = False
-    nodes, ids = trial.begin()
+    scenario.cluster.is_managed = False
+    nodes, ids = scenario.bootstrap()
 
     def update(node: Node, port: int) -> None:
         body = {"ID": ids[node.name], "peerURLs": [f"http://{node.host}:{port}"]}
-        trial.cluster.call(nodes[0], "cluster/member/update", body)
+        scenario.cluster.call(nodes[0], "cluster/member/update", body)
 
     for node in nodes:
         update(node, CLIENT_PORT)
     for node in nodes:
-        wait_for_log(trial, node, "cause=address_differs")
-    trial.writer.progress()
+        wait_for_log(scenario, node, "cause=address_differs")
+    scenario.writer.progress()
     update(nodes[0], PEER_PORT)
     # The connections end. Only the flags then tell the first member where the others are.
-    restart_all(trial, nodes[1:])
-    trial.writer.progress()
+    restart_all(scenario, nodes[1:])
+    scenario.writer.progress()
     for node in nodes[1:]:
         update(node, PEER_PORT)
-    trial.healed(ids, [])
+    scenario.wait_until_healed(ids, [])
     # A member that also answers at its new address is dialed there without a restart.
-    trial.relays.serve(nodes[2])
+    scenario.relays.serve(nodes[2])
     update(nodes[2], RELAY_PORT)
-    wait_for_log(trial, nodes[0], "the peer moved to a new address")
+    wait_for_log(scenario, nodes[0], "the peer moved to a new address")
     # A true move is announced in the same way, while the member still answers at its old address.
     mover = nodes[1]
-    mover.host = f"{trial.cluster.network}.100"
+    mover.host = f"{scenario.cluster.network}.100"
     update(mover, PEER_PORT)
-    trial.cluster.pause(WATCH_SECONDS)
-    trial.cluster.write_file(nodes)
-    restart_all(trial, [mover])
-    trial.healed(ids, [])
+    scenario.cluster.pause(WATCH_SECONDS)
+    scenario.cluster.write_file(nodes)
+    restart_all(scenario, [mover])
+    scenario.wait_until_healed(ids, [])
 
 
-def deleted_files(trial: Trial) -> None:
+def deleted_files(scenario: Scenario) -> None:
     """One running member loses its log, and another all but one file. Both report it, and rewrite the files."""
-    nodes, ids = trial.begin()
+    nodes, ids = scenario.bootstrap()
     for victim, pattern in zip(nodes, ("wal/0*.wal", "**/*"), strict=False):
         victim.send(signal.SIGSTOP)
         for path in sorted(victim.data.glob(pattern), reverse=True):
@@ -246,153 +250,153 @@ def deleted_files(trial: Trial) -> None:
             elif path.name != "PROGRESS":
                 path.unlink()
         victim.send(signal.SIGCONT)
-        wait_for_log(trial, victim, "cause=files_deleted")
+        wait_for_log(scenario, victim, "cause=files_deleted")
         # The report precedes the rewrite, which a clean stop completes.
         victim.stop()
-        restart_all(trial, [victim])
-        trial.healed(ids, [])
+        restart_all(scenario, [victim])
+        scenario.wait_until_healed(ids, [])
 
 
-def wrong_name_or_kind(trial: Trial) -> None:
+def wrong_name_or_kind(scenario: Scenario) -> None:
     """One member is started under another's name, and a second one is listed as a witness by accident."""
-    (first, second, third), ids = trial.begin()
+    (first, second, third), ids = scenario.bootstrap()
     name, first.name = first.name, third.name
-    restart_all(trial, [first])
-    second.write_file(trial.cluster.text.replace(f"{second.host}:{PEER_PORT}", f"{second.host}:{PEER_PORT} witness"))
-    wait_for_log(trial, first, "started with a different name")
-    wait_for_log(trial, second, "is listed as a witness")
+    restart_all(scenario, [first])
+    second.write_file(scenario.cluster.text.replace(f"{second.host}:{PEER_PORT}", f"{second.host}:{PEER_PORT} witness"))
+    wait_for_log(scenario, first, "started with a different name")
+    wait_for_log(scenario, second, "is listed as a witness")
     first.name = name
-    second.write_file(trial.cluster.text)
-    restart_all(trial, [first])
-    trial.healed(ids, [])
+    second.write_file(scenario.cluster.text)
+    restart_all(scenario, [first])
+    scenario.wait_until_healed(ids, [])
 
 
-def half_full(trial: Trial) -> None:
+def half_full(scenario: Scenario) -> None:
     """A member is damaged on a disk that has no room for a second copy. It heals, and no write is refused."""
     unshare = ["unshare", "--map-root-user", "--mount"]
-    may_mount = [*unshare, "mount", "-t", "tmpfs", "quorate", str(trial.cluster.folder)]
+    may_mount = [*unshare, "mount", "-t", "tmpfs", "quorate", str(scenario.cluster.folder)]
     if not shutil.which("unshare") or subprocess.run(may_mount, check=False, capture_output=True).returncode:
         raise Skipped("a small disk needs unshare of util-linux, and the right to use it")
-    trial.megabytes = max(trial.megabytes, 60)
-    (victim, *_), ids = trial.begin(flags=FREQUENT_SNAPSHOTS)
+    scenario.megabytes = max(scenario.megabytes, 60)
+    (victim, *_), ids = scenario.bootstrap(flags=FREQUENT_SNAPSHOTS)
     take_volume(victim)
     taken = victim.folder / "taken"
     (taken / "PROGRESS").write_text("damaged")
     # Beside the old data there is room for a new log and its reserve, which take 72 MiB, and for half of the values.
-    size = sum(path.stat().st_size for path in taken.rglob("*")) + (72 << 20) + trial.megabytes * 500_000
+    size = sum(path.stat().st_size for path in taken.rglob("*")) + (72 << 20) + scenario.megabytes * 500_000
     # Only the process sees this disk, which ends with it.
     mount = f'mount -t tmpfs -o size={size},mode=700 quorate "$1" && cp -a --sparse=never "$0/." "$1" && shift'
     victim.wrapper = [*unshare, "sh", "-c", f'{mount} && exec "$@"', str(taken), str(victim.data)]
-    trial.cluster.start(victim)
+    scenario.cluster.start(victim)
     process = victim.process
     assert process
 
     def has_healed() -> bool:
-        if any("NOSPACE alarm" in node.log() for node in trial.cluster.nodes):
+        if any("NOSPACE alarm" in node.log() for node in scenario.cluster.nodes):
             raise Failure("the repair of one member has stopped the writes of all")
         return victim.is_ready() and not Path(f"/proc/{process.pid}/root{victim.data}/set-aside").exists()
 
-    trial.cluster.wait("the member to vote, and its old data to be deleted", has_healed)
-    trial.healed(ids, [victim])
-    trial.cluster.pause(WATCH_SECONDS)
+    scenario.cluster.wait("the member to vote, and its old data to be deleted", has_healed)
+    scenario.wait_until_healed(ids, [victim])
+    scenario.cluster.pause(WATCH_SECONDS)
     has_healed()
 
 
-def last_good_value(trial: Trial) -> None:
+def last_good_value(scenario: Scenario) -> None:
     """Of two members with data, one has a rotten value, and the other needs a new id. Its old data repairs both."""
-    nodes, ids = trial.begin(witness="c", flags=FREQUENT_SNAPSHOTS)
+    nodes, ids = scenario.bootstrap(witness="c", flags=FREQUENT_SNAPSHOTS)
     source, victim = (node for node in nodes if not node.is_witness)
-    value = trial.chance.randbytes(100_000)
-    trial.cluster.wait("a write", partial(trial.writer.put, source, "large/rotten", value))
+    value = scenario.rng.randbytes(100_000)
+    scenario.cluster.wait("a write", partial(scenario.writer.put, source, "large/rotten", value))
     # After some snapshots, the value is no longer replayed from the log.
     for number in range(400):
-        trial.cluster.wait("a write", partial(trial.writer.put, source, f"small/later {number}", b"later"))
+        scenario.cluster.wait("a write", partial(scenario.writer.put, source, f"small/later {number}", b"later"))
 
     def find_value(node: Node) -> list[tuple[Path, int]]:
         files = (path for path in (node.data / "segments").rglob("*") if path.is_file())
         return [(path, at) for path in files if (at := path.read_bytes().find(value[5000:5032])) >= 0]
 
-    trial.cluster.wait("the value to be in a segment", lambda: find_value(source) and find_value(victim))
+    scenario.cluster.wait("the value to be in a segment", lambda: find_value(source) and find_value(victim))
     victim.kill()
     (victim.data / "PROGRESS").write_text("damaged")
     # The source needs all that the witness has, to be elected again. The restart empties its memory.
-    trial.writer.progress(10)
-    trial.writer.close()
+    scenario.writer.progress(10)
+    scenario.writer.close()
     source.kill()
     for path, offset in find_value(source):
         with path.open("r+b") as file:
             file.seek(offset)
             file.write(b"rotten" * 100)
-    trial.start([source, victim])
-    trial.writer.resume(source)
-    trial.healed(ids, [victim])
-    trial.cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
+    scenario.start([source, victim])
+    scenario.writer.resume(source)
+    scenario.wait_until_healed(ids, [victim])
+    scenario.cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
 
 
-def old_majority(trial: Trial) -> None:
+def old_majority(scenario: Scenario) -> None:
     """After a recovery, the lost members return with their data and the line. They acknowledge no write."""
-    (survivor, *lost), _ = trial.begin()
+    (survivor, *lost), _ = scenario.bootstrap()
     for node in lost:
         node.kill()
-    recover_from(trial, survivor)
-    trial.writer.progress()
-    old_cluster, old_revision = next(iter(trial.writer.revisions.items()))
-    if is_survivor_down := trial.chance.random() < 0.5:
+    recover_from(scenario, survivor)
+    scenario.writer.progress()
+    old_cluster, old_revision = next(iter(scenario.writer.revisions.items()))
+    if is_survivor_down := scenario.rng.random() < 0.5:
         survivor.kill()
-    trial.start(lost)
+    scenario.start(lost)
     # This is longer than an election.
-    trial.cluster.pause(2 * WATCH_SECONDS)
-    if trial.writer.revisions[old_cluster] != old_revision:
+    scenario.cluster.pause(2 * WATCH_SECONDS)
+    if scenario.writer.revisions[old_cluster] != old_revision:
         raise Failure("the old cluster has acknowledged writes that the new one lacks")
     if is_survivor_down:
-        wait_for_log(trial, lost[0], "may have bootstrapped a new cluster")
-        trial.cluster.start(survivor)
-    trial.cluster.settle()
+        wait_for_log(scenario, lost[0], "may have bootstrapped a new cluster")
+        scenario.cluster.start(survivor)
+    scenario.cluster.settle()
 
 
-def old_majority_without_line(trial: Trial) -> None:
+def old_majority_without_line(scenario: Scenario) -> None:
     """The lost members return with files that lack the line. They wait, also through a restart of the survivor."""
-    (survivor, *lost), _ = trial.begin()
-    old_text = trial.cluster.text
+    (survivor, *lost), _ = scenario.bootstrap()
+    old_text = scenario.cluster.text
     for node in lost:
         node.kill()
-    recover_from(trial, survivor)
-    trial.writer.progress()
-    old_cluster, old_revision = next(iter(trial.writer.revisions.items()))
+    recover_from(scenario, survivor)
+    scenario.writer.progress()
+    old_cluster, old_revision = next(iter(scenario.writer.revisions.items()))
     for node in lost:
         node.write_file(old_text)
-    trial.start(lost)
-    trial.cluster.pause(WATCH_SECONDS)
+    scenario.start(lost)
+    scenario.cluster.pause(WATCH_SECONDS)
     survivor.kill()
-    trial.cluster.pause(2 * WATCH_SECONDS)
-    if trial.writer.revisions[old_cluster] != old_revision:
+    scenario.cluster.pause(2 * WATCH_SECONDS)
+    if scenario.writer.revisions[old_cluster] != old_revision:
         raise Failure("the old cluster has acknowledged writes that the new one lacks")
-    trial.cluster.start(survivor)
+    scenario.cluster.start(survivor)
     for node in lost:
-        wait_for_log(trial, node, "was recovered as a new cluster from the surviving member")
+        wait_for_log(scenario, node, "was recovered as a new cluster from the surviving member")
     # One gets the line, and the other follows the advice in its log.
-    lost[0].write_file(trial.cluster.text)
+    lost[0].write_file(scenario.cluster.text)
     take_volume(lost[1])
-    trial.cluster.start(lost[1])
-    trial.cluster.settle()
+    scenario.cluster.start(lost[1])
+    scenario.cluster.settle()
 
 
-def survivor_put_back(trial: Trial) -> None:
+def survivor_put_back(scenario: Scenario) -> None:
     """The survivor of a recovery returns to its earlier disk, with the line: first alone, then beside the others."""
-    (survivor, *others), _ = trial.begin()
-    cluster = trial.cluster
+    (survivor, *others), _ = scenario.bootstrap()
+    cluster = scenario.cluster
     for node in others:
         node.destroy()
-    wait_for_log(trial, survivor, "This member's line is")
+    wait_for_log(scenario, survivor, "This member's line is")
     survivor.send(signal.SIGSTOP)
     shutil.copytree(survivor.data, survivor.folder / "earlier")
     survivor.send(signal.SIGCONT)
-    trial.start(others)
-    recover_from(trial, survivor)
+    scenario.start(others)
+    recover_from(scenario, survivor)
     ids = cluster.settle()
-    trial.writer.progress()
-    trial.writer.close()
-    old_cluster, new_cluster = trial.writer.revisions
+    scenario.writer.progress()
+    scenario.writer.close()
+    old_cluster, new_cluster = scenario.writer.revisions
 
     def put_back() -> None:
         survivor.destroy()
@@ -409,8 +413,8 @@ def survivor_put_back(trial: Trial) -> None:
     # Nobody can tell it of the first recovery.
     if cluster.wait("a second recovery", next_cluster) == new_cluster:
         raise Failure("two clusters have one id")
-    trial.start(others)
+    scenario.start(others)
     cluster.wait("health to name the two clusters", lambda: any("cause=other_cluster" in it.log() for it in others))
     put_back()
-    trial.healed(ids, [survivor])
-    trial.writer.resume(survivor)
+    scenario.wait_until_healed(ids, [survivor])
+    scenario.writer.resume(survivor)

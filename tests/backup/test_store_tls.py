@@ -6,20 +6,28 @@ from functools import partial
 from pathlib import Path
 
 from backed import BackedCluster, succeed
-from clouds import Cloud, in_cloud
-from honesty import restored_revision
+from backup_checks import assert_command_fails, require_program, restored_revision
+from backup_scenario import Scenario
 from launcher import Failure
-from providers import Azure, Google
-from trial import Trial, needs, refused
+from mock_clouds import Azure, Cloud, Google, cluster_with_mock
 
 Kind = Callable[[str, ssl.SSLContext], Cloud]
 SERVER, AUTHORITY = "basicConstraints=critical,CA:FALSE", "basicConstraints=critical,CA:TRUE"
 
 
-def certificate(trial: Trial, name: str, *extensions: str, issuer: Path | None = None) -> Path:
+def certificate(scenario: Scenario, name: str, *extensions: str, issuer: Path | None = None) -> Path:
     """Makes a certificate, with its key beside it. Without an issuer it is self-signed."""
-    file = trial.folder / f"{name}.pem"
-    command = [needs("openssl"), "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    file = scenario.workdir / f"{name}.pem"
+    command = [
+        require_program("openssl"),
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+    ]
     command += ["-subj", f"/CN={name}", "-days", "2", "-out", str(file), "-keyout", str(file.with_suffix(".key"))]
     command += [word for extension in extensions for word in ("-addext", extension)]
     command += ["-CA", str(issuer), "-CAkey", str(issuer.with_suffix(".key"))] if issuer else []
@@ -28,54 +36,54 @@ def certificate(trial: Trial, name: str, *extensions: str, issuer: Path | None =
 
 
 def behind_tls(
-    trial: Trial, kind: Kind, issuer: Path | None, role: str = SERVER, name: str | None = None
+    scenario: Scenario, kind: Kind, issuer: Path | None, role: str = SERVER, name: str | None = None
 ) -> tuple[BackedCluster, Path]:
     """Returns a cluster with such a bucket, and the certificate that must be trusted for it."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    cluster, _ = in_cloud(trial, lambda host: kind(host, context))
+    cluster, _ = cluster_with_mock(scenario, lambda host: kind(host, context))
     address = f"subjectAltName={name or f'IP:{cluster.network}.1'}"
-    file = certificate(trial, cluster.folder.name, role, address, issuer=issuer)
+    file = certificate(scenario, cluster.folder.name, role, address, issuer=issuer)
     context.load_cert_chain(file, file.with_suffix(".key"))
     return cluster, issuer or file
 
 
-def private_tls(trial: Trial) -> None:
+def private_tls(scenario: Scenario) -> None:
     """A private authority and a self-signed certificate are trusted once a variable names them, and not before."""
-    authority = certificate(trial, "authority", AUTHORITY)
+    authority = certificate(scenario, "authority", AUTHORITY)
     cases: list[tuple[Kind, str]] = [(Cloud, "AWS_CA_BUNDLE")]
-    cases += [(Cloud, "SSL_CERT_FILE"), (Azure, "SSL_CERT_FILE"), (partial(Google, trial), "SSL_CERT_FILE")]
+    cases += [(Cloud, "SSL_CERT_FILE"), (Azure, "SSL_CERT_FILE"), (partial(Google, scenario), "SSL_CERT_FILE")]
     for kind, variable in cases:
         for issuer in (authority, None):
-            cluster, trusted = behind_tls(trial, kind, issuer)
-            refused(cluster, cluster.command("list"), "unknown CA", "SSL_CERT_FILE")
+            cluster, trusted = behind_tls(scenario, kind, issuer)
+            assert_command_fails(cluster, cluster.command("list"), "unknown CA", "SSL_CERT_FILE")
             cluster.store.environment[variable] = str(trusted)
-            cluster.begin("a")
+            cluster.bootstrap("a")
             last = cluster.put("key")
-            cluster.wait_until_safe()
+            cluster.wait_for_backup()
             cluster.kill_all()
             if (found := restored_revision(cluster)) != last:
                 raise Failure(f"with {variable}, the revision {found} was restored instead of {last}")
 
 
-def wrong_tls(trial: Trial) -> None:
+def wrong_tls(scenario: Scenario) -> None:
     """A certificate or a variable that cannot work gets its true cause."""
-    authority = certificate(trial, "authority", AUTHORITY)
+    authority = certificate(scenario, "authority", AUTHORITY)
     # That is what `openssl req -x509` makes by default.
-    both, own = behind_tls(trial, Cloud, None, role=AUTHORITY)
-    misnamed, _ = behind_tls(trial, Cloud, authority, name="DNS:other.invalid")
-    right, _ = behind_tls(trial, Cloud, authority)
+    both, own = behind_tls(scenario, Cloud, None, role=AUTHORITY)
+    misnamed, _ = behind_tls(scenario, Cloud, authority, name="DNS:other.invalid")
+    right, _ = behind_tls(scenario, Cloud, authority)
     wrong = []
     for variable in ("AWS_CA_BUNDLE", "SSL_CERT_FILE"):
         for cluster, file, words in (
             (both, own, "CA:FALSE"),
             (misnamed, authority, "the TLS certificate for"),
             (right, own, "unknown CA"),
-            (right, trial.folder / "missing.pem", variable),
+            (right, scenario.workdir / "missing.pem", variable),
             (right, authority.with_suffix(".key"), variable),
         ):
             cluster.environment = {variable: str(file)}
             try:
-                refused(cluster, cluster.command("list"), words)
+                assert_command_fails(cluster, cluster.command("list"), words)
             except Failure as failure:
                 wrong.append(f"\n  {variable}={file.name}: {str(failure).strip()}")
     if wrong:

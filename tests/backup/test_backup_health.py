@@ -1,79 +1,81 @@
 """Trials in which objects or times could get lost without anybody being told."""
 
-import json
 import shutil
 import signal
 import time
 
-from backed import BackedCluster, utc
+from backed import utc
+from backup_checks import (
+    WATCH_SECONDS,
+    assert_command_fails,
+    assert_output,
+    assert_reports,
+    assert_restore_fails,
+    restored_revision,
+)
+from backup_scenario import Scenario
 from launcher import Failure
 from stores import Fault
-from trial import WATCH_SECONDS, Trial, check_text, complains, refused, restore_refused
 
 
-def restored_revision(cluster: BackedCluster, *flags: str) -> int:
-    file = ["--file", str(cluster.folder / "state.db"), "--output", "json"]
-    return int(json.loads(cluster.backup("restore", *flags, *file))["revision"])
-
-
-def unmounted(trial: Trial) -> None:
+def unmounted(scenario: Scenario) -> None:
     """An empty folder takes the place of the backup's. Nothing is written there, also after a restart."""
-    cluster = trial.cluster()
-    (node,) = cluster.begin("a")
-    folder, away = trial.folder / "backup-1", trial.folder / "away"
+    cluster = scenario.new_cluster()
+    (node,) = cluster.bootstrap("a")
+    folder, away = scenario.workdir / "backup-1", scenario.workdir / "away"
     folder.rename(away)
     folder.mkdir()
     for _ in range(2):
-        complains(cluster, node, "is empty", "mount the same backup volume")
+        assert_reports(cluster, node, "is empty", "mount the same backup volume")
         if not cluster.lag(node) or list(folder.iterdir()):
             raise Failure(f"the lag is {cluster.lag(node)}, and the mount point has {list(folder.iterdir())}")
         node.kill()
         cluster.start(node)
     folder.rmdir()
     away.rename(folder)
-    last = cluster.wait_until_safe()
+    last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
     if [(span.first, span.last) for span in cluster.spans()] != [(1, last)]:
         raise Failure(f"the backup has a gap: {cluster.spans()}")
 
     shutil.rmtree(folder / "lineage-000001")
-    complains(cluster, node, "create the subdirectory `lineage-000001`")
+    assert_reports(cluster, node, "create the subdirectory `lineage-000001`")
     (folder / "lineage-000001").mkdir()
-    cluster.wait_until_safe()
+    cluster.wait_for_backup()
     cluster.wait_for_finding(node, "backup_gap")
     node.kill()
     cluster.url = None
     cluster.start(node)
-    check_text(cluster, cluster.wait_for_finding(node), "started without a backup URL")
+    assert_output(cluster, cluster.wait_for_finding(node), "started without a backup URL")
 
 
-def deleted(trial: Trial) -> None:
+def deleted(scenario: Scenario) -> None:
     """An object of the log is deleted, and later all objects. Health says so, and the backup becomes whole again."""
-    cluster = trial.cluster()
-    (node,) = cluster.begin("a")
+    cluster = scenario.new_cluster()
+    (node,) = cluster.bootstrap("a")
     for number in range(2):
         cluster.put(f"early {number}")
-        cluster.wait_until_safe()
+        cluster.wait_for_backup()
     cluster.store.delete([name for name in cluster.store.names() if "/log/" in name][-2])
     began = time.monotonic()
     cluster.wait("the finding", lambda: cluster.put("next") and cluster.finding(node, "backup_gap"), every=0.5)
-    trial.measured("until health reported it", time.monotonic() - began, limit=30)
+    scenario.record_duration("until health reported it", time.monotonic() - began, limit=30)
     for _ in range(2):
         last = cluster.put("last")
         cluster.wait("a whole backup", lambda: cluster.put("more") and cluster.spans(), every=0.5)
         # The member may write one more copy into the old lineage before it begins a new one.
-        cluster.wait_until_safe(lineage=None)
+        cluster.wait_for_backup(lineage=None)
         if restored_revision(cluster) < last:
             raise Failure("the latest state cannot be restored")
         for name in cluster.store.names():
             cluster.store.delete(name)
 
 
-def restarted(trial: Trial) -> None:
+def restarted(scenario: Scenario) -> None:
     """The members restart while the bucket is dead. The lag and the times of the writes outlive that."""
-    cluster = trial.cluster()
-    relay = trial.relay(cluster)
-    nodes = cluster.begin(trial.members())
+    cluster = scenario.new_cluster()
+    relay = scenario.start_relay(cluster)
+    nodes = cluster.bootstrap(scenario.members())
     relay.set(Fault.DEAD)
     moments = {}
     for number in range(3):
@@ -81,8 +83,8 @@ def restarted(trial: Trial) -> None:
         cluster.pause(WATCH_SECONDS)
         moments[revision] = time.time()
     through_relay, cluster.environment = cluster.environment, {}
-    restore_refused(cluster, ["--time", utc(time.time())], "the latest restore point is revision 1 ")
-    refused(cluster, cluster.command("verify", "--max-age", "3s"), "older than --max-age")
+    assert_restore_fails(cluster, ["--time", utc(time.time())], "the latest restore point is revision 1 ")
+    assert_command_fails(cluster, cluster.command("verify", "--max-age", "3s"), "older than --max-age")
     cluster.environment = through_relay
     before = cluster.lag(cluster.leader())
     for node in nodes:
@@ -96,25 +98,25 @@ def restarted(trial: Trial) -> None:
         raise Failure(f"restarts have cut the lag from {before} to {after}")
     cluster.put("late")
     relay.set(None)
-    cluster.wait_until_safe()
+    cluster.wait_for_backup()
     cluster.backup("verify", "--max-age", "1h")
     for revision, moment in moments.items():
         if (found := restored_revision(cluster, "--time", utc(moment))) != revision:
             raise Failure(f"the state at {utc(moment)} had the revision {revision}, and {found} was restored")
 
 
-def swapped(trial: Trial) -> None:
+def swapped(scenario: Scenario) -> None:
     """The backup of another cluster is mounted in the place of this one's, and stays as it is."""
-    other, cluster = trial.cluster(), trial.cluster()
-    other.begin("a")
+    other, cluster = scenario.new_cluster(), scenario.new_cluster()
+    other.bootstrap("a")
     other.kill_all()
-    (node,) = cluster.begin("a")
+    (node,) = cluster.bootstrap("a")
     for number in range(2):
         cluster.put(f"key {number}")
-        cluster.wait_until_safe()
+        cluster.wait_for_backup()
     before = other.store.contents()
-    (trial.folder / "backup-2").rename(trial.folder / "away")
-    (trial.folder / "backup-1").rename(trial.folder / "backup-2")
-    complains(cluster, node, "another cluster")
+    (scenario.workdir / "backup-2").rename(scenario.workdir / "away")
+    (scenario.workdir / "backup-1").rename(scenario.workdir / "backup-2")
+    assert_reports(cluster, node, "another cluster")
     if changed := cluster.store.contents().items() ^ before.items():
         raise Failure(f"the other cluster's backup has changed: {[name for name, _ in changed]}")

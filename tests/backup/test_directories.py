@@ -10,21 +10,26 @@ from functools import partial
 from pathlib import Path
 
 from backed import BackedCluster, run, succeed
+from backup_checks import (
+    assert_backup_rejected,
+    assert_command_fails,
+    assert_members_wait,
+    assert_reports,
+    require_program,
+)
+from backup_scenario import Scenario
 from history import read_keys, read_state
 from launcher import CLIENT_PORT, Failure, Node, Skipped, encode
-from losses import waits
-from mistakes import is_refused
-from restored import Restorer, Way
+from restored import Restorer, Target
 from stores import Folder
-from trial import Trial, complains, needs, refused
 
 # Numbers are enough, so no user is created.
 GROUP, FIRST_USER = 54320, 54321
 
 
-def local_folders(trial: Trial) -> None:
+def local_folders(scenario: Scenario) -> None:
     """Each member has a folder of its own at the same path. The followers say so, and the next leader writes nothing."""
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     cluster.url = "/proc/self/cwd/backup"
     nodes = cluster.enlist("abc")
     folders = {node: Folder(node.folder / "backup") for node in nodes}
@@ -35,7 +40,7 @@ def local_folders(trial: Trial) -> None:
     owner = cluster.wait("a backup", lambda: next((node for node in nodes if folders[node].names()), None))
     cluster.url = folders[owner].url
     cluster.move_leader(owner)
-    cluster.wait_until_safe()
+    cluster.wait_for_backup()
     others = [node for node in nodes if node is not owner]
     for other in others:
         cluster.wait(f"{other.name} to miss the backup", partial(reports, other, "cannot access the backup"))
@@ -43,14 +48,14 @@ def local_folders(trial: Trial) -> None:
         cluster.move_leader(other)
         cluster.wait(f"{other.name} to refuse its folder", partial(reports, other, "to start a new backup"))
         for node in nodes:
-            complains(cluster, node, "is empty", "the same backup volume on all members")
+            assert_reports(cluster, node, "is empty", "the same backup volume on all members")
         cluster.wait("a lag on all members", lambda: all(cluster.lag(node) for node in nodes))
         if folders[other].names():
             raise Failure(f"its folder has {folders[other].names()}")
     for other in others:
         folders[other].path.rmdir()
         folders[other].path.symlink_to(folders[owner].path)
-    last = cluster.wait_until_safe()
+    last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
     # The first full copy may have the first write.
     if cluster.spans() not in ([(1, 1, last)], [(1, first, last)]):
@@ -64,21 +69,21 @@ def reports(node: Node, words: str) -> bool:
     return any(each["text"].startswith(subject) and words in each["text"] for each in verdict["findings"])
 
 
-def not_mounted(trial: Trial) -> None:
+def not_mounted(scenario: Scenario) -> None:
     """A cluster that has begun loses all volumes, and its backup is not mounted. It waits, and restores it later."""
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     cluster.is_managed = True
-    nodes = cluster.begin("abc", "--backup-auto-restore", *trial.quick_heartbeats())
+    nodes = cluster.bootstrap("abc", "--backup-auto-restore", *scenario.quick_heartbeats())
     cluster.put("kept")
-    cluster.wait_until_safe()
+    cluster.wait_for_backup()
     cluster.kill_all()
     for node in nodes:
         node.destroy()
     folder = Path(cluster.store.url)
-    away = folder.rename(trial.folder / "away")
+    away = folder.rename(scenario.workdir / "away")
     folder.mkdir()
     cluster.flags += ["--initial-cluster-state", "existing"]
-    waits(cluster, "existing")
+    assert_members_wait(cluster, "existing")
     cluster.start_all()
     cluster.pause(3)
     if cluster.store.names():
@@ -89,70 +94,70 @@ def not_mounted(trial: Trial) -> None:
         raise Failure(f"the restored cluster has the keys {keys}")
 
 
-def no_hard_links(trial: Trial) -> None:
+def no_hard_links(scenario: Scenario) -> None:
     """The folder is a FUSE mount without hard links. Leaders change, objects expire, and a stranger is refused."""
     for cache in ("off", "writes"):
-        store = Folder(mount(trial, cache) / "backup")
+        store = Folder(mount(scenario, cache) / "backup")
         store.put("file", b"content")
         with suppress(OSError):
             os.link(store.path / "file", store.path / "link")
             raise Skipped("this rclone has hard links")
         store.delete("file")
-        cluster = trial.cluster(store)
-        cluster.begin("abc", "--backup-retention", "6s")
-        each_leads(cluster, written_in_place=store.path)
-        other = trial.cluster(store)
+        cluster = scenario.new_cluster(store)
+        cluster.bootstrap("abc", "--backup-retention", "6s")
+        rotate_leader_and_restore(cluster, written_in_place=store.path)
+        other = scenario.new_cluster(store)
         other.enlist("a")
-        is_refused(other, "its own backup location")
+        assert_backup_rejected(other, "its own backup location")
 
 
-def mount(trial: Trial, cache: str) -> Path:
-    """Mounts a local folder with rclone, until the trial ends."""
-    rclone, fusermount = needs("rclone"), needs("fusermount3")
+def mount(scenario: Scenario, cache: str) -> Path:
+    """Mounts a local folder with rclone, until the scenario ends."""
+    rclone, fusermount = require_program("rclone"), require_program("fusermount3")
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         raise Skipped("this user cannot use FUSE")
-    home = trial.folder / f"rclone-{cache}"
+    home = scenario.workdir / f"rclone-{cache}"
     disk, point = home / "disk", home / "mount"
     for folder in (disk, point):
         folder.mkdir(parents=True)
     command = [rclone, "mount", str(disk), str(point), "--vfs-cache-mode", cache, "--log-file", str(home / "log")]
     process = subprocess.Popen(command, env={"HOME": str(home), "PATH": os.environ["PATH"]})
-    trial.cleanup.callback(process.wait)
-    trial.cleanup.callback(process.kill)
-    trial.cleanup.callback(run, [fusermount, "-u", "-z", str(point)], {})
-    trial.cluster().wait("the mount", lambda: point.is_mount() or process.poll() is not None)
+    scenario.cleanup.callback(process.wait)
+    scenario.cleanup.callback(process.kill)
+    scenario.cleanup.callback(run, [fusermount, "-u", "-z", str(point)], {})
+    scenario.new_cluster().wait("the mount", lambda: point.is_mount() or process.poll() is not None)
     if not point.is_mount():
         raise Skipped(f"rclone cannot mount: {(home / 'log').read_text()}")
     return point
 
 
-def several_users(trial: Trial) -> None:
+def several_users(scenario: Scenario) -> None:
     """Each member has its own user id, and the folder is their group's. Only users of that group can restore."""
-    setpriv = needs("setpriv")
+    setpriv = require_program("setpriv")
     if os.geteuid():
         raise Skipped("only root can change the user id")
 
     def as_user(user: int, group: int = GROUP) -> list[str]:
         return [setpriv, f"--reuid={user}", f"--regid={user}", f"--groups={group}"]
 
-    trial.folder.chmod(0o755)
-    trial.binary = Path(shutil.copy(trial.binary, trial.folder))
-    if run([*as_user(FIRST_USER), str(trial.binary), "--version"], {}).returncode:
-        raise Skipped(f"other users cannot run programs in {trial.folder}")
-    cluster = trial.cluster()
+    scenario.workdir.chmod(0o755)
+    scenario.binary = Path(shutil.copy(scenario.binary, scenario.workdir))
+    if run([*as_user(FIRST_USER), str(scenario.binary), "--version"], {}).returncode:
+        raise Skipped(f"other users cannot run programs in {scenario.workdir}")
+    cluster = scenario.new_cluster()
     os.chown(cluster.store.url, 0, GROUP)
     Path(cluster.store.url).chmod(0o775)
     for user, node in enumerate(cluster.enlist("abc"), FIRST_USER):
         os.chown(node.data, user, user)
         node.wrapper = as_user(user)
     cluster.flags += ["--backup-retention", "6s"]
-    cluster.start_safely()
-    each_leads(cluster)
-    operator, home = FIRST_USER + 3, trial.folder / "operator"
+    cluster.start_and_back_up()
+    rotate_leader_and_restore(cluster)
+    operator, home = FIRST_USER + 3, scenario.workdir / "operator"
     home.mkdir()
     os.chown(home, operator, operator)
     restore = cluster.command("restore", "--file", str(home / "state.db"))
-    refused(cluster, [*as_user(operator, operator), *restore], "permissions")
+    assert_command_fails(cluster, [*as_user(operator, operator), *restore], "permissions")
     succeed([*as_user(operator), *restore], {})
 
 
@@ -170,7 +175,7 @@ def freeze_between_objects(cluster: BackedCluster, folder: Path) -> bool:
     return False
 
 
-def each_leads(cluster: BackedCluster, written_in_place: Path | None = None) -> None:
+def rotate_leader_and_restore(cluster: BackedCluster, written_in_place: Path | None = None) -> None:
     """Lets each member lead until it has deleted the full copies of the one before, and restores the last state."""
     for node in cluster.listed:
         cluster.move_leader(node)
@@ -181,7 +186,7 @@ def each_leads(cluster: BackedCluster, written_in_place: Path | None = None) -> 
             return any(span.first > revision for span in cluster.spans()[:1])
 
         cluster.wait(f"{node.name} to delete old objects", has_expired, every=0.5)
-    last = cluster.wait_until_safe()
+    last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
     state = read_state(cluster, cluster.leader(), last)
     if written_in_place:
@@ -189,4 +194,4 @@ def each_leads(cluster: BackedCluster, written_in_place: Path | None = None) -> 
         cluster.wait("a pause between objects", partial(freeze_between_objects, cluster, written_in_place))
     cluster.kill_all()
     cluster.backup("verify")
-    Restorer(cluster).check(Way.DIRECTORY, last, state)
+    Restorer(cluster).check(Target.DIRECTORY, last, state)

@@ -13,17 +13,18 @@ from launcher import RELAY_PORT, Cluster, Failure, Node, Unanswered
 from relays import Relays
 from writer import Writer
 
-# How long a trial watches for something that must not happen. A slow machine only makes that check weaker.
+# How long a scenario watches for something that must not happen. A slow machine only makes that check weaker.
 WATCH_SECONDS = 2.5
+FREQUENT_SNAPSHOTS = ["--snapshot-count", "100", "--snapshot-catchup-entries", "10"]
 RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 
 
 @dataclass
-class Trial:
+class Scenario:
     cluster: Cluster
     writer: Writer
     relays: Relays
-    chance: random.Random
+    rng: random.Random
     volumes: int
     megabytes: int
     # The seconds from the start of each member with a destroyed volume until it voted again.
@@ -38,14 +39,16 @@ class Trial:
         return nodes
 
     def start(self, nodes: list[Node], longest_pause: float = 0) -> None:
-        for node in self.chance.sample(nodes, len(nodes)):
+        for node in self.rng.sample(nodes, len(nodes)):
             self.pause(longest_pause)
             self.cluster.start(node)
 
     def pause(self, longest: float) -> None:
-        self.cluster.pause(self.chance.uniform(0, longest))
+        self.cluster.pause(self.rng.uniform(0, longest))
 
-    def begin(self, names: str = "abc", witness: str = "", flags: Iterable[str] = ()) -> tuple[list[Node], dict[str, str]]:
+    def bootstrap(
+        self, names: str = "abc", witness: str = "", flags: Iterable[str] = ()
+    ) -> tuple[list[Node], dict[str, str]]:
         """Starts a cluster with data. Returns its nodes in random order, and their ids."""
         nodes = self.add(names)
         for node in nodes:
@@ -53,11 +56,11 @@ class Trial:
         self.cluster.write_file(nodes)
         self.start(nodes)
         self.cluster.settle()
-        self.writer.fill(self.megabytes, self.chance)
+        self.writer.fill(self.megabytes, self.rng)
         self.writer.progress()
-        return self.chance.sample(nodes, len(nodes)), self.cluster.settle()
+        return self.rng.sample(nodes, len(nodes)), self.cluster.settle()
 
-    def healed(self, before: dict[str, str], replaced: list[Node]) -> dict[str, str]:
+    def wait_until_healed(self, before: dict[str, str], replaced: list[Node]) -> dict[str, str]:
         """Waits until the replaced nodes vote under new ids. All others must have kept theirs."""
         names = {node.name for node in replaced}
         after = self.cluster.settle(gone=[before[name] for name in names])
@@ -65,7 +68,7 @@ class Trial:
             raise Failure(f"a member with intact data has got a new id: {before} became {after}")
         return after
 
-    def waits(self, node: Node) -> None:
+    def assert_waiting(self, node: Node) -> None:
         """Checks that a node without a place is alive and not ready, and serves no clients."""
         self.cluster.wait(f"{node.name} to be alive", lambda: node.probe("/livez")[0] == 200)
         status, reason = self.cluster.wait(f"the readiness of {node.name}", lambda: node.probe("/readyz"))
@@ -77,13 +80,13 @@ class Trial:
             return
         raise Failure(f"{node.name} must wait, but it serves clients: {answer}")
 
-    def halted(self, empty: list[Node]) -> None:
+    def assert_no_quorum(self, empty: list[Node]) -> None:
         """Checks that the empty nodes get no place, and that no node takes a write."""
         for node in empty:
-            self.waits(node)
+            self.assert_waiting(node)
         self.cluster.pause(WATCH_SECONDS)
         for node in empty:
-            self.waits(node)
+            self.assert_waiting(node)
         for node in self.cluster.listed:
             with suppress(Unanswered):
                 self.writer.see(node, node.status())
@@ -93,7 +96,7 @@ class Trial:
                 continue
             raise Failure(f"{node.name} has acknowledged a write without a majority")
 
-    def finish(self) -> None:
+    def verify_writes(self) -> None:
         """Checks that writes succeed, and that each member has all that were acknowledged."""
         self.writer.progress()
         self.writer.close()
@@ -103,17 +106,17 @@ class Trial:
                 self.writer.verify(node, "large/")
 
 
-def recover_from(trial: Trial, survivor: Node) -> None:
+def recover_from(scenario: Scenario, survivor: Node) -> None:
     """Gives all nodes the line that the survivor logs, and waits for the new cluster."""
-    trial.writer.allow_recovery(survivor)
+    scenario.writer.allow_recovery(survivor)
 
     def follow_advice() -> bool:
         # An earlier line in the log can be out of date.
         for line in RECOVER_LINE.findall(survivor.log())[-1:]:
-            trial.cluster.write_file(trial.cluster.listed, line)
-        return len(trial.writer.revisions) > 1
+            scenario.cluster.write_file(scenario.cluster.listed, line)
+        return len(scenario.writer.revisions) > 1
 
-    trial.cluster.wait("a new cluster", follow_advice)
+    scenario.cluster.wait("a new cluster", follow_advice)
 
 
 def take_volume(node: Node) -> None:
@@ -129,15 +132,15 @@ def return_volume(node: Node) -> None:
     (node.folder / "taken").rename(node.data)
 
 
-def mark_log(trial: Trial, node: Node) -> None:
+def mark_log(scenario: Scenario, node: Node) -> None:
     """Writes the entry for `damage_log` and some more, because damage at a log's end looks like a torn write."""
     for number in range(4):
         key = f"small/mark {number}"
-        trial.cluster.wait("a write", partial(trial.writer.put, node, key, b"marked"))
-        trial.cluster.wait(f"the log of {node.name} to have a write", partial(find_in_log, node, key))
+        scenario.cluster.wait("a write", partial(scenario.writer.put, node, key, b"marked"))
+        scenario.cluster.wait(f"the log of {node.name} to have a write", partial(find_in_log, node, key))
 
 
-def damage_log(node: Node) -> None:
+def corrupt_log(node: Node) -> None:
     """Flips more bits of the marked entry than a member can correct."""
     place = find_in_log(node, "small/mark 0")
     if not place:
@@ -158,3 +161,7 @@ def find_in_log(node: Node, key: str) -> tuple[Path, int] | None:
                 if (offset := content.find(key.encode())) >= 0:
                     return path, offset
     return None
+
+
+def wait_for_log(scenario: Scenario, node: Node, words: str) -> None:
+    scenario.cluster.wait(f"the log of {node.name} to say {words!r}", lambda: words in node.log())

@@ -8,49 +8,53 @@ from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 
 from backed import BackedCluster, run, utc
-from honesty import restored_revision
+from backup_checks import (
+    assert_command_fails,
+    assert_restore_fails,
+    restore_and_start,
+    restored_revision,
+)
+from backup_scenario import Scenario
 from launcher import Failure, Skipped
-from owners import restore
-from trial import Trial, refused, restore_refused
 
 DAY = 86_400
 # A minority of wrong clocks may move a date by one second, and a restore may lack the last quarter of a second.
 MARGIN_SECONDS = 1.5
 
 
-def clock_ahead(trial: Trial) -> None:
+def clock_ahead(scenario: Scenario) -> None:
     """The leader's clock is a month ahead for some seconds. Nothing expires, and all times are right."""
-    wrong_clock(trial, 30 * DAY)
+    wrong_clock(scenario, 30 * DAY)
 
 
-def clock_behind(trial: Trial) -> None:
+def clock_behind(scenario: Scenario) -> None:
     """The same with a clock that is two days behind."""
-    wrong_clock(trial, -2 * DAY)
+    wrong_clock(scenario, -2 * DAY)
 
 
-def wrong_clock(trial: Trial, seconds: int) -> None:
+def wrong_clock(scenario: Scenario, seconds: int) -> None:
     installed = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
     if not (library := os.environ.get("LIBFAKETIME") or next(installed, None)):
         raise Skipped("libfaketime is not installed")
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     for node in cluster.enlist("abc"):
         set_clock(node.folder, 0)
         node.wrapper = ["/usr/bin/env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={node.folder / 'clock'}"]
         node.wrapper += ["FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
         # The library keeps a semaphore and shared memory, which outlive a killed process.
         node.wrapper += ["FAKETIME_DISABLE_SHM=1"]
-    cluster.start_safely()
+    cluster.start_and_back_up()
     moments = dated_writes(cluster, 2)
     before = cluster.store.names()
     leader = cluster.leader()
     set_clock(leader.folder, seconds)
     moments |= dated_writes(cluster, 3)
     cluster.wait_for_finding(leader, "clock_skew")
-    trial.figures.append(f"the wrong clock has {'kept' if cluster.leader() is leader else 'lost'} the lead")
+    scenario.figures.append(f"the wrong clock has {'kept' if cluster.leader() is leader else 'lost'} the lead")
     set_clock(leader.folder, 0)
     moments |= dated_writes(cluster, 2)
     cluster.put("last")
-    last = cluster.wait_until_safe()
+    last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
     if (gone := set(before) - set(cluster.store.names())) or cluster.spans() != [(1, 1, last)]:
         raise Failure(f"young history has expired: {gone} are gone, and {cluster.spans()} is left")
@@ -80,35 +84,35 @@ def check_moments(cluster: BackedCluster, moments: dict[int, float]) -> None:
             raise Failure(f"the state at {utc(moment)} had the revision {revision}, and {found} was restored")
 
 
-def gap(trial: Trial) -> None:
+def gap(scenario: Scenario) -> None:
     """A cluster is lost with writes that it has not shipped. A time in that gap is refused with the nearest states."""
-    cluster = trial.cluster()
-    (node,) = cluster.begin("a", *trial.quick_heartbeats())
+    cluster = scenario.new_cluster()
+    (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
     before = dated_writes(cluster, 1)
     kept = cluster.put("kept")
-    cluster.wait_until_safe()
+    cluster.wait_for_backup()
     node.kill()
-    cluster.url = trial.missing_url()
+    cluster.url = scenario.missing_url()
     cluster.start(node)
     (lost,) = dated_writes(cluster, 1).values()
     node.destroy()
     cluster.url = cluster.store.url
-    restore_refused(cluster, ["--time", utc(lost)], f"revision {kept} ")
-    restore(cluster, "--bump-revision", "1000", "--mark-compacted")
-    cluster.wait_until_safe(lineage=2)
+    assert_restore_fails(cluster, ["--time", utc(lost)], f"revision {kept} ")
+    restore_and_start(cluster, "--bump-revision", "1000", "--mark-compacted")
+    cluster.wait_for_backup(lineage=2)
     after = dated_writes(cluster, 1)
     cluster.put("last")
-    cluster.wait_until_safe(lineage=2)
-    restore_refused(cluster, ["--time", utc(lost)], f"revision {kept} ", f"revision {cluster.spans()[-1].first} ")
+    cluster.wait_for_backup(lineage=2)
+    assert_restore_fails(cluster, ["--time", utc(lost)], f"revision {kept} ", f"revision {cluster.spans()[-1].first} ")
     check_moments(cluster, before | after)
     if "Gap" not in (report := cluster.backup("verify")):
         raise Failure(f"verify does not name the gap: {report}")
 
 
-def unwatched(trial: Trial) -> None:
+def unwatched(scenario: Scenario) -> None:
     """A member runs without its backup for a while. A time of that while gets its state, or the nearest ones."""
-    cluster = trial.cluster()
-    (node,) = cluster.begin("a", *trial.quick_heartbeats())
+    cluster = scenario.new_cluster()
+    (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
     moments: dict[int, float] = {}
     for url in (None, cluster.url):
         moments |= dated_writes(cluster, 2)
@@ -123,24 +127,24 @@ def unwatched(trial: Trial) -> None:
     check_moments(cluster, {revision: moments[revision] for revision in watched})
     for revision in (first, second):
         flags = ["--time", utc(moments[revision])]
-        file = ["--file", str(trial.folder / "state.db")]
+        file = ["--file", str(scenario.workdir / "state.db")]
         if run(cluster.command("restore", *flags, *file), cluster.store.environment).returncode:
-            restore_refused(cluster, flags, f"revision {watched[-1]} ")
-            trial.figures.append(f"the time of revision {revision} is refused")
+            assert_restore_fails(cluster, flags, f"revision {watched[-1]} ")
+            scenario.figures.append(f"the time of revision {revision} is refused")
         else:
             check_moments(cluster, {revision: moments[revision]})
 
 
-def time_forms(trial: Trial) -> None:
+def time_forms(scenario: Scenario) -> None:
     """A time is read as tools print it. A duration is refused for three members, with the time to give them all."""
-    cluster = trial.cluster()
-    nodes = cluster.begin("abc")
+    cluster = scenario.new_cluster()
+    nodes = cluster.bootstrap("abc")
     revision = cluster.put("wanted")
     cluster.pause(4)
     second = int(time.time()) - 1
     cluster.pause(2)
     cluster.put("mistake")
-    cluster.wait_until_safe()
+    cluster.wait_for_backup()
     cluster.kill_all()
 
     def local(minutes: int, form: str) -> str:
@@ -155,8 +159,8 @@ def time_forms(trial: Trial) -> None:
     ):
         if (found := restored_revision(cluster, "--time", text)) != revision:
             raise Failure(f"--time {text} gives the revision {found} instead of {revision}")
-    restore_refused(cluster, ["--time", "1d"], "the earliest restore point is revision 1 ")
-    file = ["--file", str(trial.folder / "state.db")]
+    assert_restore_fails(cluster, ["--time", "1d"], "the earliest restore point is revision 1 ")
+    file = ["--file", str(scenario.workdir / "state.db")]
     zoneless = run(cluster.command("restore", "--time", local(0, "%FT%T"), *file), cluster.store.environment)
     if not zoneless.returncode or "with a time zone" not in zoneless.stderr:
         raise Failure(f"a time without a zone must be refused, but: {zoneless}")
@@ -165,7 +169,9 @@ def time_forms(trial: Trial) -> None:
     for node in nodes:
         node.destroy()
         members.append([*node.restore_flags(), *cluster.initial_cluster()])
-        refused(cluster, cluster.command("restore", "--time", "15s", *members[-1]), "use --time 2", "on every member")
+        assert_command_fails(
+            cluster, cluster.command("restore", "--time", "15s", *members[-1]), "use --time 2", "on every member"
+        )
         if list(node.data.iterdir()):
             raise Failure(f"a refused restore has left {list(node.data.iterdir())}")
     ago = f"{round((time.time() - second) * 1000)}ms"

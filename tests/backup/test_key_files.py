@@ -5,9 +5,14 @@ import secrets
 from pathlib import Path
 
 from backed import BackedCluster, make_key, succeed
-from honesty import restored_revision
+from backup_checks import (
+    assert_command_fails,
+    assert_output,
+    require_program,
+    restored_revision,
+)
+from backup_scenario import Scenario
 from launcher import Failure, Node
-from trial import Trial, check_text, needs, refused
 
 TITLE = b"The backup key of the production cluster\n"
 FRAME = b"-----BEGIN OPENSSH PRIVATE KEY-----\n"
@@ -25,93 +30,102 @@ def saved_forms(key: str) -> dict[str, bytes]:
     }
 
 
-def ssh_key(trial: Trial) -> bytes:
-    succeed([needs("ssh-keygen"), "-q", "-t", "ed25519", "-N", "", "-C", "", "-f", str(trial.folder / "ssh")], {})
-    return (trial.folder / "ssh").read_bytes()
+def ssh_key(scenario: Scenario) -> bytes:
+    succeed(
+        [require_program("ssh-keygen"), "-q", "-t", "ed25519", "-N", "", "-C", "", "-f", str(scenario.workdir / "ssh")],
+        {},
+    )
+    return (scenario.workdir / "ssh").read_bytes()
 
 
-def raw_key(trial: Trial) -> bytes:
+def raw_key(scenario: Scenario) -> bytes:
     # The first byte makes sure that it is no text.
-    return b"\x80" + trial.chance.randbytes(31)
+    return b"\x80" + scenario.rng.randbytes(31)
 
 
-def use(trial: Trial, cluster: BackedCluster, name: str, content: bytes) -> Path:
-    cluster.key = trial.folder / name
+def use_key_file(scenario: Scenario, cluster: BackedCluster, name: str, content: bytes) -> Path:
+    cluster.key = scenario.workdir / name
     cluster.key.write_bytes(content)
     return cluster.key
 
 
-def continues(cluster: BackedCluster, node: Node) -> str:
+def restart_and_read_fingerprint(cluster: BackedCluster, node: Node) -> str:
     """Restarts the member, waits until a new write is safe, and returns the fingerprint in its log."""
     node.kill()
     cluster.start(node)
     cluster.put("next")
-    cluster.wait_until_safe()
-    check_text(cluster, node.log())
+    cluster.wait_for_backup()
+    assert_output(cluster, node.log())
     if not (found := re.search(r"fingerprint\W+([0-9a-f]{8})\b", node.log())):
         raise Failure(f"with the key file {cluster.key}, the log has no fingerprint")
     return found[1]
 
 
-def key_files(trial: Trial) -> None:
+def key_files(scenario: Scenario) -> None:
     """A key is the same however it is saved, and a public line neither encrypts nor decrypts."""
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     (node,) = cluster.enlist("a")
-    for name, content in (("ssh key", ssh_key(trial)), ("title", TITLE)):
-        key = use(trial, cluster, name, content)
-        start = [str(trial.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
+    for name, content in (("ssh key", ssh_key(scenario)), ("title", TITLE)):
+        key = use_key_file(scenario, cluster, name, content)
+        start = [str(scenario.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
         start += ["--backup-url", cluster.store.url, "--backup-key-file", str(key)]
-        refused(cluster, start, "random key", "openssl rand")
+        assert_command_fails(cluster, start, "random key", "openssl rand")
     if names := cluster.store.names():
         raise Failure(f"a member without a key has written {names}")
 
     forms, fingerprints = saved_forms(secrets.token_hex(32)), {}
     for name, content in forms.items():
-        use(trial, cluster, name, content)
-        fingerprints[name] = continues(cluster, node)
+        use_key_file(scenario, cluster, name, content)
+        fingerprints[name] = restart_and_read_fingerprint(cluster, node)
     if len(set(fingerprints.values())) != 1:
         raise Failure(f"one key has several fingerprints: {fingerprints}")
     node.kill()
     for name, content in forms.items():
-        use(trial, cluster, name, content)
+        use_key_file(scenario, cluster, name, content)
         cluster.backup("verify")
-    refused(cluster, cluster.command("restore", "--file", str(cluster.key)), "would overwrite the backup key file")
+    assert_command_fails(
+        cluster, cluster.command("restore", "--file", str(cluster.key)), "would overwrite the backup key file"
+    )
     for public in (TITLE, FRAME):
-        use(trial, cluster, "public", public)
-        refused(cluster, cluster.command("verify"), "a different key")
+        use_key_file(scenario, cluster, "public", public)
+        assert_command_fails(cluster, cluster.command("verify"), "a different key")
 
 
-def raw_key_changed(trial: Trial) -> None:
+def raw_key_changed(scenario: Scenario) -> None:
     """A key of random bytes is changed as the manual says, and the fingerprint shows which key encrypts."""
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     (node,) = cluster.enlist("a")
-    raw, new = raw_key(trial), make_key(trial.folder / "new").read_bytes()
+    raw, new = raw_key(scenario), make_key(scenario.workdir / "new").read_bytes()
     fingerprints = []
     for content in (raw, raw + b"\n" + new, new + raw, new + raw + b"\n"):
-        use(trial, cluster, "key", content)
-        fingerprints.append(continues(cluster, node))
+        use_key_file(scenario, cluster, "key", content)
+        fingerprints.append(restart_and_read_fingerprint(cluster, node))
         cluster.backup("verify")
     if not fingerprints[0] == fingerprints[1] != fingerprints[2] == fingerprints[3]:
         raise Failure(f"the first key must encrypt, but the fingerprints are {fingerprints}")
 
 
-def old_key_files(trial: Trial) -> None:
+def old_key_files(scenario: Scenario) -> None:
     """What release 0.2.0 has encrypted with any file is restored with it, and goes on with a new key at its top."""
-    old = trial.old()
-    files = saved_forms(secrets.token_hex(32)) | {"title": TITLE, "ssh key": ssh_key(trial), "raw": raw_key(trial)}
+    old = scenario.old()
+    files = saved_forms(secrets.token_hex(32)) | {
+        "title": TITLE,
+        "ssh key": ssh_key(scenario),
+        "raw": raw_key(scenario),
+    }
     for name, content in files.items():
-        cluster = trial.cluster()
+        cluster = scenario.new_cluster()
         cluster.binary = old
-        use(trial, cluster, name, content)
-        (node,) = cluster.begin("a")
+        use_key_file(scenario, cluster, name, content)
+        (node,) = cluster.bootstrap("a")
         revision = cluster.put("old")
-        cluster.wait_until_safe()
+        cluster.wait_for_backup()
         node.kill()
-        cluster.binary = trial.binary
+        cluster.binary = scenario.binary
         if (found := restored_revision(cluster)) != revision:
             raise Failure(f"with the key file {name!r}, the revision {found} was restored instead of {revision}")
-        use(trial, cluster, name, make_key(trial.folder / "new").read_bytes() + content)
-        continues(cluster, node)
+        use_key_file(scenario, cluster, name, make_key(scenario.workdir / "new").read_bytes() + content)
+        restart_and_read_fingerprint(cluster, node)
         node.kill()
         cluster.backup("verify")
         restored_revision(cluster, "--revision", str(revision))

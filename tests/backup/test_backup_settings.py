@@ -6,40 +6,49 @@ import shutil
 from pathlib import Path
 
 from backed import BackedCluster, make_key, run
-from honesty import restored_revision
+from backup_checks import (
+    assert_command_fails,
+    assert_output,
+    assert_reports,
+    assert_restore_fails,
+    names_with,
+    require_program,
+    restart,
+    restored_revision,
+    write_objects,
+)
+from backup_scenario import Scenario
 from launcher import Failure, Skipped
-from replaced import names_with, restart, write_objects
-from trial import Trial, check_text, complains, needs, refused, restore_refused
 
 
-def expect_whole_history(cluster: BackedCluster) -> None:
+def assert_history_retained(cluster: BackedCluster) -> None:
     """Writes for longer than a new leader waits before it deletes anything."""
     write_objects(cluster, 8)
     if cluster.spans()[0].first != 1:
         raise Failure(f"one member's retention has deleted history: {cluster.spans()}")
 
 
-def retention_differs(trial: Trial) -> None:
+def retention_differs(scenario: Scenario) -> None:
     """A short retention is reported and deletes nothing, until all members have it."""
-    cluster = trial.cluster()
-    first, second, third = cluster.begin("abc")
+    cluster = scenario.new_cluster()
+    first, second, third = cluster.bootstrap("abc")
     cluster.flags = ["--backup-retention", "2s"]
     restart(cluster, first)
     cluster.move_leader(first)
     for node in cluster.listed:
-        complains(cluster, node, "retention is 2s", "7days")
+        assert_reports(cluster, node, "retention is 2s", "7days")
     write_objects(cluster, 1)
 
     # The only member with the long retention is down, and the others have not heard from it since they started.
     cluster.kill_all()
     cluster.listed = [first, second]
     cluster.start_all()
-    expect_whole_history(cluster)
+    assert_history_retained(cluster)
 
     cluster.listed.append(third)
     short, cluster.flags = cluster.flags, []
     cluster.start(third)
-    expect_whole_history(cluster)
+    assert_history_retained(cluster)
 
     cluster.flags = short
     restart(cluster, third)
@@ -47,13 +56,13 @@ def retention_differs(trial: Trial) -> None:
     cluster.wait_for_no_finding()
 
 
-def settings_differ(trial: Trial) -> None:
+def settings_differ(scenario: Scenario) -> None:
     """A follower with another key, another URL or no backup is reported before it becomes leader."""
-    cluster = trial.cluster()
-    leader, _, follower = cluster.begin("abc")
+    cluster = scenario.new_cluster()
+    leader, _, follower = cluster.bootstrap("abc")
     for url, key, words in (
-        (cluster.store.url, make_key(trial.folder / "key"), "encryption key differs"),
-        (str(shutil.copytree(cluster.store.url, trial.folder / "other")), None, "URL differs"),
+        (cluster.store.url, make_key(scenario.workdir / "key"), "encryption key differs"),
+        (str(shutil.copytree(cluster.store.url, scenario.workdir / "other")), None, "URL differs"),
         (None, None, "no backup URL is set"),
     ):
         cluster.url, cluster.key = url, key
@@ -67,60 +76,60 @@ def settings_differ(trial: Trial) -> None:
         cluster.wait(f"health to report that {words}", is_reported, every=0.3)
 
 
-def misread_keys(trial: Trial) -> None:
+def misread_keys(scenario: Scenario) -> None:
     """A key with a comment after it and an unresolved reference are rejected with their line numbers."""
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     (node,) = cluster.enlist("a")
-    cluster.key = trial.folder / "backup.key"
-    start = [str(trial.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
+    cluster.key = scenario.workdir / "backup.key"
+    start = [str(scenario.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
     start += ["--backup-url", cluster.store.url, "--backup-key-file", str(cluster.key)]
     for content, words in (
         (f"{secrets.token_hex(32)}  # since January\n{secrets.token_hex(32)}\n", "line 1 has a comment"),
         ("# production\nop://Production/Quorate/BackupKey\n", "line 2 is an unresolved reference"),
     ):
         cluster.key.write_text(content)
-        refused(cluster, start, "backup.key", words)
+        assert_command_fails(cluster, start, "backup.key", words)
 
 
-def key_removed(trial: Trial) -> None:
+def key_removed(scenario: Scenario) -> None:
     """A lineage and a full backup need a removed key. The rest is still listed, verified and restored."""
-    cluster = trial.cluster()
-    old, new = make_key(trial.folder / "old"), make_key(trial.folder / "new")
-    both = trial.folder / "both"
+    cluster = scenario.new_cluster()
+    old, new = make_key(scenario.workdir / "old"), make_key(scenario.workdir / "new")
+    both = scenario.workdir / "both"
     both.write_text(new.read_text() + old.read_text())
     cluster.key = old
-    (node,) = cluster.begin("a")
+    (node,) = cluster.bootstrap("a")
     write_objects(cluster, 2)
     node.kill()
     # A corrupt last object makes the member begin the next lineage.
     cluster.store.put(names_with(cluster, "/log/")[-1], b"")
     cluster.start(node)
-    cluster.wait_until_safe(lineage=2)
+    cluster.wait_for_backup(lineage=2)
     for cluster.key in (both, new):
         restart(cluster, node)
         cluster.put("rotated")
-        last = cluster.wait_until_safe(lineage=2)
+        last = cluster.wait_for_backup(lineage=2)
     node.kill()
-    check_text(cluster, cluster.backup("list"), "lineage-000001", "a different key", f"to {last}")
-    refused(cluster, cluster.command("verify"), "add that key", f"to {last}")
-    restore_refused(cluster, ["--revision", "2"], "a different key")
+    assert_output(cluster, cluster.backup("list"), "lineage-000001", "a different key", f"to {last}")
+    assert_command_fails(cluster, cluster.command("verify"), "add that key", f"to {last}")
+    assert_restore_fails(cluster, ["--revision", "2"], "a different key")
     if restored_revision(cluster) != last:
         raise Failure("the new key does not restore the latest state")
     cluster.key = both
     restored_revision(cluster, "--revision", "2")
 
 
-def group_refused(trial: Trial) -> None:
+def group_refused(scenario: Scenario) -> None:
     """A member that cannot give its files to the directory's group logs that, and still writes the backup."""
     if os.geteuid():
         raise Skipped("only root can give the directory to another group")
-    without_chown = [needs("setpriv"), "--bounding-set=-chown", "--inh-caps=-chown"]
-    if run([*without_chown, str(trial.binary), "--version"], {}).returncode:
+    without_chown = [require_program("setpriv"), "--bounding-set=-chown", "--inh-caps=-chown"]
+    if run([*without_chown, str(scenario.binary), "--version"], {}).returncode:
         raise Skipped("this process cannot drop capabilities")
-    cluster = trial.cluster()
+    cluster = scenario.new_cluster()
     os.chown(cluster.store.url, 0, 4242)
     Path(cluster.store.url).chmod(0o770)
     (node,) = cluster.enlist("a")
     node.wrapper = without_chown
-    cluster.start_safely()
-    check_text(cluster, node.log(), "cannot share backup files", cluster.store.url, "4242")
+    cluster.start_and_back_up()
+    assert_output(cluster, node.log(), "cannot share backup files", cluster.store.url, "4242")
