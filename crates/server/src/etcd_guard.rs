@@ -22,14 +22,14 @@ use quorate::storage::layout::Contents;
 use quorate::storage::{Disk, OpenMode, OsDisk};
 use tokio::sync::oneshot;
 
-use crate::remedy::word;
+use crate::remedy::shell_path;
 use crate::server::StartError;
 
 /// What is found under one of the two names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
-    Nothing,
-    OtherFiles,
+enum MarkerState {
+    Missing,
+    ForeignFiles,
     NoToken,
     Token(u64),
 }
@@ -49,18 +49,22 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
         || ["IDENTITY", "set-aside"]
             .iter()
             .any(|name| path.join(name).exists());
-    let what = match (read_member(&directory), read(&directory, GUARD)) {
+    let what = match (read_member(&directory), read_token(&directory, GUARD)) {
         // Storage refuses a directory that is all etcd's, with the steps of a migration.
-        (Found::OtherFiles, Found::Nothing) if !has_data => return Ok(()),
-        (Found::OtherFiles, _) => "contains etcd data files, or unreadable files owned by another user",
-        (Found::Nothing, Found::Token(_)) if has_data => "was partly or completely deleted",
-        (Found::Token(found), Found::Token(own)) if found != own => "was replaced",
-        _ if is_created_again(&directory) => "was replaced",
-        (Found::Token(_), Found::Nothing) => "exists without the matching GUARD marker file",
-        (Found::NoToken, Found::Nothing) if !has_data => "exists without the matching GUARD marker file",
+        (MarkerState::ForeignFiles, MarkerState::Missing) if !has_data => return Ok(()),
+        (MarkerState::ForeignFiles, _) => {
+            "contains etcd data files, or unreadable files owned by another user"
+        }
+        (MarkerState::Missing, MarkerState::Token(_)) if has_data => "was partly or completely deleted",
+        (MarkerState::Token(found), MarkerState::Token(own)) if found != own => "was replaced",
+        _ if was_member_recreated(&directory) => "was replaced",
+        (MarkerState::Token(_), MarkerState::Missing) => "exists without the matching GUARD marker file",
+        (MarkerState::NoToken, MarkerState::Missing) if !has_data => {
+            "exists without the matching GUARD marker file"
+        }
         _ => return Ok(()),
     };
-    let [file, guard] = [MEMBER, GUARD].map(|name| word(&path.join(name)));
+    let [file, guard] = [MEMBER, GUARD].map(|name| shell_path(&path.join(name)));
     Err(StartError::MemberFile(format!(
         "{file} {what}. A script written for etcd may have tried to restore or wipe this member. Quorate \
          does not store its data in `member/`, so nothing was restored or wiped. To wipe this member, move \
@@ -72,9 +76,9 @@ pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     )))
 }
 
-/// As [`try_place`], but a failure is only logged: a member runs without these files too.
-fn place(directory: &OsDisk) {
-    if let Err(error) = try_place(directory) {
+/// As [`write_markers`], but a failure is only logged: a member runs without these files too.
+fn write_markers_or_warn(directory: &OsDisk) {
+    if let Err(error) = write_markers(directory) {
         let path = directory.root().join(MEMBER);
         tracing::warn!(%error, "failed to write marker files in {}; the data directory may not be \
              protected against accidental use by etcd or by scripts written for etcd", path.display());
@@ -82,19 +86,23 @@ fn place(directory: &OsDisk) {
 }
 
 /// Writes `member` and `GUARD` with a new token.
-pub(crate) fn try_place(directory: &OsDisk) -> io::Result<()> {
+pub(crate) fn write_markers(directory: &OsDisk) -> io::Result<()> {
     // While `GUARD` is empty, a `member` passes with any token or marker missing. So a crash in between stops no start.
-    write(directory, GUARD, "")?;
+    write_durably(directory, GUARD, "")?;
     if token_file(directory) == MEMBER {
         directory.remove(Path::new(MEMBER))?;
     }
-    let token = line(TOKEN, getrandom::u64().unwrap_or_default());
-    for (marker, text) in [(DATABASE_MARKER, TEXT), (LOG_MARKER, &format!("{TEXT}\n{token}"))] {
-        directory.create_dir(folder_of(Path::new(marker)))?;
-        write(directory, marker, text)?;
+    let token = format_record(TOKEN, getrandom::u64().unwrap_or_default());
+    for (marker, text) in [
+        (DATABASE_MARKER, README),
+        (LOG_MARKER, &format!("{README}\n{token}")),
+    ] {
+        directory.create_dir(parent_of(Path::new(marker)))?;
+        write_durably(directory, marker, text)?;
     }
-    let time = |label, name| created(directory, name).map_or(String::new(), |time| line(label, time));
-    write(
+    let time =
+        |label, name| creation_time(directory, name).map_or(String::new(), |time| format_record(label, time));
+    write_durably(
         directory,
         GUARD,
         &[time(MEMBER, LOG_MARKER), time(GUARD, GUARD), token].concat(),
@@ -110,17 +118,17 @@ pub(crate) struct MarkerKeeper {
 impl MarkerKeeper {
     /// Writes the markers, and checks them regularly until this is stopped or dropped.
     pub(crate) fn start(directory: &Arc<OsDisk>) -> Self {
-        place(directory);
+        write_markers_or_warn(directory);
         let directory = Arc::clone(directory);
         let (stop, requests) = mpsc::channel::<oneshot::Sender<()>>();
         let started = std::thread::Builder::new().name("markers".into()).spawn(move || {
             loop {
-                match requests.recv_timeout(CHECK_EVERY) {
+                match requests.recv_timeout(CHECK_INTERVAL) {
                     Err(RecvTimeoutError::Timeout) => rewrite_if_pruned(&directory),
                     Err(RecvTimeoutError::Disconnected) => return,
                     Ok(done) => {
                         rewrite_if_pruned(&directory);
-                        renew(&directory);
+                        rotate_token(&directory);
                         let _ = done.send(());
                         return;
                     }
@@ -141,7 +149,7 @@ impl MarkerKeeper {
     pub(crate) async fn stop(&self) {
         let (done, finished) = oneshot::channel();
         if self.stop.send(done).is_ok() {
-            let _ = tokio::time::timeout(RENEW_TIMEOUT, finished).await;
+            let _ = tokio::time::timeout(STOP_TIMEOUT, finished).await;
         }
     }
 }
@@ -149,10 +157,10 @@ impl MarkerKeeper {
 /// Rewrites the markers if only the log's marker was deleted, as a cleanup job for `*.wal` does. A script that wipes
 /// etcd stops it first, or removes more than that.
 fn rewrite_if_pruned(directory: &OsDisk) {
-    let log_files = directory.list(folder_of(Path::new(LOG_MARKER)));
+    let log_files = directory.list(parent_of(Path::new(LOG_MARKER)));
     let is_pruned =
-        log_files.is_ok_and(|names| names.is_empty()) && text_of(directory, DATABASE_MARKER).is_ok();
-    if is_pruned && try_place(directory).is_ok() {
+        log_files.is_ok_and(|names| names.is_empty()) && read_text(directory, DATABASE_MARKER).is_ok();
+    if is_pruned && write_markers(directory).is_ok() {
         let file = directory.root().join(LOG_MARKER);
         tracing::warn!(file = %file.display(), "recreated a required marker file that another program had deleted");
     }
@@ -160,26 +168,27 @@ fn rewrite_if_pruned(directory: &OsDisk) {
 
 /// Changes the token, unless `member` was touched while the member ran. A deleted `GUARD` is written again, because
 /// scripts for etcd do not know that file.
-fn renew(directory: &OsDisk) {
+fn rotate_token(directory: &OsDisk) {
     let found = read_member(directory);
-    let guard = read(directory, GUARD);
-    let is_untouched = matches!(found, Found::Token(_)) && found == guard && !is_created_again(directory);
-    let is_in_place = directory.root().is_dir();
-    let has_lost_guard = guard == Found::Nothing && found != Found::OtherFiles;
-    if is_untouched || (has_lost_guard && is_in_place) {
-        place(directory);
+    let guard = read_token(directory, GUARD);
+    let is_untouched =
+        matches!(found, MarkerState::Token(_)) && found == guard && !was_member_recreated(directory);
+    let directory_exists = directory.root().is_dir();
+    let has_lost_guard = guard == MarkerState::Missing && found != MarkerState::ForeignFiles;
+    if is_untouched || (has_lost_guard && directory_exists) {
+        write_markers_or_warn(directory);
     }
 }
 
 /// True if the file with the token is another one than it was, while `GUARD` is the same. In a copy of the directory both are new.
-fn is_created_again(directory: &OsDisk) -> bool {
-    let recorded = text_of(directory, GUARD).unwrap_or_default();
-    let is_same = |label, name| Some(number_in(&recorded, label)? == created(directory, name)?);
+fn was_member_recreated(directory: &OsDisk) -> bool {
+    let recorded = read_text(directory, GUARD).unwrap_or_default();
+    let is_same = |label, name| Some(parse_record(&recorded, label)? == creation_time(directory, name)?);
     is_same(GUARD, GUARD) == Some(true) && is_same(MEMBER, token_file(directory)) == Some(false)
 }
 
 /// The time of a file's creation in nanoseconds, if the file system keeps it.
-fn created(directory: &OsDisk, name: &str) -> Option<u64> {
+fn creation_time(directory: &OsDisk, name: &str) -> Option<u64> {
     let time = directory.root().join(name).metadata().ok()?.created().ok()?;
     time.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
@@ -193,36 +202,36 @@ fn token_file(directory: &OsDisk) -> &'static str {
 }
 
 /// A `member` that lacks a marker counts as nothing.
-fn read_member(directory: &OsDisk) -> Found {
-    let has_beside = |marker: &str, suffix: &str| match directory.list(folder_of(Path::new(marker))) {
+fn read_member(directory: &OsDisk) -> MarkerState {
+    let has_beside = |marker: &str, suffix: &str| match directory.list(parent_of(Path::new(marker))) {
         // File managers and a failed start of etcd leave hidden files.
         Ok(names) => names.iter().any(|name| {
             name.ends_with(suffix) && !name.starts_with('.') && !Path::new(marker).ends_with(name)
         }),
         // Another user has put it here, unless all files are that user's.
         Err(error) => {
-            error.kind() == io::ErrorKind::PermissionDenied && text_of(directory, "IDENTITY").is_ok()
+            error.kind() == io::ErrorKind::PermissionDenied && read_text(directory, "IDENTITY").is_ok()
         }
     };
     let database = directory.root().join(DATABASE_MARKER);
-    if folder_of(&database).is_file() || has_beside(LOG_MARKER, ".wal") || has_beside(DATABASE_MARKER, "") {
-        return Found::OtherFiles;
+    if parent_of(&database).is_file() || has_beside(LOG_MARKER, ".wal") || has_beside(DATABASE_MARKER, "") {
+        return MarkerState::ForeignFiles;
     }
     match token_file(directory) {
-        LOG_MARKER if read(directory, DATABASE_MARKER) == Found::Nothing => Found::Nothing,
-        name => read(directory, name),
+        LOG_MARKER if read_token(directory, DATABASE_MARKER) == MarkerState::Missing => MarkerState::Missing,
+        name => read_token(directory, name),
     }
 }
 
-fn read(directory: &OsDisk, name: &str) -> Found {
-    match text_of(directory, name) {
-        Ok(text) => number_in(&text, TOKEN).map_or(Found::NoToken, Found::Token),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
-        Err(_) => Found::NoToken,
+fn read_token(directory: &OsDisk, name: &str) -> MarkerState {
+    match read_text(directory, name) {
+        Ok(text) => parse_record(&text, TOKEN).map_or(MarkerState::NoToken, MarkerState::Token),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => MarkerState::Missing,
+        Err(_) => MarkerState::NoToken,
     }
 }
 
-fn text_of(directory: &OsDisk, name: &str) -> io::Result<String> {
+fn read_text(directory: &OsDisk, name: &str) -> io::Result<String> {
     let mut bytes = [0; 4096];
     let length = directory
         .open(Path::new(name), OpenMode::Read)?
@@ -231,18 +240,18 @@ fn text_of(directory: &OsDisk, name: &str) -> io::Result<String> {
 }
 
 /// The number is followed by its complement, which shows damage.
-fn line(label: &str, number: u64) -> String {
+fn format_record(label: &str, number: u64) -> String {
     format!("{label} {number:016x} {:016x}\n", !number)
 }
 
-fn number_in(text: &str, label: &str) -> Option<u64> {
+fn parse_record(text: &str, label: &str) -> Option<u64> {
     let numbers = text.lines().find_map(|line| line.strip_prefix(label))?;
     let (number, complement) = numbers.strip_prefix(' ')?.split_once(' ')?;
     let [number, complement] = [number, complement].map(|hex| u64::from_str_radix(hex, 16).ok());
     number.filter(|number| Some(!number) == complement)
 }
 
-fn write(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
+fn write_durably(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
     let file = directory.open_or_create(Path::new(name))?;
     file.write_at(0, text.as_bytes())?;
     file.set_len(text.len() as u64)?;
@@ -251,18 +260,18 @@ fn write(directory: &OsDisk, name: &str, text: &str) -> io::Result<()> {
     folders.try_for_each(|folder| directory.sync_dir(folder))
 }
 
-fn folder_of(file: &Path) -> &Path {
+fn parent_of(file: &Path) -> &Path {
     file.parent().unwrap_or(file)
 }
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const TOKEN: &str = "token";
 const MEMBER: &str = "member";
 /// Scripts delete etcd's log by the pattern `*.wal`.
 const LOG_MARKER: &str = "member/wal/README.wal";
 const DATABASE_MARKER: &str = "member/snap/db/README";
-const TEXT: &str = "\
+const README: &str = "\
 This is a Quorate data directory. etcd cannot read Quorate's data and would serve an empty store.
 The `member` directory exists to prevent etcd from starting here. It contains no data; do not modify it.
 To copy, restore or wipe this member, operate on the entire data directory.

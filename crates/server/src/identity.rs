@@ -49,7 +49,7 @@ pub(crate) fn start_identity(
             },
         }),
         (None, ClusterState::New) => match expected_by_cluster(config, peer_tls)? {
-            // Its unit may be that of the member whose place it takes.
+            // It may have been started with the flags of the member that it replaces.
             Some(introduced) => {
                 tracing::info!(
                     "this member was already added to a running cluster; joining that cluster instead of \
@@ -113,20 +113,24 @@ fn own_address(config: &ServerConfig) -> String {
 
 /// The start of a member that joins the cluster which introduced it.
 fn joining(introduced: Introduced, config: &ServerConfig) -> StartIdentity {
-    let place = Assignment {
+    let assignment = Assignment {
         cluster: introduced.cluster,
         node: introduced.node,
         members: introduced.members,
     };
-    placed(&place, Start::Join, config)
+    assigned_identity(&assignment, Start::Join, config)
 }
 
-/// The start of a member with an empty directory in a place that a cluster has for it.
-pub(crate) fn placed(place: &Assignment, start: Start, config: &ServerConfig) -> StartIdentity {
-    let nodes = || place.members.members().into_iter();
-    let witnesses = nodes().filter(|node| place.members.kind(*node) == MemberKind::Witness);
+/// The identity of a member with an empty directory, from the member ID and configuration assigned to it.
+pub(crate) fn assigned_identity(
+    assignment: &Assignment,
+    start: Start,
+    config: &ServerConfig,
+) -> StartIdentity {
+    let nodes = || assignment.members.members().into_iter();
+    let witnesses = nodes().filter(|node| assignment.members.kind(*node) == MemberKind::Witness);
     let members = nodes().filter_map(|node| {
-        let context = MemberContext::of(&place.members.info(node));
+        let context = MemberContext::of(&assignment.members.info(node));
         let peer_urls = peer_urls(&context, config.peer_scheme());
         let member = MemberConfig {
             name: context.name,
@@ -136,8 +140,8 @@ pub(crate) fn placed(place: &Assignment, start: Start, config: &ServerConfig) ->
     });
     StartIdentity {
         identity: Identity {
-            cluster_id: place.cluster.0,
-            member_id: place.node.0,
+            cluster_id: assignment.cluster.0,
+            member_id: assignment.node.0,
             members: members.collect(),
             witnesses: witnesses.map(|node| node.0).collect(),
         },

@@ -1,6 +1,6 @@
 //! A member of a cluster that manages its members (`--members-file`). [`quorate::managed`] makes the decisions.
 //!
-//! While the member waits for a place, its ports for clients are closed, so that clients turn to the others at once.
+//! While the member waits for its member ID, its client ports are closed, so that clients fail over immediately.
 //! The plain ports of `--listen-metrics-urls` answer probes: it lives, and is not ready.
 
 use std::convert::Infallible;
@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use crate::config::{ClusterState, Identity, InitialCluster, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::security::Security;
-use crate::identity::{StartIdentity, placed};
+use crate::identity::{StartIdentity, assigned_identity};
 use crate::pages::http::plain;
 use crate::restore::{ArchiveRestore, Bump};
 use crate::server::{Server, StartError, StartOptions};
@@ -44,7 +44,7 @@ pub(crate) struct ManagedStart<'a> {
 }
 
 impl ManagedServer {
-    /// The member `config.name` of the list in a file. The list takes the place of `initial_cluster`,
+    /// The member `config.name` of the list in a file. The list replaces `initial_cluster`,
     /// `initial_advertise_peer_urls` and `initial_witnesses`. With [`ClusterState::Existing`] no empty cluster begins.
     ///
     /// # Errors
@@ -79,7 +79,7 @@ impl ManagedServer {
         config
     }
 
-    /// Starts a member. Without usable data it first waits until the cluster has a place for it, however long that takes.
+    /// Starts a member. Without usable data it first waits until the cluster assigns it a member ID, however long that takes.
     ///
     /// # Errors
     /// As [`Server::start`]. Damage is an error only in a cluster of one member.
@@ -171,11 +171,14 @@ impl Launcher for Launch<'_> {
         Ok(waiting)
     }
 
-    async fn launch(&mut self, place: Option<(Assignment, Start)>) -> Result<Option<Server>, StartError> {
+    async fn launch(
+        &mut self,
+        assignment: Option<(Assignment, Start)>,
+    ) -> Result<Option<Server>, StartError> {
         self.probes.shutdown().await;
         let (managed, config) = (&self.server.managed, self.server.config());
-        let identity = match place {
-            Some((place, start)) => Some(placed(&place, start, &config)),
+        let identity = match assignment {
+            Some((assignment, start)) => Some(assigned_identity(&assignment, start, &config)),
             None => of_directory(&config, config.check()?)?,
         };
         let Some(identity) = identity else { return Ok(None) };

@@ -39,7 +39,7 @@ pub struct RepairSteps {
     aside: Option<String>,
 }
 
-/// The place from which the member gets its data back.
+/// The source from which the member recovers its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum DataSource {
     /// The other members, which have these client URLs.
@@ -64,7 +64,7 @@ impl StartError {
         if let Remedy::DeleteFile { name, cost } = damage.remedy {
             return StartError::SpareFile {
                 problem: damage.problem,
-                file: word(&config.data_dir.join(name)),
+                file: shell_path(&config.data_dir.join(name)),
                 cost,
             };
         }
@@ -113,7 +113,7 @@ impl StorageFailure {
 }
 
 /// The reason why a member has stopped, with repair instructions if a command needs a value that is lost.
-pub(crate) async fn last_words(stopped: Stopped, node: &Node) -> Stopped {
+pub(crate) async fn with_repair_steps(stopped: Stopped, node: &Node) -> Stopped {
     let failure = node.shared().storage_failure.get();
     let Some(problem) = failure.and_then(|failure| failure.problem_in(&stopped)) else {
         return stopped;
@@ -141,10 +141,10 @@ impl RepairSteps {
             && matches!(quorate::storage::owner(&config.data_dir), Ok(None));
         RepairSteps {
             name: quoted(&config.name),
-            data_dir: word(&config.data_dir),
+            data_dir: shell_path(&config.data_dir),
             peer_urls: own_urls(config),
             client_url: clients.map(Url::to_string).next().unwrap_or_default(),
-            backup: word(&unused_name(&config.data_dir, "partial.db")),
+            backup: shell_path(&unused_name(&config.data_dir, "partial.db")),
             source: DataSource::of(config),
             aside: (!is_empty).then(|| aside(&config.data_dir)),
         }
@@ -270,15 +270,18 @@ impl fmt::Display for RepairSteps {
 
 /// The command that moves a member's data to a new folder beside its directory.
 fn aside(data_dir: &Path) -> String {
-    let (from, to) = (without_ending(data_dir), word(&unused_name(data_dir, "damaged")));
+    let (from, to) = (
+        without_ending(data_dir),
+        shell_path(&unused_name(data_dir, "damaged")),
+    );
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     if !from.is_symlink() && from.parent().and_then(device) == device(&from) && !is_mount_point(&from) {
-        return format!("mv {} {to}", word(&from));
+        return format!("mv {} {to}", shell_path(&from));
     }
     // A mount point cannot be moved, and the new data belong where a link points.
     let entries = fs::read_dir(&from).into_iter().flatten().flatten();
     let ours = entries.filter(|entry| entry.file_name() != "lost+found");
-    let files: Vec<String> = ours.map(|entry| word(&entry.path())).collect();
+    let files: Vec<String> = ours.map(|entry| shell_path(&entry.path())).collect();
     format!("mkdir -m 700 {to} && mv {} {to}", files.join(" "))
 }
 
@@ -327,7 +330,7 @@ fn guessed(peer_url: &str) -> Option<String> {
 }
 
 /// An absolute path, quoted for a shell if necessary.
-pub(crate) fn word(path: &Path) -> String {
+pub(crate) fn shell_path(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     quoted(&path.display().to_string())
 }
@@ -352,9 +355,9 @@ mod tests {
 
     #[test]
     fn a_path_is_one_word_whatever_is_in_it() {
-        assert_eq!(word(Path::new("/var/lib/quorate")), "/var/lib/quorate");
-        assert_eq!(word(Path::new("/my data")), "'/my data'");
-        assert_eq!(word(Path::new("/it's; rm")), r"'/it'\''s; rm'");
+        assert_eq!(shell_path(Path::new("/var/lib/quorate")), "/var/lib/quorate");
+        assert_eq!(shell_path(Path::new("/my data")), "'/my data'");
+        assert_eq!(shell_path(Path::new("/it's; rm")), r"'/it'\''s; rm'");
     }
 
     #[test]

@@ -98,7 +98,7 @@ pub enum StartError {
     /// The certificates cannot be used.
     #[error("TLS: {0}")]
     Tls(#[from] quorate_tls::TlsError),
-    /// None of the members in `--initial-cluster` told the new member its identity.
+    /// None of the members in `--initial-cluster` configured the new member its identity.
     #[error(
         "failed to join the cluster listed in --initial-cluster (the data directory is empty and \
          --initial-cluster-state is \"existing\"): {0}"
@@ -213,7 +213,7 @@ impl Server {
         managed: Option<ManagedStart<'_>>,
     ) -> Result<Server, StartError> {
         let (managed, given) = managed.map(|start| (start.managed, start.identity)).unzip();
-        let told = config.check()?;
+        let configured = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         crate::etcd_guard::check(&config.data_dir)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
@@ -226,14 +226,14 @@ impl Server {
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let security = Security::open(&config, options.peer_client_pair.as_ref(), managed)?;
-        let entrance = match given {
+        let start = match given {
             Some(given) => given,
-            None => enter(&config, told, &security.peers).await?,
+            None => resolve_identity(&config, configured, &security.peers).await?,
         };
-        let has_joined = joins(&config, &entrance);
+        let has_joined = joins(&config, &start);
         let (methods, shared, metrics) = with_metrics(&config);
         let peer_tls = security.peers.clone();
-        let mut settings = replica_config(&config, &entrance, peers.listen()?, &metrics, &shared.announced);
+        let mut settings = replica_config(&config, &start, peers.listen()?, &metrics, &shared.announced);
         (settings.tls, settings.tls_client_pair) = (security.peers.tls, security.peers.client_pair);
         (settings.is_managed, settings.archive) = (managed.is_some(), options.backup);
         settings.has_listed_peers = managed.is_some_and(|it| it.has_peers());
@@ -251,7 +251,7 @@ impl Server {
             is_managed: managed.is_some(),
             has_joined,
             config,
-            identity: entrance.identity,
+            identity: start.identity,
             peer_tls,
             replica,
             shared,
@@ -266,7 +266,7 @@ impl Server {
         let recorder = Recorder::new();
         let service = HealthService::from_health_reporter(health.clone());
         let dashboard = Dashboard::new(&node, options.dashboard, &recorder);
-        let surface = RequestRouter::new(&node, methods, service, own_pages.clone(), dashboard);
+        let router = RequestRouter::new(&node, methods, service, own_pages.clone(), dashboard);
         let mut server = Server {
             node,
             client_urls: clients.iter().flat_map(|binding| binding.urls.clone()).collect(),
@@ -277,8 +277,8 @@ impl Server {
             tasks: JoinSet::new(),
             markers,
         };
-        let (surface, own_pages) = (Arc::new(surface), Arc::new(own_pages));
-        server.open((clients, surface), (pages, own_pages), security.clients);
+        let (router, own_pages) = (Arc::new(router), Arc::new(own_pages));
+        server.open((clients, router), (pages, own_pages), security.clients);
         server.start_background_tasks(ready, leaderless, Priority(options.leader_priority));
         server.spawn(recorder.run(Arc::clone(&server.node)));
         Ok(server)
@@ -330,7 +330,7 @@ impl Server {
     /// risking acknowledged data, or it was removed from the cluster.
     pub async fn failed(&self) -> Stopped {
         tokio::select! {
-            stopped = self.node.replica().closed() => crate::remedy::last_words(stopped, &self.node).await,
+            stopped = self.node.replica().closed() => crate::remedy::with_repair_steps(stopped, &self.node).await,
             () = tasks::removed(&self.node) => Stopped::Removed(REMOVED.into()),
             reason = corruption::unfit(&self.node) => Stopped::Failed(reason.into()),
         }
@@ -476,13 +476,13 @@ fn listen_advice(source: &io::Error, flag: &str) -> String {
 }
 
 /// Determines the ids of the member. A new member that joins a cluster asks the other members for them.
-async fn enter(
+async fn resolve_identity(
     config: &ServerConfig,
-    told: Identity,
+    configured: Identity,
     peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
     let (config, peer_tls) = (config.clone(), peer_tls.clone());
-    blocking(move || start_identity(&config, told, &peer_tls)).await
+    blocking(move || start_identity(&config, configured, &peer_tls)).await
 }
 
 async fn start_replica(
@@ -506,19 +506,19 @@ fn with_metrics(config: &ServerConfig) -> (Methods, Arc<Shared>, Arc<Metrics>) {
 }
 
 /// True if the member is about to join a cluster with an empty directory.
-fn joins(config: &ServerConfig, entrance: &StartIdentity) -> bool {
-    entrance.start == quorate::Start::Join && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
+fn joins(config: &ServerConfig, start: &StartIdentity) -> bool {
+    start.start == quorate::Start::Join && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
 }
 
 fn replica_config(
     config: &ServerConfig,
-    entrance: &StartIdentity,
+    start: &StartIdentity,
     listeners: Vec<std::net::TcpListener>,
     metrics: &Arc<Metrics>,
     announced: &Arc<Announcements>,
 ) -> quorate::Config {
-    let mut replica = group_config(config, &entrance.identity);
-    replica.start = entrance.start;
+    let mut replica = group_config(config, &start.identity);
+    replica.start = start.start;
     replica.listeners = listeners.into_iter().map(Arc::new).collect();
     replica.tick = (config.heartbeat_interval / HEARTBEAT_TICKS).max(Duration::from_millis(1));
     replica.heartbeat_ticks = HEARTBEAT_TICKS;
@@ -535,7 +535,7 @@ fn replica_config(
     replica.max_peer_connections_per_address = config.limits.max_peer_connections_per_address;
     replica.max_pending_peer_connections = config.limits.max_pending_peer_connections;
     replica.request_timeout = config.request_timeout();
-    let observer = ReplicaObserver::new(&config.name, &entrance.identity, metrics, announced);
+    let observer = ReplicaObserver::new(&config.name, &start.identity, metrics, announced);
     replica.observer = Some(Arc::new(observer));
     replica
 }

@@ -101,25 +101,25 @@ impl LoginLimiter {
     ) -> Result<PasswordCheck<'a>, Status> {
         // An IPv6 network counts as one address, because whoever has one address in it has all.
         let weight = 1 + (user.len() + password.len()) / BYTES_OF_LOGIN;
-        let Some(place) = self.enter(network_of(client.ip()), client.port(), weight) else {
+        let Some(pending) = self.enter(network_of(client.ip()), client.port(), weight) else {
             if self.told_of_refusals.is_due((), Instant::now().into_std()) {
                 tracing::warn!(%client, "rejecting authentication requests because too many are queued; \
                      configure clients to reuse their auth tokens");
             }
             return Err(EtcdError::RequestTooManyRequests.into());
         };
-        let pair = (place.address, self.hasher.hash_one(user));
-        let mut permits = place.permits().await;
+        let pair = (pending.address, self.hasher.hash_one(user));
+        let mut permits = pending.permits().await;
         // Looked up only at this point, because logins that were checked before this one may have failed.
         let line = self.line(pair, user);
         if let Some(next) = &line {
             // A login that waits in the line must not keep others from its address waiting.
             drop(permits);
-            place.wait_in(next).await;
-            permits = place.permits().await;
+            pending.wait_in(next).await;
+            permits = pending.permits().await;
         }
         Ok(PasswordCheck {
-            place,
+            pending,
             pair,
             password: self.hasher.hash_one(password),
             permits,
@@ -276,7 +276,7 @@ impl Drop for PendingLogin<'_> {
 
 /// A login whose password is being checked, until this is dropped.
 pub(crate) struct PasswordCheck<'a> {
-    place: PendingLogin<'a>,
+    pending: PendingLogin<'a>,
     pair: Pair,
     /// The hash of the password that was sent.
     password: u64,
@@ -288,12 +288,12 @@ pub(crate) struct PasswordCheck<'a> {
 impl PasswordCheck<'_> {
     /// The passwords that logins on the same connection have proved while this one was waiting.
     pub(crate) fn proven(&self) -> &ProvenPasswords {
-        &self.place.proven
+        &self.pending.proven
     }
 
     /// Records a wrong password. Returns when the failure may be reported.
     pub(crate) async fn failed(self) {
-        self.place.attempts.fail(self.pair, self.password);
+        self.pending.attempts.fail(self.pair, self.password);
         // The delay is for this login only, and must not hold up others from its address.
         drop(self.permits);
         if self.has_waited {
@@ -303,7 +303,7 @@ impl PasswordCheck<'_> {
 
     /// Records the right password, which forgives all earlier failures.
     pub(crate) fn succeeded(self) {
-        self.place.attempts.failures.lock().remove(&self.pair);
+        self.pending.attempts.failures.lock().remove(&self.pair);
     }
 }
 

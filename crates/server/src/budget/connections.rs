@@ -55,7 +55,7 @@ pub(super) enum Closing {
     TooLarge,
 }
 
-/// The place of a connection in the budget. Dropping it makes room for another.
+/// The permit that a connection holds in the budget. Dropping it makes room for another.
 pub(crate) struct Connected {
     id: u64,
     account: Arc<Account>,

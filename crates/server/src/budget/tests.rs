@@ -151,7 +151,7 @@ fn a_newcomer_replaces_the_longest_idle_connection_of_the_address_with_the_most(
 }
 
 #[test]
-fn beyond_busy_connections_an_address_gets_pages_only_and_another_gets_a_place() {
+fn beyond_busy_connections_an_address_gets_pages_only_and_another_gets_a_permit() {
     let budget = Budget::for_tests(64);
     let busy: Vec<_> = (0..8).map(|_| connect(&budget, 1)).collect();
     let _streams = Vec::from_iter(

@@ -56,16 +56,16 @@ impl InitialCluster {
     }
 
     /// The listed peer URLs of a member, if they resolve to the same addresses as `urls`. This accepts a host
-    /// name in one place and its address in the other.
+    /// name in one list and its address in the other.
     pub fn listed_as(&self, name: &str, urls: &[Url]) -> Option<Vec<Url>> {
         let listed = self.urls(name)?;
-        let places = |urls: &mut dyn Iterator<Item = &Url>| -> Option<BTreeSet<(Scheme, SocketAddr)>> {
+        let resolve_all = |urls: &mut dyn Iterator<Item = &Url>| -> Option<BTreeSet<(Scheme, SocketAddr)>> {
             urls.map(|url| Some((url.scheme(), url.resolve().ok()?)))
                 .collect()
         };
         // Resolving host names can take long or fail, so the texts are compared first.
         let is_same = urls.iter().all(|url| listed.contains(url)) && urls.len() == listed.len()
-            || places(&mut listed.iter())? == places(&mut urls.iter())?;
+            || resolve_all(&mut listed.iter())? == resolve_all(&mut urls.iter())?;
         is_same.then(|| listed.iter().cloned().collect())
     }
 

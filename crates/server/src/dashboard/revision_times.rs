@@ -76,9 +76,9 @@ impl RevisionTimes {
 
     /// The time at which a revision was first seen, if the member saw it arrive.
     pub(super) fn time_of(&self, now: Duration, revision: i64) -> Option<Duration> {
-        let place = self.spans.partition_point(|span| span.revision < revision);
-        let seen = self.spans.get(place).map_or(now, |span| span.first);
-        (seen <= self.spans[place.checked_sub(1)?].last + MAX_GAP).then_some(seen)
+        let index = self.spans.partition_point(|span| span.revision < revision);
+        let seen = self.spans.get(index).map_or(now, |span| span.first);
+        (seen <= self.spans[index.checked_sub(1)?].last + MAX_GAP).then_some(seen)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - `quorate_etcd_json` has its paths, and translates between JSON and protobuf.
 //! - A call goes through the [`RequestRouter`](crate::routing::request_router::RequestRouter) within this process, like one over gRPC. So
-//!   it is counted, limited and authorized in the same place.
+//!   it is counted, limited and authorized by the same code.
 //! - Malformed requests are answered with an error in etcd's format, and the connection stays usable.
 //!
 //! Streams over WebSocket, which etcd's gateway also offers, are not supported.

@@ -29,7 +29,7 @@ pub(super) struct Gauges {
 /// The name, the help and the value of a gauge without labels.
 type Row = (&'static str, &'static str, Source);
 
-/// The place from which a gauge takes its value.
+/// The source of a gauge's value.
 #[derive(Clone, Copy)]
 enum Source {
     Member(fn(&Node) -> i64),

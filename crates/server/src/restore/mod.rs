@@ -189,7 +189,8 @@ pub(crate) fn recover(
     staging.finish().map_err(of_staging)
 }
 
-/// Puts the data into its place if it was written. If `stop` has interrupted that, no member starts there without data.
+/// Moves the staged data into the data directory if it was written completely. If `stop` interrupted the write, no
+/// member starts there without data.
 fn conclude<T>(
     staging: Staging,
     written: Result<T, RestoreError>,
@@ -245,7 +246,7 @@ fn begin_cluster(
     });
     written.map_err(RestoreError::Write)?;
     let guarded =
-        OsDisk::open(&member.data_dir).and_then(|directory| crate::etcd_guard::try_place(&directory));
+        OsDisk::open(&member.data_dir).and_then(|directory| crate::etcd_guard::write_markers(&directory));
     guarded.map(|()| restored).map_err(|source| {
         let path = member.data_dir.display().to_string();
         RestoreError::Write(StorageError::Io { path, source }.into())

@@ -2,7 +2,7 @@
 //!
 //! Members compute their ids from names, URLs and the token. A restored cluster may have the same settings as
 //! the original and must nevertheless have other ids. So a salt is added, which is a hash of the backup, or of
-//! the place of a replayed state in its history, and of the options of the restore. Members restored from different
+//! the position of a replayed state in its history, and of the options of the restore. Members restored from different
 //! backups or with different options have different salts and refuse to work together.
 //!
 //! The ids themselves are stored in the data directory, as for any member. The file with the salt is only
@@ -35,11 +35,11 @@ impl Salt {
         Salt(digits.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
-    /// The salt for a replayed state. `source` names the history in which it has its place.
+    /// The salt for a replayed state. `source` identifies the history that the state belongs to.
     pub(super) fn of_state(source: [u64; 2], state: &OfflineState, bump: RevisionBump) -> Salt {
         let ((index, term), revision) = (state.last_entry(), state.revision().unsigned_abs());
-        let place = [source[0], source[1], index, term, revision].map(u64::to_be_bytes);
-        Salt::of(&Sha256::digest(place.as_flattened()).into(), bump)
+        let position = [source[0], source[1], index, term, revision].map(u64::to_be_bytes);
+        Salt::of(&Sha256::digest(position.as_flattened()).into(), bump)
     }
 
     /// The salt for the same state in a cluster that is to follow another.

@@ -1,4 +1,4 @@
-//! One call from its first byte to its last: its metrics, its part in the traffic, and its place in the budget.
+//! One call from its first byte to its last: its metrics, its part in the traffic, and its share of the budget.
 //!
 //! - A unary call ends when its response is ready, a stream when its body ends. If the client goes away
 //!   before that, the call counts as cancelled.
@@ -106,7 +106,7 @@ impl Call {
         })
     }
 
-    /// The place for the name of the caller, which is known only later.
+    /// The slot for the name of the caller, which is known only later.
     pub(crate) fn user_slot(&self) -> Option<UserSlot> {
         self.0.clone().map(UserSlot)
     }

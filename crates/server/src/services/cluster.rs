@@ -239,7 +239,7 @@ impl ClusterRpc for Cluster {
             info = promotion_mark::set(info);
         }
         let census = match extras.replaces {
-            // The new member must catch up before it votes, and it takes the place of another, so the number
+            // The new member must catch up before it votes, and it replaces another member, so the number
             // of active voters does not fall.
             Some(_) => None,
             None => self.census().await?,

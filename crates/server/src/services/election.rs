@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::node::Node;
 use crate::services::key_watcher::KeyWatcher;
-use crate::services::queue::{Caller, Entry, PlaceKey, QueueError};
+use crate::services::queue::{Caller, ClaimKey, Entry, QueueError};
 use crate::services::{Queues, RpcResult, StreamTermination};
 
 /// The gRPC service.
@@ -48,8 +48,8 @@ impl ElectionRpc for Election {
             header: Some(turn.header),
             leader: Some(LeaderKey {
                 name: request.name,
-                key: turn.place.key,
-                rev: turn.place.rank.0,
+                key: turn.claim.key,
+                rev: turn.claim.rank.0,
                 lease: lease.0,
             }),
         }))
@@ -59,8 +59,8 @@ impl ElectionRpc for Election {
         let (caller, request) = Caller::of(request);
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let lease = LeaseId::from_wire(leader.lease);
-        let place = place_of(leader);
-        let set = self.queues.set_value(&caller, place, lease, request.value);
+        let claim = claim_of(leader);
+        let set = self.queues.set_value(&caller, claim, lease, request.value);
         let header = Some(set.await?.ok_or_else(not_leader)?);
         Ok(Response::new(ProclaimResponse { header }))
     }
@@ -89,7 +89,7 @@ impl ElectionRpc for Election {
     async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let (caller, request) = Caller::of(request);
         let leader = request.leader.ok_or_else(no_leader_key)?;
-        let header = Some(self.queues.leave(&caller, place_of(leader)).await?);
+        let header = Some(self.queues.leave(&caller, claim_of(leader)).await?);
         Ok(Response::new(ResignResponse { header }))
     }
 }
@@ -187,8 +187,8 @@ fn leader_response(header: ResponseHeader, kv: KeyValue) -> LeaderResponse {
     }
 }
 
-fn place_of(leader: LeaderKey) -> PlaceKey {
-    PlaceKey {
+fn claim_of(leader: LeaderKey) -> ClaimKey {
+    ClaimKey {
         key: leader.key,
         rank: Revision(leader.rev),
     }

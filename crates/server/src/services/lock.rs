@@ -29,7 +29,7 @@ impl LockRpc for Lock {
         })?;
         Ok(Response::new(LockResponse {
             header: Some(turn.header),
-            key: turn.place.key,
+            key: turn.claim.key,
         }))
     }
 

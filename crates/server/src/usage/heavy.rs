@@ -34,13 +34,13 @@ impl<T> Heavy<T> {
     pub(super) fn add(&mut self, hash: u64, weight: u64, create: impl FnOnce() -> T) -> &mut T {
         let first = (hash >> (64 - SET_BITS)) as usize * WAYS;
         let set = &mut self.slots[first..first + WAYS];
-        let place = set.iter().position(|slot| slot.hash == hash).unwrap_or_else(|| {
-            let lightest = (0..WAYS).min_by_key(|place| set[*place].weight).unwrap_or(0);
+        let index = set.iter().position(|slot| slot.hash == hash).unwrap_or_else(|| {
+            let lightest = (0..WAYS).min_by_key(|index| set[*index].weight).unwrap_or(0);
             (set[lightest].hash, set[lightest].item) = (hash, None);
             lightest
         });
-        set[place].weight += weight;
-        set[place].item.get_or_insert_with(create)
+        set[index].weight += weight;
+        set[index].item.get_or_insert_with(create)
     }
 
     /// The items, in no order.

@@ -310,14 +310,14 @@ mod tests {
 
     #[test]
     fn a_torn_or_damaged_file_costs_only_its_bad_lines() {
-        for place in 1..GOLDEN.len() {
-            let mut torn = History::parse(&GOLDEN.as_bytes()[..place], THEN).unwrap();
-            let is_whole = GOLDEN[..place].ends_with('\n');
-            assert_eq!(torn.take_unsaved(1).is_none(), is_whole, "{place}");
+        for offset in 1..GOLDEN.len() {
+            let mut torn = History::parse(&GOLDEN.as_bytes()[..offset], THEN).unwrap();
+            let is_whole = GOLDEN[..offset].ends_with('\n');
+            assert_eq!(torn.take_unsaved(1).is_none(), is_whole, "{offset}");
             let mut damaged = GOLDEN.as_bytes().to_vec();
-            damaged[place] ^= 0x80;
+            damaged[offset] ^= 0x80;
             let history = History::parse(&damaged, THEN).unwrap();
-            assert!(history.events.len() + history.minutes.len() >= 2, "{place}");
+            assert!(history.events.len() + history.minutes.len() >= 2, "{offset}");
         }
     }
 

@@ -270,8 +270,8 @@ impl Traffic {
 fn part_end(key: &[u8], start: usize) -> Option<(usize, usize)> {
     // The first byte is passed over, because many keys begin with a slash.
     let rest = key.get(start + 1..)?;
-    if let Some(place) = rest.iter().position(is_separator) {
-        return Some((start + place + 2, start + place + 2));
+    if let Some(offset) = rest.iter().position(is_separator) {
+        return Some((start + offset + 2, start + offset + 2));
     }
     let letters = rest.iter().position(u8::is_ascii_digit).unwrap_or(rest.len());
     let is_number = start > 0 && key[start].is_ascii_digit();

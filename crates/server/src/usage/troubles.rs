@@ -58,7 +58,7 @@ impl Troubles {
             .0
             .iter()
             .rposition(is_same)
-            .and_then(|place| self.0.remove(place));
+            .and_then(|index| self.0.remove(index));
         if self.0.len() == MAX_GROUPS {
             self.0.pop_front();
         }

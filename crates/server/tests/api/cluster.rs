@@ -15,11 +15,11 @@ async fn members_are_listed_with_their_urls() {
     let cluster = Cluster::start(3).await;
     let members = cluster.client(1).members().await;
     assert_eq!(members.len(), 3);
-    for (place, member) in (0..3).map(|place| (place, format!("m{}", place + 1))) {
+    for (index, member) in (0..3).map(|index| (index, format!("m{}", index + 1))) {
         let listed = members.iter().find(|listed| listed.name == member).unwrap();
-        let peer = peer_url(cluster.config(place));
+        let peer = peer_url(cluster.config(index));
         assert_eq!(listed.peer_ur_ls, [peer]);
-        let client = format!("http://{}", cluster.addr(place));
+        let client = format!("http://{}", cluster.addr(index));
         assert_eq!(listed.client_ur_ls, [client]);
         assert!(listed.id != 0 && !listed.is_learner);
     }
@@ -108,7 +108,7 @@ async fn a_member_that_works_is_not_removed_while_another_is_dead() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (follower, dead) = ((leader + 1) % 3, (leader + 2) % 3);
-    let ids = [0, 1, 2].map(|place| cluster.id(place));
+    let ids = [0, 1, 2].map(|index| cluster.id(index));
     cluster.stop(dead).await;
     for asked in [leader, follower] {
         let mut client = cluster.client(asked);
@@ -237,17 +237,17 @@ async fn a_member_is_added_as_etcds_clients_do_it_and_removed() {
     assert!(member.name.is_empty() && member.peer_ur_ls == [url] && !member.is_learner);
     assert_eq!(added.members.len(), 4);
 
-    let place = cluster.join_ready(joining).await;
-    assert_eq!(cluster.id(place), member.id);
+    let index = cluster.join_ready(joining).await;
+    assert_eq!(cluster.id(index), member.id);
     let look = async || client.members().await.into_iter().find(|it| it.id == member.id);
     let voter = until(look, |listed| !listed.as_ref().unwrap().is_learner).await;
     assert_eq!(voter.unwrap().name, "m4");
-    let kv = cluster.client(place).get("a").await.unwrap();
+    let kv = cluster.client(index).get("a").await.unwrap();
     assert_eq!(text(&kv.value), "1");
     check_error(client.promote(member.id).await, EtcdError::MemberNotLearner);
 
     let first = cluster.id(0);
-    let mut other = cluster.client(place);
+    let mut other = cluster.client(index);
     let left = other.remove(first).await.unwrap();
     assert_eq!(left.len(), 3);
     assert!(left.iter().all(|left| left.id != first));
@@ -352,8 +352,8 @@ async fn the_first_promotion_of_a_learner_that_has_promoted_itself_succeeds() {
     let (mut client, url) = (cluster.client(leader), peer_url(&joining));
     let id = client.add_learner(&url).await.unwrap().member.unwrap().id;
     client.update(id, &[&url]).await.unwrap();
-    let place = cluster.join_ready(joining).await;
-    let mut joined = cluster.client(place);
+    let index = cluster.join_ready(joining).await;
+    let mut joined = cluster.client(index);
     eventually("it votes", async || !joined.status().await.is_learner).await;
     cluster.stop(leader).await;
 

@@ -472,7 +472,7 @@ async fn calls_are_counted_as_those_by_grpc() {
     assert!(page.lines().any(|found| found == line), "{page}");
 }
 
-/// The gateway accepts the same timeout header as gRPC. A client whose time is up loses its place in the
+/// The gateway accepts the same timeout header as gRPC. A client whose time is up loses its position in the
 /// queue.
 #[tokio::test]
 async fn a_lock_is_wanted_for_as_long_as_its_client_waits() {

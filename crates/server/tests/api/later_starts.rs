@@ -78,7 +78,7 @@ async fn a_member_that_joined_later_starts_as_a_first_one_would() {
     restart_with(&mut cluster, joined, name_only_itself).await;
 }
 
-/// Its unit says `--initial-cluster-state new`, as that of the member whose place it takes.
+/// Its unit says `--initial-cluster-state new`, as that of the member that it replaces.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_joins_whatever_its_settings_call_the_cluster() {
     let mut cluster = Cluster::start(2).await;

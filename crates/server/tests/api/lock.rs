@@ -75,20 +75,20 @@ async fn those_who_wait_get_the_lock_in_turn() {
     let mut waiting = Vec::new();
     // The keys are chosen so that their order is the reverse of the order in the queue.
     let names = ["l/3", "l/2", "l/1"];
-    for (place, lease) in [3, 2, 1].into_iter().enumerate() {
+    for (position, lease) in [3, 2, 1].into_iter().enumerate() {
         client.grant(100, lease).await;
-        waiting.push(wait(&cluster, place, lease));
-        let mut expected = names[..=place].to_vec();
+        waiting.push(wait(&cluster, position, lease));
+        let mut expected = names[..=position].to_vec();
         expected.reverse();
         queue(&mut client, &expected).await;
     }
-    for (place, waiter) in waiting.iter_mut().enumerate() {
+    for (position, waiter) in waiting.iter_mut().enumerate() {
         let key = waiter.await.unwrap().unwrap();
-        assert_eq!(key, names[place]);
+        assert_eq!(key, names[position]);
         let left = keys(&client.range(range("l/", "l0")).await);
         assert_eq!(
             left.len(),
-            3 - place,
+            3 - position,
             "{key} is held by one and waited for by the others: {left:?}"
         );
         unlock(&cluster, &key).await;
@@ -99,9 +99,9 @@ async fn those_who_wait_get_the_lock_in_turn() {
 async fn only_the_first_of_many_holds_a_lock() {
     let (cluster, mut client) = Cluster::start_with_client(3).await;
     let mut tasks = Vec::new();
-    for (place, lease) in (1..=12).enumerate() {
+    for (position, lease) in (1..=12).enumerate() {
         client.grant(100, lease).await;
-        let (mut locks, mut client) = (locks(&cluster, place % 3), cluster.client(0));
+        let (mut locks, mut client) = (locks(&cluster, position % 3), cluster.client(0));
         tasks.push(tokio::spawn(async move {
             let key = ok(locks.lock(request("l", lease)).await).key;
             // The lock protects this read and write. Without it, updates would be lost.

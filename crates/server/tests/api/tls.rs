@@ -247,11 +247,11 @@ async fn a_member_that_joins_asks_by_tls() {
     let refused = client.add_voter(url.clone().with_scheme(Scheme::Http)).await;
     check_says(refused.unwrap_err().message(), &["https://HOST:PORT"]);
     client.add_voter(url).await.unwrap();
-    let place = cluster.join_ready(config).await;
-    cluster.client(place).put_again_and_again("key", "1").await;
+    let index = cluster.join_ready(config).await;
+    cluster.client(index).put_again_and_again("key", "1").await;
     // Before a third member is added, each voter is contacted over TLS.
     let third = own_url().with_scheme(Scheme::Https);
-    for asked in [0, place] {
+    for asked in [0, index] {
         let mut client = cluster.client(asked);
         // The member judges the change by the members that it knows, so it must have heard of the last removal.
         client.members().await;

@@ -138,10 +138,10 @@ fn integer(block: &[u8], at: usize, prefix: u32) -> Option<(usize, usize)> {
         return Some((at + 1, first));
     }
     let mut sum = most;
-    for (place, byte) in block[at + 1..].iter().take(MAX_INTEGER).enumerate() {
-        sum += usize::from(byte & 0x7f) << (7 * place);
+    for (offset, byte) in block[at + 1..].iter().take(MAX_INTEGER).enumerate() {
+        sum += usize::from(byte & 0x7f) << (7 * offset);
         if byte & 0x80 == 0 {
-            return Some((at + 2 + place, sum));
+            return Some((at + 2 + offset, sum));
         }
     }
     None

@@ -135,13 +135,13 @@ impl Method {
                 ServiceName::Kv | ServiceName::Lease | ServiceName::Auth
             )
         {
-            let (place, success) = if code == Code::Ok {
+            let (index, success) = if code == Code::Ok {
                 (1, "true")
             } else {
                 (0, "false")
             };
             let create = || self.common.families.request_duration(self.name, success);
-            self.request_duration[place]
+            self.request_duration[index]
                 .get_or_init(create)
                 .observe(took.as_secs_f64());
         }

@@ -1,12 +1,12 @@
 //! Queues of clients, on which locks and elections are built. The first client in a queue holds the lock or
 //! leads.
 //!
-//! - A queue is identified by its name. A place in it is the key `name/lease`, attached to the lease, and
+//! - A queue is identified by its name. A client's *claim* is the key `name/lease`, attached to the lease, and
 //!   ranks by the revision that created the key. The oldest key is first. Each client waits for the deletion
 //!   of the key just before its own. etcd's own recipes use the same layout, so their clients can share
 //!   queues with these.
 //! - All reads and writes go through the services for keys and leases, with the rights of the caller.
-//! - A client that disconnects before it learns that it is first loses its place.
+//! - A client that disconnects before it learns that it is first loses its claim.
 
 mod requests;
 
@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use requests::{first_of, found, last_before, op, place_key, prefix, prefix_end, was_created_at};
+use requests::{claim_key, first_of, found, last_before, op, prefix, prefix_end, was_created_at};
 
 use crate::budget::account;
 use crate::node::Node;
@@ -65,42 +65,42 @@ impl Caller {
 pub(crate) struct Entry {
     /// The name of the queue.
     pub(crate) name: Bytes,
-    /// The lease to which the place is attached.
+    /// The lease to which the claim is attached.
     pub(crate) lease: LeaseId,
     /// The value of the key.
     pub(crate) value: Bytes,
 }
 
-/// A place in a queue.
-struct QueuePlace {
-    /// The header of the response that created or found the place.
+/// A claim in a queue.
+struct Claim {
+    /// The header of the response that created or found the claim.
     header: ResponseHeader,
-    id: PlaceKey,
+    id: ClaimKey,
     origin: Origin,
-    /// The rank of the first place at that time.
+    /// The rank of the first claim at that time.
     first: Revision,
 }
 
-/// The origin of a place.
+/// The origin of a claim.
 #[derive(Clone, PartialEq, Eq)]
 enum Origin {
     /// This call created it.
     Made,
-    /// The lease already had this place, with this value.
+    /// The lease already had this claim, with this value.
     Found { value: Bytes },
 }
 
-/// A place that has become the first in its queue.
+/// A claim that has become the first in its queue.
 pub(crate) struct Turn {
     /// The header of the response that showed it.
     pub(crate) header: ResponseHeader,
-    /// The place itself.
-    pub(crate) place: PlaceKey,
+    /// The claim itself.
+    pub(crate) claim: ClaimKey,
 }
 
-/// The reason why a place did not become the first.
+/// The reason why a claim did not become the first.
 pub(crate) enum QueueError {
-    /// The place was lost while waiting: its lease has ended, or its key was deleted.
+    /// The claim was lost while waiting: its lease has ended, or its key was deleted.
     Lost,
     /// A request failed.
     Failed(Status),
@@ -135,19 +135,19 @@ impl Queues {
         Ok(LeaseId(granted.id))
     }
 
-    /// Enters a queue and waits until the place is the first. If the lease already has a place, it is kept
+    /// Enters a queue and waits until the claim is the first. If the lease already has a claim, it is kept
     /// and gets the entry's value.
     ///
-    /// If this future is dropped, the place is released.
+    /// If this future is dropped, the claim is released.
     pub(crate) async fn enter(&self, caller: Caller, entry: Entry) -> Result<Turn, QueueError> {
         let (answer, answered) = oneshot::channel();
-        // A separate task, so that the place is also released if the caller leaves while it is being created.
+        // A separate task, so that the claim is also released if the caller leaves while it is being created.
         tokio::spawn(enter_for(self.clone(), caller, entry, answer));
         let stopped = |_| Err(QueueError::Failed(EtcdError::Stopped.into()));
         answered.await.unwrap_or_else(stopped)
     }
 
-    /// Reads the first place of a queue, with the header of the response.
+    /// Reads the first claim of a queue, with the header of the response.
     pub(crate) async fn first(
         &self,
         caller: &Caller,
@@ -156,32 +156,32 @@ impl Queues {
         self.one(caller, first_of(name)).await
     }
 
-    /// Sets the value of a place; `None` if it no longer exists. Without `lease`, the place keeps its lease.
+    /// Sets the value of a claim; `None` if it no longer exists. Without `lease`, the claim keeps its lease.
     pub(crate) async fn set_value(
         &self,
         caller: &Caller,
-        place: PlaceKey,
+        claim: ClaimKey,
         lease: Option<LeaseId>,
         value: Bytes,
     ) -> Result<Option<ResponseHeader>, Status> {
         let put = PutRequest {
-            key: place.key.clone(),
+            key: claim.key.clone(),
             value,
             lease: lease.map_or(0, |LeaseId(id)| id),
             ignore_lease: lease.is_none(),
             ..Default::default()
         };
-        let txn = self.if_held(caller, place, OpRequest::RequestPut(put)).await?;
+        let txn = self.if_held(caller, claim, OpRequest::RequestPut(put)).await?;
         Ok(txn.succeeded.then_some(txn.header.ok_or_else(unexpected)?))
     }
 
-    /// Deletes a place if it still exists.
-    pub(crate) async fn leave(&self, caller: &Caller, place: PlaceKey) -> Result<ResponseHeader, Status> {
+    /// Deletes a claim if it still exists.
+    pub(crate) async fn leave(&self, caller: &Caller, claim: ClaimKey) -> Result<ResponseHeader, Status> {
         let delete = DeleteRangeRequest {
-            key: place.key.clone(),
+            key: claim.key.clone(),
             ..Default::default()
         };
-        let txn = self.if_held(caller, place, OpRequest::RequestDeleteRange(delete));
+        let txn = self.if_held(caller, claim, OpRequest::RequestDeleteRange(delete));
         txn.await?.header.ok_or_else(unexpected)
     }
 
@@ -200,15 +200,15 @@ impl Queues {
         KeyWatcher::start(&self.node, KeyRange::parse_watch(key.clone(), Bytes::new()), from)
     }
 
-    /// Watches all places of a queue.
+    /// Watches all claims of a queue.
     pub(super) fn follow(&self, name: &[u8], from: Revision) -> KeyWatcher {
         let keys = KeyRange::parse_watch(prefix(name), prefix_end(name));
         KeyWatcher::start(&self.node, keys, from)
     }
 
-    /// Creates the place of an entry, or finds the existing one.
-    async fn place(&self, caller: &Caller, entry: &Entry) -> Result<QueuePlace, Status> {
-        let key = place_key(entry);
+    /// Creates the claim of an entry, or finds the existing one.
+    async fn claim(&self, caller: &Caller, entry: &Entry) -> Result<Claim, Status> {
+        let key = claim_key(entry);
         let put = PutRequest {
             key: key.clone(),
             value: entry.value.clone(),
@@ -220,7 +220,7 @@ impl Queues {
             ..Default::default()
         };
         let first = op(OpRequest::RequestRange(first_of(&entry.name)));
-        // One transaction, so that the place and the first of the queue are read at the same revision.
+        // One transaction, so that the claim and the first of the queue are read at the same revision.
         let txn = TxnRequest {
             compare: vec![was_created_at(&key, Revision(0))],
             success: vec![op(OpRequest::RequestPut(put)), first.clone()],
@@ -236,37 +236,32 @@ impl Queues {
             None => (Origin::Made, header.revision),
         };
         let rank = Revision(rank);
-        Ok(QueuePlace {
+        Ok(Claim {
             header,
-            id: PlaceKey { key, rank },
+            id: ClaimKey { key, rank },
             origin,
             first: Revision(first.create_revision),
         })
     }
 
-    /// Waits until there is no older place.
-    async fn turn(
-        &self,
-        caller: &Caller,
-        name: &[u8],
-        place: &QueuePlace,
-    ) -> Result<ResponseHeader, QueueError> {
-        if place.first == place.id.rank {
-            return Ok(place.header);
+    /// Waits until there is no older claim.
+    async fn turn(&self, caller: &Caller, name: &[u8], claim: &Claim) -> Result<ResponseHeader, QueueError> {
+        if claim.first == claim.id.rank {
+            return Ok(claim.header);
         }
-        // Only the place just before this one is watched. If all clients watched the first, each release
+        // Only the claim just before this one is watched. If all clients watched the first, each release
         // would wake all of them.
-        while let (header, Some(before)) = self.one(caller, last_before(name, place.id.rank)).await? {
+        while let (header, Some(before)) = self.one(caller, last_before(name, claim.id.rank)).await? {
             let from = Revision(header.revision).next();
             self.deletion(&before.key, from).await;
         }
-        // The place may have been lost while it waited, for example with its lease.
+        // The claim may have been lost while it waited, for example with its lease.
         let own = RangeRequest {
-            key: place.id.key.clone(),
+            key: claim.id.key.clone(),
             ..Default::default()
         };
         match self.one(caller, own).await? {
-            (header, Some(kv)) if kv.create_revision == place.id.rank.0 => Ok(header),
+            (header, Some(kv)) if kv.create_revision == claim.id.rank.0 => Ok(header),
             _ => Err(QueueError::Lost),
         }
     }
@@ -304,11 +299,11 @@ impl Queues {
     async fn if_held(
         &self,
         caller: &Caller,
-        place: PlaceKey,
+        claim: ClaimKey,
         then: OpRequest,
     ) -> Result<TxnResponse, Status> {
         let txn = TxnRequest {
-            compare: vec![was_created_at(&place.key, place.rank)],
+            compare: vec![was_created_at(&claim.key, claim.rank)],
             success: vec![op(then)],
             failure: Vec::new(),
         };
@@ -316,9 +311,9 @@ impl Queues {
     }
 }
 
-/// The identity of a place. The rank distinguishes it from earlier places with the same key.
+/// The identity of a claim. The rank distinguishes it from earlier claims with the same key.
 #[derive(Clone)]
-pub(crate) struct PlaceKey {
+pub(crate) struct ClaimKey {
     /// The key.
     pub(crate) key: Bytes,
     /// The revision that created the key. A lower rank comes first.
@@ -329,8 +324,8 @@ type Answer = oneshot::Sender<Result<Turn, QueueError>>;
 
 /// Enters a queue for a caller that may disconnect at any time, which closes `answer`.
 async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Answer) {
-    let place = match queues.place(&caller, &entry).await {
-        Ok(place) => place,
+    let claim = match queues.claim(&caller, &entry).await {
+        Ok(claim) => claim,
         Err(status) => {
             // Fails only if the client has gone, and then nobody needs the answer.
             let _ = answer.send(Err(status.into()));
@@ -339,22 +334,22 @@ async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Ans
     };
     let ending = StreamTermination::of(&queues.node, &caller.metadata);
     let turn = tokio::select! {
-        turn = wait(&queues, &caller, &entry, &place) => turn,
+        turn = wait(&queues, &caller, &entry, &claim) => turn,
         status = ending.0 => Err(status.into()),
         () = answer.closed() => Err(Status::from(EtcdError::Canceled).into()),
     };
-    // After `Lost` there is no place left to release.
+    // After `Lost` there is no claim left to release.
     if matches!(turn, Err(QueueError::Failed(_))) {
-        give_up(&queues, &caller, place.id.clone()).await;
+        give_up(&queues, &caller, claim.id.clone()).await;
     }
-    let (place, is_new) = (place.id, place.origin == Origin::Made);
-    let unheard = answer.send(turn.map(|header| Turn { header, place }));
-    // The caller left just as its turn came and does not know of it. Nobody would release the place before
+    let (claim, is_new) = (claim.id, claim.origin == Origin::Made);
+    let unheard = answer.send(turn.map(|header| Turn { header, claim }));
+    // The caller left just as its turn came and does not know of it. Nobody would release the claim before
     // its lease ends.
     if let Err(Ok(turn)) = unheard
         && is_new
     {
-        give_up(&queues, &caller, turn.place).await;
+        give_up(&queues, &caller, turn.claim).await;
     }
 }
 
@@ -362,22 +357,22 @@ async fn wait(
     queues: &Queues,
     caller: &Caller,
     entry: &Entry,
-    place: &QueuePlace,
+    claim: &Claim,
 ) -> Result<ResponseHeader, QueueError> {
-    if let Origin::Found { value } = &place.origin
+    if let Origin::Found { value } = &claim.origin
         && *value != entry.value
     {
         let value = entry.value.clone();
-        let set = queues.set_value(caller, place.id.clone(), Some(entry.lease), value);
+        let set = queues.set_value(caller, claim.id.clone(), Some(entry.lease), value);
         if set.await?.is_none() {
             return Err(QueueError::Lost);
         }
     }
-    queues.turn(caller, &entry.name, place).await
+    queues.turn(caller, &entry.name, claim).await
 }
 
-async fn give_up(queues: &Queues, caller: &Caller, place: PlaceKey) {
-    if let Err(status) = queues.leave(caller, place).await {
+async fn give_up(queues: &Queues, caller: &Caller, claim: ClaimKey) {
+    if let Err(status) = queues.leave(caller, claim).await {
         tracing::debug!(
             %status,
             "failed to delete an abandoned lock or election key; the key remains until its lease expires"

@@ -1,4 +1,4 @@
-//! The requests that read and write the places of queues.
+//! The requests that read and write the claims of queues.
 
 use bytes::Bytes;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -37,7 +37,7 @@ pub(super) fn was_created_at(key: &Bytes, revision: Revision) -> Compare {
     }
 }
 
-/// Reads the first place of a queue.
+/// Reads the first claim of a queue.
 pub(super) fn first_of(name: &[u8]) -> RangeRequest {
     RangeRequest {
         key: prefix(name),
@@ -49,7 +49,7 @@ pub(super) fn first_of(name: &[u8]) -> RangeRequest {
     }
 }
 
-/// Reads the last place before this rank.
+/// Reads the last claim before this rank.
 pub(super) fn last_before(name: &[u8], rank: Revision) -> RangeRequest {
     RangeRequest {
         sort_order: SortOrder::Descend.into(),
@@ -70,9 +70,9 @@ pub(super) fn prefix_end(name: &[u8]) -> Bytes {
     [name, b"0"].concat().into()
 }
 
-/// The key of an entry's place. The lease is written as in etcd's recipes, which is Go's format for numbers
+/// The key of an entry's claim. The lease is written as in etcd's recipes, which is Go's format for numbers
 /// in base 16: without leading zeros, and with a sign if negative.
-pub(super) fn place_key(entry: &Entry) -> Bytes {
+pub(super) fn claim_key(entry: &Entry) -> Bytes {
     let LeaseId(id) = entry.lease;
     let sign = if id < 0 { "-" } else { "" };
     let lease = format!("{sign}{:x}", id.unsigned_abs());
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     fn key(name: &str, lease: i64) -> Bytes {
-        place_key(&Entry {
+        claim_key(&Entry {
             name: name.to_owned().into(),
             lease: LeaseId(lease),
             value: Bytes::new(),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_has_the_key_that_etcds_recipes_give_it() {
+    fn a_claim_has_the_key_that_etcds_recipes_give_it() {
         assert_eq!(key("jobs", 0x694d_7f2a), "jobs/694d7f2a");
         assert_eq!(key("", 10), "/a");
         assert_eq!(key("jobs", -255), "jobs/-ff");
