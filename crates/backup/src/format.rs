@@ -199,8 +199,13 @@ pub(crate) fn parse_role(value: &[u8]) -> Result<(RoleName, Vec<Permission>), Wr
 /// Encodes a permission.
 fn permission(permission: &Permission) -> authpb::Permission {
     let (key, range_end) = permission.keys.to_pair();
+    let perm_type = match permission.access {
+        Access::Read => authpb::permission::Type::Read,
+        Access::Write => authpb::permission::Type::Write,
+        Access::ReadWrite => authpb::permission::Type::Readwrite,
+    };
     authpb::Permission {
-        perm_type: permission.access as i32,
+        perm_type: perm_type.into(),
         key,
         range_end,
     }
@@ -208,7 +213,12 @@ fn permission(permission: &Permission) -> authpb::Permission {
 
 /// Parses a permission. In a range, etcd treats an empty first key as the lowest key.
 fn parse_permission(message: authpb::Permission) -> Result<Permission, Wrong> {
-    let access = Access::from_wire(message.perm_type).ok_or("unknown permission type")?;
+    let access = match authpb::permission::Type::try_from(message.perm_type) {
+        Ok(authpb::permission::Type::Read) => Access::Read,
+        Ok(authpb::permission::Type::Write) => Access::Write,
+        Ok(authpb::permission::Type::Readwrite) => Access::ReadWrite,
+        Err(_) => return Err("unknown permission type"),
+    };
     let key = match message.key.is_empty() && !message.range_end.is_empty() {
         true => Bytes::from_static(b"\0"),
         false => message.key,

@@ -114,11 +114,15 @@ pub enum Access {
 }
 
 impl Access {
-    /// Parses the number that etcd gives an access. `as i32` is the way back.
+    /// Parses a value of etcd's `authpb.Permission.Type`. Returns `None` for an unknown value.
     #[must_use]
     pub fn from_wire(number: i32) -> Option<Self> {
-        let all = [Self::Read, Self::Write, Self::ReadWrite];
-        all.into_iter().find(|access| *access as i32 == number)
+        match number {
+            0 => Some(Self::Read),
+            1 => Some(Self::Write),
+            2 => Some(Self::ReadWrite),
+            _ => None,
+        }
     }
 
     pub(crate) fn reads(self) -> bool {

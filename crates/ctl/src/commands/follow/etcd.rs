@@ -6,10 +6,11 @@ use super::users::FOLLOWER;
 use base64::prelude::*;
 use prost::Message;
 use quorate_etcd_api::authpb::Permission;
+use quorate_etcd_api::authpb::permission::Type;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::request_op::Request;
 use quorate_etcd_api::etcdserverpb::*;
-use quorate_kv::{Assign, AuthCommand, Command, Op, Operand, Put, Relation};
+use quorate_kv::{Access, Assign, AuthCommand, Command, Op, Operand, Put, Relation};
 
 /// A method with its encoded request.
 macro_rules! call {
@@ -133,7 +134,7 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
         }
         AuthCommand::RoleGrantPermission { role, permission } => {
             let (name, (key, range_end)) = (role.to_string(), permission.keys.to_pair());
-            let perm_type = permission.access as i32;
+            let perm_type = permission_type(permission.access).into();
             let perm = Some(Permission {
                 perm_type,
                 key,
@@ -163,4 +164,12 @@ fn first_password(user: &str) -> Result<String> {
     let mut random = [0; 24];
     getrandom::fill(&mut random).map_err(|error| transient!("cannot generate a random password: {error}"))?;
     Ok(BASE64_STANDARD.encode(random))
+}
+
+fn permission_type(access: Access) -> Type {
+    match access {
+        Access::Read => Type::Read,
+        Access::Write => Type::Write,
+        Access::ReadWrite => Type::Readwrite,
+    }
 }
