@@ -156,7 +156,7 @@ where
             Caller::User(_) | Caller::Member => EtcdError::AuthOldRevision,
         };
         let refusal = match action(caller.clone()).await {
-            Err(status) if status.message() == error.message() => status,
+            Err(status) if translate::is_etcd_error(&status, error) => status,
             outcome => return outcome,
         };
         // Boxed, so that the future of every call does not grow by this rare case.
@@ -214,7 +214,7 @@ impl Node {
         if demand == RequiredRight::CurrentRoot && !self.is_current() {
             self.confirm_current().await?;
         }
-        let is_invalid = |status: &Status| status.message() == EtcdError::InvalidAuthToken.message();
+        let is_invalid = |status: &Status| translate::is_etcd_error(status, EtcdError::InvalidAuthToken);
         let caller = match self.identify(evidence).await {
             // Each request identifies the caller again, and is refused on the stream. Clients then log in again.
             Err(status) if demand == RequiredRight::PerRequest && is_invalid(&status) => Caller::Anonymous,

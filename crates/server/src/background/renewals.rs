@@ -23,6 +23,7 @@ use tokio::time;
 use tonic::{Code, Status};
 
 use crate::node::Node;
+use crate::translate;
 
 /// Renews leases.
 #[derive(Clone)]
@@ -158,7 +159,7 @@ where
     ids.dedup();
     let is_shared = ids.len() > 1;
     let renewed = renew(ids).await;
-    let is_denied = |status: &Status| status.message() == EtcdError::PermissionDenied.message();
+    let is_denied = |status: &Status| translate::is_etcd_error(status, EtcdError::PermissionDenied);
     if is_shared && renewed.as_ref().is_err_and(is_denied) {
         // One forbidden lease makes the whole command fail, so each lease is renewed separately to spare the others.
         let separately = |asked: Asked| renew(vec![asked.id]).map(|renewed| asked.tell(&renewed));

@@ -132,10 +132,10 @@ async fn serve(
         }
         "revision" => {
             let ago = Duration::from_secs(fields.number("secondsAgo")?.unsigned_abs());
-            Ok(recorder
+            let revision = recorder
                 .revision_before(ago)
-                .map_err(Status::out_of_range)?
-                .into())
+                .map_err(|error| Status::out_of_range(error.to_string()))?;
+            Ok(revision.into())
         }
         "list" => keys()?.list(fields.bytes("prefix")?.len()).await,
         "search" => keys()?.search(&fields.bytes("text")?, &fields.0["within"]).await,

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 
 use super::compat::Leaders;
-use super::revision_times::RevisionTimes;
+use super::revision_times::{RevisionLookupError, RevisionTimes};
 use crate::keyspace::query::Query;
 use crate::node::Node;
 use crate::usage::unix_time;
@@ -75,7 +75,9 @@ impl Recorder {
     pub(crate) fn answer_metadata(&self, request: &HeaderMap) -> Option<(&'static str, HeaderValue)> {
         let millis = request.get("quorate-millis-ago")?.to_str().ok();
         let revision = match millis.and_then(|millis| millis.parse().ok()) {
-            Some(millis) => self.revision_before(Duration::from_millis(millis)),
+            Some(millis) => self
+                .revision_before(Duration::from_millis(millis))
+                .map_err(|error| error.to_string()),
             None => Err("the quorate-millis-ago header must be a non-negative integer".to_owned()),
         };
         Some(match revision {
@@ -84,8 +86,8 @@ impl Recorder {
         })
     }
 
-    /// The revision of some time ago. The error is a sentence for the user.
-    pub(super) fn revision_before(&self, ago: Duration) -> Result<i64, String> {
+    /// The revision of some time ago.
+    pub(super) fn revision_before(&self, ago: Duration) -> Result<i64, RevisionLookupError> {
         self.past.lock().revisions.before(self.started.elapsed(), ago)
     }
 

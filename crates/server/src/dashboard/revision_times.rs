@@ -6,6 +6,31 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_kv::Revision;
+use thiserror::Error;
+
+/// The reason why a member cannot tell which revision was current at some time.
+#[derive(Debug, Error, PartialEq, Eq)]
+pub(super) enum RevisionLookupError {
+    #[error(
+        "this member has not recorded any revision timestamps yet; use another member, or specify a \
+         revision number instead of a time"
+    )]
+    NothingRecorded,
+    #[error(
+        "this member has revision timestamps only for the last {recorded_secs}s, starting at revision \
+         {oldest_revision}; specify a more recent time, or specify a revision number (the dashboard's key \
+         history lists revisions)"
+    )]
+    TooOld {
+        recorded_secs: u64,
+        oldest_revision: i64,
+    },
+    #[error(
+        "this member has no revision timestamp for the requested time because it was not in contact \
+         with the cluster at that time; use another member, or specify a revision number"
+    )]
+    Disconnected,
+}
 
 /// Revisions by the time since the start of the member.
 #[derive(Default)]
@@ -44,34 +69,25 @@ impl RevisionTimes {
         self.spans.is_empty()
     }
 
-    /// The revision at the last look before `now - ago`. The error is a sentence for the user.
-    pub(super) fn before(&self, now: Duration, ago: Duration) -> Result<i64, String> {
-        let unknown = "this member has not recorded any revision timestamps yet; use another member, or \
-             specify a revision number instead of a time";
-        let oldest = self.spans.front().ok_or(unknown)?;
+    /// The revision of the last sample before `now - ago`.
+    pub(super) fn before(&self, now: Duration, ago: Duration) -> Result<i64, RevisionLookupError> {
+        let oldest = self.spans.front().ok_or(RevisionLookupError::NothingRecorded)?;
         let Some(time) = now.checked_sub(ago).filter(|time| *time >= oldest.first) else {
-            // If nothing had been written at the first look, nothing had at any time before.
-            return (oldest.revision == Revision::FIRST.0)
-                .then_some(oldest.revision)
-                .ok_or_else(|| {
-                    format!(
-                        "this member has revision timestamps only for the last {}s, starting at revision \
-                         {}; specify a more recent time, or specify a revision number (the dashboard's key \
-                         history lists revisions)",
-                        now.saturating_sub(oldest.first).as_secs(),
-                        oldest.revision
-                    )
-                });
+            // A keyspace that had never been written at the first sample was also empty at any earlier time.
+            if oldest.revision == Revision::FIRST.0 {
+                return Ok(oldest.revision);
+            }
+            return Err(RevisionLookupError::TooOld {
+                recorded_secs: now.saturating_sub(oldest.first).as_secs(),
+                oldest_revision: oldest.revision,
+            });
         };
+
         let span = &self.spans[self.spans.partition_point(|span| span.first <= time) - 1];
-        match time <= span.last + MAX_GAP {
-            true => Ok(span.revision),
-            false => Err(
-                "this member has no revision timestamp for the requested time because it was not in contact \
-                 with the cluster at that time; use another member, or specify a revision number"
-                    .to_owned(),
-            ),
+        if time > span.last + MAX_GAP {
+            return Err(RevisionLookupError::Disconnected);
         }
+        Ok(span.revision)
     }
 
     /// The time at which a revision was first seen, if the member saw it arrive.
@@ -101,8 +117,8 @@ mod tests {
         }
         let before = |ago| times.before(secs(60), secs(ago));
         assert_eq!([0, 39, 40, 50].map(before), [Ok(30), Ok(9), Ok(5), Ok(5)]);
-        assert!(before(20).unwrap_err().contains("not in contact"));
-        assert!(before(51).unwrap_err().contains("last 50s"));
+        assert!(before(20).unwrap_err().to_string().contains("not in contact"));
+        assert!(before(51).unwrap_err().to_string().contains("last 50s"));
         assert!(before(u64::MAX).is_err());
         let time_of = |revision| times.time_of(secs(61), revision);
         assert_eq!(

@@ -25,7 +25,7 @@ use crate::background::alarms::source;
 use crate::keyspace::machine::Query;
 use crate::node::Node;
 use crate::pages::http::{error, plain};
-use crate::pages::verdict::{self, unless_disk_hangs, unless_failing, unless_stuck};
+use crate::pages::verdict::{self, WritesFailing, unless_disk_hangs, unless_failing, unless_stuck};
 use crate::translate::alarm_name;
 
 /// The routes of the health checks.
@@ -124,7 +124,7 @@ async fn unhealthy_because(node: &Node, asked: &Asked) -> Option<Problem> {
     };
     match unless_failing(node, checks).await {
         Ok(outcome) => outcome.unwrap_or_else(failed),
-        Err(troubles) => Some(Problem {
+        Err(WritesFailing(troubles)) => Some(Problem {
             reason: match node.has_leader() {
                 true => "NO PROGRESS".to_owned(),
                 false => NO_LEADER.to_owned(),
@@ -246,6 +246,17 @@ enum Check {
     NonLearner,
 }
 
+/// The reason why a check failed.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("{}", .0.message())]
+    Read(Status),
+    #[error("alarm activated: CORRUPT")]
+    CorruptAlarm,
+    #[error("not supported for learner")]
+    Learner,
+}
+
 impl Check {
     fn name(self) -> &'static str {
         match self {
@@ -256,30 +267,25 @@ impl Check {
         }
     }
 
-    /// # Errors
-    /// The reason why the check failed.
-    async fn run(self, node: &Node) -> Result<(), String> {
-        let told = |status: Status| status.message().to_owned();
+    async fn run(self, node: &Node) -> Result<(), CheckError> {
         match self {
             Check::DataCorruption => {
-                let alarms = current_alarms(node).await.map_err(told)?;
+                let alarms = current_alarms(node).await.map_err(CheckError::Read)?;
                 match alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-                    true => Err("alarm activated: CORRUPT".to_owned()),
+                    true => Err(CheckError::CorruptAlarm),
                     false => Ok(()),
                 }
             }
             Check::SerializableRead => {
                 let read = unless_stuck(node, node.read_local(Query::Nothing)).await;
-                read.map(drop).map_err(told)
+                read.map(drop).map_err(CheckError::Read)
             }
             Check::Liveness => {
                 let read = unless_disk_hangs(node, node.read_local(Query::Nothing)).await;
-                read.transpose().map(drop).map_err(told)
+                read.transpose().map(drop).map_err(CheckError::Read)
             }
-            Check::LinearizableRead => check_progress(node).await.map_err(told),
-            Check::NonLearner if node.is_learner() || node.is_joining() => {
-                Err("not supported for learner".to_owned())
-            }
+            Check::LinearizableRead => check_progress(node).await.map_err(CheckError::Read),
+            Check::NonLearner if node.is_learner() || node.is_joining() => Err(CheckError::Learner),
             Check::NonLearner => Ok(()),
         }
     }

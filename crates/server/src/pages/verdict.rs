@@ -20,20 +20,27 @@ pub(crate) fn obstacle(node: &Node) -> Option<String> {
     is_failing.then(|| troubles(node, &verdict).join("; "))
 }
 
+/// Writes through this member fail. Contains the health findings, in one line.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct WritesFailing(pub(crate) String);
+
 /// Runs the check of a probe, unless writes through this member fail or begin to.
-///
-/// # Errors
-/// The troubles, in one line.
-pub(crate) async fn unless_failing<T>(node: &Node, check: impl Future<Output = T>) -> Result<T, String> {
+pub(crate) async fn unless_failing<T>(
+    node: &Node,
+    check: impl Future<Output = T>,
+) -> Result<T, WritesFailing> {
     // A script that has just started the missing member must not be told that it is still missing.
     let mut looks = 0..LOOKS_FOR_RECOVERY;
     while let Some(troubles) = obstacle(node) {
         if !may_be_over(node) || looks.next().is_none() {
-            return Err(troubles);
+            return Err(WritesFailing(troubles));
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    unless_found(check, || obstacle(node)).await
+    unless_found(check, || obstacle(node))
+        .await
+        .map_err(WritesFailing)
 }
 
 /// Runs a check, and looks for a trouble at intervals while it waits. The first that is found is the error.
@@ -100,7 +107,7 @@ pub(crate) fn is_health_read(request: &RangeRequest) -> bool {
 /// Refuses that read while writes fail. A read needs no disk, so it would succeed.
 pub(crate) async fn admit_health_read(node: &Node) -> Result<(), Status> {
     // Clients repeat a call that is UNAVAILABLE until their deadline, and then show only that.
-    let refusal = |troubles| {
+    let refusal = |troubles: WritesFailing| {
         Status::failed_precondition(format!("quorate: this member cannot process writes: {troubles}"))
     };
     unless_failing(node, async {}).await.map_err(refusal)

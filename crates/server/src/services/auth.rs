@@ -75,7 +75,7 @@ impl Auth {
         let outcome = self.log_in(request, turn.proven()).await;
         match &outcome {
             Ok(_) => turn.succeeded(),
-            Err(status) if status.message() == EtcdError::AuthFailed.message() => turn.failed().await,
+            Err(status) if translate::is_etcd_error(&status, EtcdError::AuthFailed) => turn.failed().await,
             // Other errors say nothing about the password.
             Err(_) => {}
         }
@@ -104,7 +104,7 @@ impl Auth {
             }
             match self.issue(&user, status.revision).await {
                 // Users were changed while the password was checked, perhaps this one: check it again.
-                Err(status) if status.message() == EtcdError::AuthOldRevision.message() => {}
+                Err(status) if translate::is_etcd_error(&status, EtcdError::AuthOldRevision) => {}
                 issued => return issued,
             }
         }

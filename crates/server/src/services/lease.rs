@@ -87,7 +87,7 @@ impl LeaseRpc for Lease {
             let granted = self.grant(&session, self.ids.next(), ttl_secs).await;
             // A client has already chosen this id for its own lease, so try the next one.
             match granted {
-                Err(status) if status.message() == EtcdError::LeaseExist.message() => {}
+                Err(status) if translate::is_etcd_error(&status, EtcdError::LeaseExist) => {}
                 granted => return granted.map(Response::new),
             }
         }

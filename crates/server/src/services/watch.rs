@@ -282,7 +282,7 @@ impl Watching {
                 self.watched.create(&caller, spec.keys.clone());
                 self.node.shared().watches.lock().create(self.stream, spec);
             }
-            Err(status) if status.message() == EtcdError::Stopped.message() => return Err(status),
+            Err(status) if translate::is_etcd_error(&status, EtcdError::Stopped) => return Err(status),
             Err(status) => {
                 let caller = self.session.caller_now(&self.node).await;
                 let caller = caller.unwrap_or_else(|_| self.session.caller());

@@ -7,6 +7,12 @@ use tonic::Status;
 
 use crate::routing::rpc::code_label;
 
+/// True if `status` represents `error`. Many of etcd's errors share a gRPC code, so its protocol identifies each one
+/// by its exact message.
+pub(crate) fn is_etcd_error(status: &Status, error: EtcdError) -> bool {
+    status.message() == error.message()
+}
+
 /// The status for a request that the keyspace refused.
 pub(crate) fn refused(error: Error) -> Status {
     match error {

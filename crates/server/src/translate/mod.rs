@@ -13,7 +13,9 @@ mod response;
 mod version;
 
 pub(crate) use auth::{permission, permission_response};
-pub(crate) use error::{go_error, propose_failed, read_failed, reconfigure_failed, refused, transfer_failed};
+pub(crate) use error::{
+    go_error, is_etcd_error, propose_failed, read_failed, reconfigure_failed, refused, transfer_failed,
+};
 pub(crate) use request::{delete_range, put, range, txn, watch};
 pub(crate) use response::{
     alarm_name, alarms, delete_range_response, int64, key_value, put_response, range_response, txn_response,
