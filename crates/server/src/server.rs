@@ -166,13 +166,30 @@ impl From<quorate::StartError> for StartError {
     }
 }
 
+/// The bound ports on which a member serves clients and probes.
+struct ClientPorts {
+    /// The ports of `--listen-client-urls`.
+    clients: Vec<Binding>,
+    /// The ports of `--listen-metrics-urls`, which serve only HTTP pages.
+    pages: Vec<Binding>,
+    tls: Option<Arc<ClientTlsAcceptor>>,
+}
+
+/// The senders of the flags that a [`Node`] watches. All flags are initially false.
+#[derive(Default)]
+struct Signals {
+    ready: watch::Sender<bool>,
+    leaderless: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
+}
+
 impl Server {
     /// Starts a member: binds its ports, opens its data, and joins its peers.
     ///
     /// The HTTP pages are served from here on. Clients of the API may connect, but are answered only once the
     /// member is ready: see [`Server::ready`].
     pub async fn start(config: ServerConfig) -> Result<Server, StartError> {
-        Self::start_with_dashboard(config, DashboardMode::default()).await
+        Self::start_boxed(config, StartOptions::default()).await
     }
 
     /// Like [`Server::start`], with another setting of the dashboard.
@@ -184,7 +201,7 @@ impl Server {
             dashboard: mode,
             ..StartOptions::default()
         };
-        Self::start_with(config, options).await
+        Self::start_boxed(config, options).await
     }
 
     /// Like [`Server::start`], with further settings.
@@ -192,6 +209,8 @@ impl Server {
         Self::start_boxed(config, options).await
     }
 
+    /// Starts an unmanaged member, and adds repair instructions to an error about corrupt data.
+    ///
     /// An `async fn` is compiled in the crate that awaits it, with all the generic code that it calls. The box keeps
     /// the replica's loops in this crate, so that they are compiled only once.
     #[inline(never)]
@@ -207,45 +226,56 @@ impl Server {
         })
     }
 
+    /// The startup sequence of both managed and unmanaged members.
     pub(crate) async fn open_and_serve(
         config: ServerConfig,
         options: StartOptions,
-        managed: Option<ManagedStart<'_>>,
+        managed_start: Option<ManagedStart<'_>>,
     ) -> Result<Server, StartError> {
-        let (managed, given) = managed.map(|start| (start.managed, start.identity)).unzip();
+        let managed = managed_start.as_ref().map(|start| start.managed);
         let configured = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         crate::etcd_guard::check(&config.data_dir)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
         // in use".
         quorate::storage::inspect(&config.data_dir).map_err(quorate::StartError::from)?;
-        let reuse = config.reuse_port;
+
         // Ports are bound before the data is opened, so that a start which fails on a port has changed
         // nothing.
+        let reuse = config.reuse_port;
         let clients = bind_all(&config.listen_client_urls, "--listen-client-urls", reuse)?;
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let security = Security::open(&config, options.peer_client_pair.as_ref(), managed)?;
-        let start = match given {
-            Some(given) => given,
+
+        let start = match managed_start {
+            Some(managed_start) => managed_start.identity,
             None => resolve_identity(&config, configured, &security.peers).await?,
         };
         let has_joined = joins(&config, &start);
-        let (methods, shared, metrics) = with_metrics(&config);
+
+        let mut registry = Registry::default();
+        let methods = Methods::new(&mut registry, config.warn_after.unary);
+        let shared = Arc::new(shared(&config));
+        registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
+        let metrics = Arc::new(Metrics::new(registry));
+
         let peer_tls = security.peers.clone();
         let mut settings = replica_config(&config, &start, peers.listen()?, &metrics, &shared.announced);
-        (settings.tls, settings.tls_client_pair) = (security.peers.tls, security.peers.client_pair);
-        (settings.is_managed, settings.archive) = (managed.is_some(), options.backup);
-        settings.has_listed_peers = managed.is_some_and(|it| it.has_peers());
+        settings.tls = security.peers.tls;
+        settings.tls_client_pair = security.peers.client_pair;
+        settings.archive = options.backup.clone();
+        settings.is_managed = managed.is_some();
+        settings.has_listed_peers = managed.is_some_and(|managed| managed.has_peers());
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         if let Some(managed) = managed {
             managed.start_reconciler(&replica, peer_tls.clone());
         }
+
         let directory = replica.directory().expect("it was started in a directory");
         let markers = MarkerKeeper::start(&directory);
-        let (stop, stopping) = watch::channel(false);
-        let ((leaderless, is_leaderless), (ready, is_ready)) = (watch::channel(false), watch::channel(false));
+        let signals = Signals::default();
         let node = Arc::new(Node::new(Parts {
             usage: Usage::open(Arc::clone(&methods.traffic), directory),
             is_managed: managed.is_some(),
@@ -257,31 +287,53 @@ impl Server {
             shared,
             metrics,
             tokens,
-            ready: is_ready.clone(),
-            leaderless: is_leaderless,
-            stop: stopping,
+            ready: signals.ready.subscribe(),
+            leaderless: signals.leaderless.subscribe(),
+            stop: signals.stop.subscribe(),
         }));
+        let ports = ClientPorts {
+            clients,
+            pages,
+            tls: security.clients,
+        };
+        Ok(Self::serve_node(node, methods, ports, signals, markers, &options))
+    }
+
+    /// Starts the listeners and background tasks of a member whose replica is running.
+    fn serve_node(
+        node: Arc<Node>,
+        methods: Methods,
+        ports: ClientPorts,
+        signals: Signals,
+        markers: MarkerKeeper,
+        options: &StartOptions,
+    ) -> Server {
         let health = HealthReporter::new();
-        let own_pages = Pages::new(&node);
+        let pages = Pages::new(&node);
         let recorder = Recorder::new();
         let service = HealthService::from_health_reporter(health.clone());
         let dashboard = Dashboard::new(&node, options.dashboard, &recorder);
-        let router = RequestRouter::new(&node, methods, service, own_pages.clone(), dashboard);
+        let router = RequestRouter::new(&node, methods, service, pages.clone(), dashboard);
+
         let mut server = Server {
             node,
-            client_urls: clients.iter().flat_map(|binding| binding.urls.clone()).collect(),
+            client_urls: ports
+                .clients
+                .iter()
+                .flat_map(|binding| binding.urls.clone())
+                .collect(),
             health,
             health_task: JoinSet::new(),
-            ready: is_ready,
-            stop,
+            ready: signals.ready.subscribe(),
+            stop: signals.stop,
             tasks: JoinSet::new(),
             markers,
         };
-        let (router, own_pages) = (Arc::new(router), Arc::new(own_pages));
-        server.open((clients, router), (pages, own_pages), security.clients);
-        server.start_background_tasks(ready, leaderless, Priority(options.leader_priority));
+        server.open(ports, Arc::new(router), Arc::new(pages));
+        let priority = Priority(options.leader_priority);
+        server.start_background_tasks(signals.ready, signals.leaderless, priority);
         server.spawn(recorder.run(Arc::clone(&server.node)));
-        Ok(server)
+        server
     }
 
     /// Waits until the member serves clients: it has reached a majority, has applied every entry committed by
@@ -354,21 +406,20 @@ impl Server {
     }
 
     /// Starts to accept connections, both on the client ports and on those that serve pages only.
-    fn open(
-        &mut self,
-        clients: (Vec<Binding>, Arc<dyn RequestHandler>),
-        pages: (Vec<Binding>, Arc<dyn RequestHandler>),
-        tls: Option<Arc<ClientTlsAcceptor>>,
-    ) {
+    fn open(&mut self, ports: ClientPorts, router: Arc<dyn RequestHandler>, pages: Arc<dyn RequestHandler>) {
         let limits = &self.node.config().limits;
         let refused = self.node.metrics().connections_refused.clone();
         let per_address = limits.max_connections_per_address;
         let connections = Arc::new(ClientConnections::new(per_address, limits.handshakes(), refused));
-        self.serve(clients, &connections, tls.as_ref(), &self.ready.clone());
+        let tls = ports.tls.as_ref();
+
+        self.serve(ports.clients, router, &connections, tls, &self.ready.clone());
         // Pages are served from the start, over either version of HTTP: probes must work before the member is
         // ready.
-        self.serve(pages, &connections, tls.as_ref(), &watch::channel(true).1);
-        if let Some(tls) = tls {
+        let (_sender, always_ready) = watch::channel(true);
+        self.serve(ports.pages, pages, &connections, tls, &always_ready);
+
+        if let Some(tls) = ports.tls {
             let node = Arc::clone(&self.node);
             self.spawn(health::follow_certificates(node, Arc::clone(&tls)));
             self.spawn(async move { tls.keep_fresh().await });
@@ -377,7 +428,8 @@ impl Server {
 
     fn serve(
         &mut self,
-        (bindings, handler): (Vec<Binding>, Arc<dyn RequestHandler>),
+        bindings: Vec<Binding>,
+        handler: Arc<dyn RequestHandler>,
         connections: &Arc<ClientConnections>,
         tls: Option<&Arc<ClientTlsAcceptor>>,
         ready: &watch::Receiver<bool>,
@@ -494,15 +546,6 @@ async fn start_replica(
     shared.memory.fit(&mut replica_config);
     let machine = KvMachine::new(Arc::clone(shared), Meter::new(metrics, config.warn_after.apply));
     Ok(blocking(move || Replica::start(replica_config, machine)).await?)
-}
-
-/// The parts that register metrics, and those metrics.
-fn with_metrics(config: &ServerConfig) -> (Methods, Arc<Shared>, Arc<Metrics>) {
-    let mut registry = Registry::default();
-    let methods = Methods::new(&mut registry, config.warn_after.unary);
-    let shared = Arc::new(shared(config));
-    registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
-    (methods, shared, Arc::new(Metrics::new(registry)))
 }
 
 /// True if the member is about to join a cluster with an empty directory.
