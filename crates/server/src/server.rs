@@ -1,8 +1,8 @@
 //! One member of a cluster: its start, its stop and its addresses.
 
+mod error;
 pub(crate) mod health;
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use prometheus_client::registry::Registry;
 use quorate::archive::ArchiveConfig;
 use quorate::{NodeId, PeerCredentials, Priority, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
 
+pub use error::StartError;
+
 use crate::auth::Tokens;
 use crate::background::{alarms, beat, catch_up, compaction, features, leases, readiness, space, tasks};
 use crate::bool_channel::{raised, run_until};
 use crate::budget::{self, BudgetMetrics};
-use crate::compat::SaltError;
 use crate::config::{ConfigError, Identity, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
 use crate::connection::connection_limits::ClientConnections;
@@ -40,7 +40,6 @@ use crate::managed::ManagedStart;
 use crate::metrics::{Metrics, ReplicaObserver};
 use crate::node::{Node, Parts};
 use crate::pages::http::Pages;
-use crate::remedy::RepairSteps;
 use crate::routing::request_router::RequestRouter;
 use crate::routing::rpc::Methods;
 use crate::threads::blocking;
@@ -76,94 +75,6 @@ pub struct StartOptions {
     pub peer_client_pair: Option<quorate::KeyPairFiles>,
     /// The leadership moves to the voter with the highest priority that can lead.
     pub leader_priority: u32,
-}
-
-/// An error that kept a member from starting, in one line that says what to do. Nothing has been changed.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The configuration is invalid or contradicts itself.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The server cannot listen on an address.
-    #[error("cannot listen on {url}: {source}; {}", listen_advice(source, flag))]
-    Listen {
-        /// The address it was to listen on.
-        url: Url,
-        /// The flag that sets the address.
-        flag: &'static str,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-    /// The certificates cannot be used.
-    #[error("TLS: {0}")]
-    Tls(#[from] quorate_tls::TlsError),
-    /// None of the members in `--initial-cluster` configured the new member its identity.
-    #[error(
-        "failed to join the cluster listed in --initial-cluster (the data directory is empty and \
-         --initial-cluster-state is \"existing\"): {0}"
-    )]
-    Join(quorate::InquiryError),
-    /// Never returned: no start reads the salt of a restored member.
-    #[error(transparent)]
-    Restored(SaltError),
-    /// The data directory was taken over by another member or cluster while this member started.
-    #[error(transparent)]
-    Foreign(quorate::StartError),
-    /// The folder `member` in the data directory was replaced or deleted, as scripts do with etcd's data.
-    #[error("{0}")]
-    MemberFile(String),
-    /// The data is damaged.
-    #[error("{problem}. {way_back}")]
-    Damaged {
-        /// The damage, and the file it is in.
-        problem: String,
-        /// The steps that repair or replace the member.
-        way_back: Box<RepairSteps>,
-    },
-    /// A file is damaged, and the member can run without it.
-    #[error("{problem}. To start without this file, run `rm {file}`; {cost}")]
-    SpareFile {
-        /// The damage.
-        problem: String,
-        /// The path of the file, quoted for a shell.
-        file: String,
-        /// The consequence of removing the file.
-        cost: &'static str,
-    },
-    /// The data directory is empty, but another member remembers this one.
-    #[error(
-        "data directory {directory} is empty, but {member} reports that this member has already been part \
-         of the cluster; refusing to bootstrap a new cluster because this member has lost its data. \
-         {way_back}"
-    )]
-    DataLost {
-        /// The data directory.
-        directory: String,
-        /// The member that remembers this one, and its address.
-        member: String,
-        /// The steps that replace the member.
-        way_back: Box<RepairSteps>,
-    },
-    /// The survivor that the list of members names cannot make a new cluster of its data, for this reason.
-    #[error(
-        "failed to recover the cluster from this member's data, as requested by the `recover` line in \
-         the members file: {0}"
-    )]
-    Recovery(String),
-    /// The data cannot be opened, belongs to another member or cluster, or is in use.
-    #[error(transparent)]
-    Replica(quorate::StartError),
-}
-
-impl From<quorate::StartError> for StartError {
-    fn from(error: quorate::StartError) -> StartError {
-        use quorate::storage::StorageError;
-        if let quorate::StartError::Storage(StorageError::Foreign { .. }) = error {
-            return StartError::Foreign(error);
-        }
-        StartError::Replica(error)
-    }
 }
 
 /// The bound ports on which a member serves clients and probes.
@@ -514,17 +425,6 @@ fn shared(config: &ServerConfig) -> Shared {
         progress_interval: config.watch_progress_interval,
     };
     Shared::new(watches, config.auth.simple_ttl, Memory::of(&config.limits))
-}
-
-fn listen_advice(source: &io::Error, flag: &str) -> String {
-    let kind = source.kind();
-    if kind == io::ErrorKind::AddrInUse {
-        format!("stop the process that is using the address, or choose another address with {flag}")
-    } else if kind == io::ErrorKind::AddrNotAvailable {
-        format!("the address does not belong to this machine, so set {flag} to a local address")
-    } else {
-        format!("check the value of {flag}")
-    }
 }
 
 /// Determines the ids of the member. A new member that joins a cluster asks the other members for them.
