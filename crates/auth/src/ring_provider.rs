@@ -102,9 +102,10 @@ fn scheme(algorithm: Algorithm) -> Result<Scheme, Error> {
 
 /// Refuses a key of another family, whose bytes would otherwise be misinterpreted.
 fn expect_family(algorithm: Algorithm, family: AlgorithmFamily) -> Result<(), Error> {
-    match family == algorithm.family() {
-        true => Ok(()),
-        false => Err(ErrorKind::InvalidKeyFormat.into()),
+    if family == algorithm.family() {
+        Ok(())
+    } else {
+        Err(ErrorKind::InvalidKeyFormat.into())
     }
 }
 

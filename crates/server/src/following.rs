@@ -29,13 +29,17 @@ impl Following {
     /// The pairing and its age, if `quorate ctl follow run` should be running.
     pub(crate) fn report(&self) -> Option<(Pairing, Duration)> {
         let (pairing, at) = self.0.lock().clone()?;
-        (pairing.phase() != Phase::Ended).then(|| (pairing, at.elapsed()))
+        if pairing.phase() == Phase::Ended {
+            return None;
+        }
+        Some((pairing, at.elapsed()))
     }
 
     /// True if that process is silent or has a problem.
     pub(crate) fn is_failing(&self) -> bool {
         self.report().is_some_and(|(pairing, age)| {
-            age > SILENT_AFTER || !pairing.is_active() || !pairing.problems.is_empty()
+            let is_running = age <= SILENT_AFTER && pairing.is_active();
+            !is_running || !pairing.problems.is_empty()
         })
     }
 
@@ -49,12 +53,15 @@ impl Following {
 
     /// The sentences that health shows.
     pub(crate) fn remarks(&self) -> impl Iterator<Item = String> + use<> {
-        let lag = self.report().map(|(pairing, _)| match self.is_failing() {
-            true => "live migration replication is failing; run `quorate ctl follow status` for details"
-                .to_owned(),
-            false => format!("live migration replication lag is {} revisions", pairing.lag()),
+        let lag = self.report().map(|(pairing, _)| {
+            if self.is_failing() {
+                FAILING.to_owned()
+            } else {
+                format!("live migration replication lag is {} revisions", pairing.lag())
+            }
         });
-        self.is_closed().then(|| CLOSED.to_owned()).into_iter().chain(lag)
+        let read_only = self.is_closed().then(|| CLOSED.to_owned());
+        read_only.into_iter().chain(lag)
     }
 
     /// The field `following` of the verdict.
@@ -66,4 +73,5 @@ impl Following {
 
 const CLOSED: &str =
     "this cluster rejects writes because it is a read-only replica of another cluster (live migration)";
+const FAILING: &str = "live migration replication is failing; run `quorate ctl follow status` for details";
 const SILENT_AFTER: Duration = Duration::from_secs(10);

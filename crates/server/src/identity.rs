@@ -38,9 +38,10 @@ pub(crate) fn start_identity(
         (Some(owner), ClusterState::New | ClusterState::Existing) => Ok(StartIdentity {
             // A directory that has lost its first snapshot takes the members from the flags. If these name one of
             // several first members alone, that one would lead a second cluster under the same id.
-            start: match told.members.keys().eq([&owner.node.0]) && told.cluster_id != owner.cluster.0 {
-                true => Start::Join,
-                false => Start::Bootstrap,
+            start: if told.members.keys().eq([&owner.node.0]) && told.cluster_id != owner.cluster.0 {
+                Start::Join
+            } else {
+                Start::Bootstrap
             },
             identity: Identity {
                 cluster_id: owner.cluster.0,
@@ -83,7 +84,8 @@ fn expected_by_cluster(
     config: &ServerConfig,
     peer_tls: &PeerCredentials,
 ) -> Result<Option<Introduced>, StartError> {
-    let (asked, own) = (others(config), own_address(config));
+    let asked = others(config);
+    let own = own_address(config);
     match peer_tls.recognize(&asked, &own).map_err(StartError::Join)? {
         Recognition::Unknown => Ok(None),
         Recognition::Expected(introduced) => Ok(Some(*introduced)),

@@ -64,7 +64,8 @@ impl ManagedServer {
 
     /// The configuration by the present list.
     pub fn config(&self) -> ServerConfig {
-        let (mut config, wanted) = (self.config.clone(), self.managed.wanted());
+        let mut config = self.config.clone();
+        let wanted = self.managed.wanted();
         let listed = wanted.named(&config.name);
         let url = listed.map(|own| format!("{}{}", config.peer_scheme().prefix(), own.address));
         if let Some(url) = url.and_then(|url| url.parse().ok()) {
@@ -144,14 +145,17 @@ impl Launcher for Launch<'_> {
 
     async fn prepare(&mut self) -> Result<quorate::Config, StartError> {
         self.probes.shutdown().await;
-        let (server, config) = (self.server, self.server.config());
+        let server = self.server;
+        let config = self.server.config();
         crate::etcd_guard::check(&config.data_dir)?;
+
         let reuse = config.reuse_port;
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
         self.probes = plain
             .map(|binding| answer_probes(binding, server.managed.clone()))
             .collect();
+
         // A port that is taken is reported now, and not after the cluster has changed its members for this one.
         drop(bind_all(
             &config.listen_client_urls,
@@ -159,10 +163,12 @@ impl Launcher for Launch<'_> {
             reuse,
         )?);
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
+
         let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
         let client_pair = server.options.peer_client_pair.as_ref();
         let credentials = Security::open(&config, client_pair, Some(&server.managed))?.peers;
-        (waiting.tls, waiting.tls_client_pair) = (credentials.tls, credentials.client_pair);
+        waiting.tls = credentials.tls;
+        waiting.tls_client_pair = credentials.client_pair;
         waiting.archive = server.options.backup.clone();
         waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
         if server.config.initial_cluster_state == ClusterState::Existing {
@@ -176,7 +182,8 @@ impl Launcher for Launch<'_> {
         assignment: Option<(Assignment, Start)>,
     ) -> Result<Option<Server>, StartError> {
         self.probes.shutdown().await;
-        let (managed, config) = (&self.server.managed, self.server.config());
+        let managed = &self.server.managed;
+        let config = self.server.config();
         let identity = match assignment {
             Some((assignment, start)) => Some(assigned_identity(&assignment, start, &config)),
             None => of_directory(&config, config.check()?)?,
@@ -190,13 +197,13 @@ impl Launcher for Launch<'_> {
 
     /// Clients may have seen later revisions, so the revision jumps.
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
-        let (member, never) = (self.server.new_cluster_in(into)?, AtomicBool::new(false));
+        let member = self.server.new_cluster_in(into)?;
+        let never_stop = AtomicBool::new(false);
         Ok(match origin {
             Origin::Backup(archive, progress) => Box::new(move || {
                 let restore = ArchiveRestore::new(*archive, Goal::default(), Bump::BeyondClients, member);
-                Ok(restore
-                    .run(&mut |it| progress(it.done, it.total), &never)
-                    .map(drop)?)
+                restore.run(&mut |step| progress(step.done, step.total), &never_stop)?;
+                Ok(())
             }),
             Origin::OldData { from, predecessor } => Box::new(move || {
                 let state = OfflineState::read(&from, Entries::All, Losses::Refused)?;
@@ -224,7 +231,8 @@ fn of_directory(config: &ServerConfig, told: Identity) -> Result<Option<StartIde
     let Some(owner) = quorate::storage::owner(&config.data_dir)? else {
         return Ok(None);
     };
-    let (cluster_id, member_id) = (owner.cluster.0, owner.node.0);
+    let cluster_id = owner.cluster.0;
+    let member_id = owner.node.0;
     let own = told.members.into_values().map(|own| (member_id, own));
     let identity = Identity {
         cluster_id,

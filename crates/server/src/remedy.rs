@@ -152,7 +152,9 @@ impl RepairSteps {
 
     /// The command that replaces the member by a new one at the same address.
     fn replace(&self, endpoints: &str) -> String {
-        let (name, data_dir, client_url) = (&self.name, &self.data_dir, &self.client_url);
+        let name = &self.name;
+        let data_dir = &self.data_dir;
+        let client_url = &self.client_url;
         // A check of the configuration has made sure that there is at least one URL.
         let peer_url = self.peer_urls.first().map_or("", String::as_str);
         format!(
@@ -165,7 +167,9 @@ impl RepairSteps {
     /// The command that makes the member the only one of a new cluster with the data in `backup`. Clients may have
     /// seen later revisions than that has, so the revision jumps, and their watches start over.
     fn restore(&self, backup: &str) -> String {
-        let (name, data_dir, peer_urls) = (&self.name, &self.data_dir, &self.peer_urls);
+        let name = &self.name;
+        let data_dir = &self.data_dir;
+        let peer_urls = &self.peer_urls;
         let cluster: Vec<String> = peer_urls.iter().map(|url| format!("{name}={url}")).collect();
         format!(
             "{}quorate snapshot restore {backup} --name {name} --data-dir {data_dir} --initial-advertise-peer-urls {} \
@@ -215,25 +219,30 @@ impl DataSource {
         }
         let is_alone = remains.is_complete && remains.members.len() == 1;
         let has_data = left.is_some_and(|left| left.revision() > EMPTY_REVISION);
-        match (others.is_empty(), is_alone, has_data) {
-            (false, _, _) => DataSource::Others(others),
-            (true, false, _) => DataSource::OthersSomewhere,
-            (true, true, true) => DataSource::Directory,
-            (true, true, false) => DataSource::Backup,
+
+        if !others.is_empty() {
+            DataSource::Others(others)
+        } else if !is_alone {
+            DataSource::OthersSomewhere
+        } else if has_data {
+            DataSource::Directory
+        } else {
+            DataSource::Backup
         }
     }
 }
 
 impl fmt::Display for RepairSteps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, data_dir, backup) = (&self.name, &self.data_dir, &self.backup);
-        let otherwise = match self.aside.is_none() {
-            true => "first start the members that are down",
-            false => {
-                "keep the data directory, start the other members, and restart this member so that it can \
-                 fetch a snapshot from another member. To save the data that is still readable, run \
-                 `quorate snapshot save --data-dir DIR --partial`"
-            }
+        let name = &self.name;
+        let data_dir = &self.data_dir;
+        let backup = &self.backup;
+        let otherwise = if self.aside.is_none() {
+            "first start the members that are down"
+        } else {
+            "keep the data directory, start the other members, and restart this member so that it can \
+             fetch a snapshot from another member. To save the data that is still readable, run \
+             `quorate snapshot save --data-dir DIR --partial`"
         };
         match &self.source {
             DataSource::Others(endpoints) => write!(
@@ -270,10 +279,8 @@ impl fmt::Display for RepairSteps {
 
 /// The command that moves a member's data to a new folder beside its directory.
 fn aside(data_dir: &Path) -> String {
-    let (from, to) = (
-        without_ending(data_dir),
-        shell_path(&unused_name(data_dir, "damaged")),
-    );
+    let from = without_ending(data_dir);
+    let to = shell_path(&unused_name(data_dir, "damaged"));
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     if !from.is_symlink() && from.parent().and_then(device) == device(&from) && !is_mount_point(&from) {
         return format!("mv {} {to}", shell_path(&from));
@@ -338,9 +345,10 @@ pub(crate) fn shell_path(path: &Path) -> String {
 /// The text as one word of a shell.
 fn quoted(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%,".contains(&byte);
-    match !text.is_empty() && text.bytes().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

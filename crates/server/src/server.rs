@@ -433,7 +433,8 @@ async fn resolve_identity(
     configured: Identity,
     peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
-    let (config, peer_tls) = (config.clone(), peer_tls.clone());
+    let config = config.clone();
+    let peer_tls = peer_tls.clone();
     blocking(move || start_identity(&config, configured, &peer_tls)).await
 }
 

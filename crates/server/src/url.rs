@@ -142,9 +142,10 @@ impl FromStr for Url {
         if let Some((scheme, path)) = SOCKETS.into_iter().find_map(socket) {
             let endpoint = Endpoint::Socket(path.to_owned());
             let is_path = !path.is_empty() && !path.contains(|c: char| c.is_control() || "?#".contains(c));
-            return is_path
-                .then_some(Url { scheme, endpoint })
-                .ok_or_else(|| UrlError::Socket(text.to_owned()));
+            if !is_path {
+                return Err(UrlError::Socket(text.to_owned()));
+            }
+            return Ok(Url { scheme, endpoint });
         }
         let (scheme, authority) = [Scheme::Http, Scheme::Https]
             .into_iter()

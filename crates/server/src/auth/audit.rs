@@ -138,7 +138,9 @@ pub(crate) fn audit_login(user: &str, extensions: &Extensions, outcome: Result<(
 }
 
 fn log(who: &Who, call: &str, keys: &str, ended: Ended, demand: RequiredRight) {
-    let (user, certificate, address) = (&who.user, &who.certificate, &who.address);
+    let user = &who.user;
+    let certificate = &who.certificate;
+    let address = &who.address;
     let (Ended::Refused(result) | Ended::Served(result)) = ended;
     if is_of_note(demand) || is_for_want_of_right(ended) {
         tracing::info!(target: "quorate::audit", user, certificate, client = address, call, keys, ?result, "audit");

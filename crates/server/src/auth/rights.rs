@@ -29,8 +29,10 @@ pub(crate) fn permit_leases(keyspace: &Keyspace, caller: &Caller) -> Result<(), 
     if keyspace.permit(caller, Action::Root).is_ok() {
         return Ok(());
     }
-    let mut leases = keyspace.leases();
-    leases.try_for_each(|(id, _)| keyspace.permit(caller, Action::LeaseKeys(id)))
+    for (id, _) in keyspace.leases() {
+        keyspace.permit(caller, Action::LeaseKeys(id))?;
+    }
+    Ok(())
 }
 
 /// Those of the keys that a user may not watch, each with the reason.

@@ -74,7 +74,8 @@ async fn end_expired(node: &Arc<Node>, probed: &Notify) {
 /// The next leases to revoke; `None` if none has expired, this member is not the leader, or the cluster is closed.
 async fn next_batch(node: &Node) -> Option<Vec<(LeaseId, LeaseEpoch)>> {
     let shared = node.shared();
-    if !node.is_leader() || !shared.leases.lock().has_expired(shared.now()) || shared.following.is_closed() {
+    let is_revocation_due = node.is_leader() && shared.leases.lock().has_expired(shared.now());
+    if !is_revocation_due || shared.following.is_closed() {
         return None;
     }
     let expired = answer!(node.read_local(Query::ExpiredLeases).await.ok()?, ExpiredLeases);

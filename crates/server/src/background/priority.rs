@@ -9,16 +9,20 @@ use crate::node::Node;
 
 /// Asks for a change whenever the configuration has another priority. It waits for other changes, and replaces none.
 pub(crate) async fn run(node: Arc<Node>, priority: Priority) {
-    let (replica, own) = (node.replica(), node.replica().node());
+    let replica = node.replica();
+    let own = replica.node();
     let differs = |members: &Configuration| {
-        members.is_voter(own) && members.pending().is_none() && members.priority(own) != priority
+        let can_reconfigure = members.is_voter(own) && members.pending().is_none();
+        can_reconfigure && members.priority(own) != priority
     };
+
     let mut status = replica.watch_status();
     loop {
         let found = status.wait_for(|it| it.leader.is_some() && differs(&it.configuration));
         let Ok(members) = found.await.map(|it| Configuration::clone(&it.configuration)) else {
             return;
         };
+
         let info = MemberInfo {
             priority,
             ..members.info(own)

@@ -50,7 +50,8 @@ pub(crate) type Renewed = Result<Option<i64>, Status>;
 impl Renewals {
     /// Starts the task that renews leases. It ends when the last clone of the returned handle is dropped.
     pub(crate) fn start(node: &Arc<Node>) -> Renewals {
-        let (node, timeout) = (Arc::clone(node), node.config().election_timeout);
+        let node = Arc::clone(node);
+        let timeout = node.config().election_timeout;
         Renewals::over(move |caller, ids| {
             let node = Arc::clone(&node);
             async move { twice_if_slow(timeout, || propose(&node, &caller, &ids)).await }
@@ -277,7 +278,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_second_attempt_outlives_the_loss_of_the_first() {
-        let (attempts, timeout) = (AtomicUsize::new(0), Duration::from_secs(1));
+        let attempts = AtomicUsize::new(0);
+        let timeout = Duration::from_secs(1);
         let attempt = || async {
             let is_first = attempts.fetch_add(1, Ordering::Relaxed) == 0;
             sleep(timeout * 11 / 10).await;

@@ -252,7 +252,9 @@ impl Watch {
         let members = &self.node.raft().configuration;
         let is_over_quota = matches!(self.shortage, Some(Shortage::Quota(_)));
         let has_fitted = is_current && !is_over_quota;
-        self.is_new = !members.is_voter(verdict.node) || (self.is_new && !has_fitted);
+        let is_still_new = self.is_new && !has_fitted;
+        self.is_new = !members.is_voter(verdict.node) || is_still_new;
+
         let decision = match self.shortage {
             Some(Shortage::Quota(_)) if !self.is_new => AlarmDecision::Raise,
             Some(_) => space_alarm::decide_in_shortage(&verdict, members),
@@ -303,7 +305,12 @@ impl Watch {
             (self.shortage, decision),
             (Some(Shortage::Memory(_)), AlarmDecision::Clear)
         );
-        self.outgrown_since = is_outgrown.then(|| self.outgrown_since.unwrap_or_else(Instant::now));
+        if !is_outgrown {
+            self.outgrown_since = None;
+        } else if self.outgrown_since.is_none() {
+            self.outgrown_since = Some(Instant::now());
+        }
+
         // Members with equal memory run out together. The delay lets their reports arrive before the limit is waived.
         let is_waived = self
             .outgrown_since
@@ -332,7 +339,8 @@ impl Watch {
 
     /// Compacts one revision further if the deletions at the compacted one take memory that the index needs.
     async fn remove_last_deletions(&self) {
-        let (space, used) = (&self.node.space, self.node.shared());
+        let space = &self.node.space;
+        let used = self.node.shared();
         let kept = *used.last_deletions.lock();
         let all = used.index_bytes().saturating_add(kept.index_bytes as u64);
         let is_in_the_way = kept.index_bytes as u64 > space.index.margin() && all > space.index.bytes();
@@ -355,7 +363,8 @@ impl Watch {
 
     /// The resource that has run short; `None` if there is enough space.
     fn find_shortage(&self, verdict: &Verdict, is_raised: bool) -> Option<Shortage> {
-        let (space, used) = (&self.node.space, self.node.shared());
+        let space = &self.node.space;
+        let used = self.node.shared();
         let was_out_of_memory = matches!(self.shortage, Some(Shortage::Memory(_)));
         if space.data.is_used_up(used.bytes(), is_raised) {
             Some(Shortage::Quota(space.data.bytes()))

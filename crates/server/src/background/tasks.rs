@@ -40,7 +40,8 @@ pub(crate) async fn follow_leader(node: Arc<Node>, leaderless: watch::Sender<boo
     let mut raft = node.watch_raft();
     // As in etcd, so that an ordinary election ends no stream.
     let timeout = 3 * node.config().election_timeout;
-    let (shared, mut known) = (node.shared(), None);
+    let shared = node.shared();
+    let mut known = None;
     loop {
         let leader = raft.borrow_and_update().leader;
         // A leader that was out of reach for a moment and returns is no change.

@@ -99,7 +99,8 @@ pub(crate) fn bind_all(
             continue;
         }
         let listener = take_port(wanted, urls, reuse_port).and_then(|socket| socket.listen(BACKLOG));
-        let (listener, mut address) = (listener.map_err(not_bound)?, wanted);
+        let listener = listener.map_err(not_bound)?;
+        let mut address = wanted;
         address.set_port(listener.local_addr().map_err(not_bound)?.port());
         let binding = Binding {
             listener: Listener::Port(listener),

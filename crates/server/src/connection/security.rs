@@ -196,7 +196,8 @@ fn peer_client_pair(
     let Some(MemberTls::Certificates(PeerTls::Mutual { pair, allowed, .. })) = &config.peer_tls else {
         return Ok(None);
     };
-    let (shown, urls) = (given.unwrap_or(pair), &config.initial_advertise_peer_urls);
+    let shown = given.unwrap_or(pair);
+    let urls = &config.initial_advertise_peer_urls;
     let problem = if !shown.is_for_clients()? {
         "it is not valid for client authentication; set --peer-client-cert-file and --peer-client-key-file \
          to a certificate and key that allow client authentication"

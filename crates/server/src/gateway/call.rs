@@ -94,9 +94,10 @@ impl Call {
         let is_quick = json.len() <= QUICK_BYTES;
         let read = move || route.request.read(&json).map(|message| (message, charge));
         let node = self.surface.node();
-        let message = match is_quick {
-            true => read(),
-            false => node.read_files(read).await.map_err(BodyError::Refused)?,
+        let message = if is_quick {
+            read()
+        } else {
+            node.read_files(read).await.map_err(BodyError::Refused)?
         };
         message.map_err(|malformed| BodyError::Refused(malformed.into()))
     }

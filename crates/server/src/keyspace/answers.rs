@@ -20,7 +20,8 @@ use crate::translate::int64;
 
 impl KvMachine {
     pub(super) fn answer(&mut self, query: Query) -> Answer {
-        let (revision, auth) = (self.keyspace.revision(), self.keyspace.auth());
+        let revision = self.keyspace.revision();
+        let auth = self.keyspace.auth();
         match query {
             Query::Nothing => Answer::Nothing,
             Query::Range(caller, range) => Answer::Range(self.range(&caller, &range)),

@@ -281,8 +281,10 @@ impl Removal {
 
 /// Registers the counters of puts, deletes, ranges and transactions, and returns them in that order.
 fn operation_counters(r: &mut Registry) -> [Counter; 4] {
-    let (puts, deletes) = (Counter::default(), Counter::default());
-    let (ranges, txns) = (Counter::default(), Counter::default());
+    let puts = Counter::default();
+    let deletes = Counter::default();
+    let ranges = Counter::default();
+    let txns = Counter::default();
     // Older dashboards use the names of etcd 3.4, so each counter is registered under both names.
     for space in ["etcd_mvcc", "etcd_debugging_mvcc"] {
         let mut register = |name: &str, help: &str, counter: &Counter| {

@@ -78,7 +78,9 @@ impl HealthCounts {
             Ok(()) => ("success", 1),
             Err(_) => ("error", 0),
         };
-        let (page, name, status) = (("type", page), ("name", name), ("status", status));
+        let page = ("type", page);
+        let name = ("name", name);
+        let status = ("status", status);
         self.last.get_or_create(&[page, name]).set(value);
         self.checks.get_or_create(&[page, name, status]).inc();
     }

@@ -47,7 +47,8 @@ impl Observer for ReplicaObserver {
         if matches!(event, Event::Committed { .. }) {
             return;
         }
-        let (name, event_text) = (&self.name, self.tell(event));
+        let name = &self.name;
+        let event_text = self.tell(event);
         if matches!(event, Event::SecondLeader { .. } | Event::EntriesLost { .. }) {
             tracing::error!(%name, "{event_text}");
         } else if matches!(event, Event::LeaderLacksCommitted(_)) {

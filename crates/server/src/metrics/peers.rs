@@ -114,7 +114,8 @@ impl PeerCounts {
     }
 
     fn begin_at_zero(&self, peer: NodeId) {
-        let (to, from) = (to_label(peer), from_label(peer));
+        let to = to_label(peer);
+        let from = from_label(peer);
         from_zero(&self.sent, &to);
         from_zero(&self.received, &from);
         from_zero(&self.not_sent, &to);

@@ -21,10 +21,8 @@ impl Collector for Process {
         let cpu = stat.as_ref().and_then(Stat::cpu_seconds);
         // The encoder appends `_total`.
         if let Some(seconds) = cpu {
-            let (name, help) = (
-                "process_cpu_seconds",
-                "Total user and system CPU time used by the process, in seconds.",
-            );
+            let name = "process_cpu_seconds";
+            let help = "Total user and system CPU time used by the process, in seconds.";
             put(&mut encoder, name, help, &ConstCounter::new(seconds))?;
         }
         let figures = [

@@ -125,9 +125,10 @@ async fn unhealthy_because(node: &Node, asked: &Asked) -> Option<Problem> {
     match unless_failing(node, checks).await {
         Ok(outcome) => outcome.unwrap_or_else(failed),
         Err(WritesFailing(troubles)) => Some(Problem {
-            reason: match node.has_leader() {
-                true => "NO PROGRESS".to_owned(),
-                false => NO_LEADER.to_owned(),
+            reason: if node.has_leader() {
+                "NO PROGRESS".to_owned()
+            } else {
+                NO_LEADER.to_owned()
             },
             source: Some(troubles),
         }),
@@ -161,9 +162,12 @@ async fn confirm_current(node: &Node) -> Result<(), Status> {
 /// Checks that linearizable reads work, and that writes do not fail.
 async fn check_progress(node: &Node) -> Result<(), Status> {
     let checked = unless_failing(node, confirm_current(node)).await;
-    checked.unwrap_or_else(|_troubles| match node.has_leader() {
-        true => Err(Status::unavailable("quorate: this member cannot process writes")),
-        false => Err(EtcdError::NoLeader.into()),
+    checked.unwrap_or_else(|_troubles| {
+        if node.has_leader() {
+            Err(Status::unavailable("quorate: this member cannot process writes"))
+        } else {
+            Err(EtcdError::NoLeader.into())
+        }
     })
 }
 
@@ -208,9 +212,11 @@ impl Page {
     /// Runs the checks. The response lists every check if one failed or if `verbose` was requested, and else
     /// is just `ok`.
     async fn answer(self, node: &Node, asked: &Asked, checks: Vec<Check>) -> Response {
-        let (mut all, mut is_good) = (String::new(), true);
+        let mut all = String::new();
+        let mut is_good = true;
         for check in checks {
-            let (name, outcome) = (check.name(), check.run(node).await);
+            let name = check.name();
+            let outcome = check.run(node).await;
             node.metrics().health.count_check(self.name, name, &outcome);
             let _infallible = match outcome {
                 Ok(()) => writeln!(all, "[+]{name} ok"),
@@ -271,9 +277,10 @@ impl Check {
         match self {
             Check::DataCorruption => {
                 let alarms = current_alarms(node).await.map_err(CheckError::Read)?;
-                match alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
-                    true => Err(CheckError::CorruptAlarm),
-                    false => Ok(()),
+                if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+                    Err(CheckError::CorruptAlarm)
+                } else {
+                    Ok(())
                 }
             }
             Check::SerializableRead => {

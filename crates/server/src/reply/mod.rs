@@ -92,7 +92,8 @@ impl<M: Message + 'static> From<M> for Reply {
 
 impl<M: Operation> From<Partial<M>> for Reply {
     fn from(partial: Partial<M>) -> Reply {
-        let (message, charge) = (partial.message, partial.charge);
+        let message = partial.message;
+        let charge = partial.charge;
         let content = match partial.unread {
             None => Content::Whole(Box::new(message)),
             Some(unread) => Content::Long(Box::new(Draft::Keys(message.into_outline(), *unread))),

@@ -6,7 +6,7 @@ use quorate::archive::{ArchiveConfig, Goal, Scratch, Watch};
 use quorate_backup::{Archived, Origin};
 use quorate_kv::RevisionBump;
 
-use super::{RestoreError, Restored, Salt, Staging, begin_cluster, conclude, stage};
+use super::{RestoreError, Restored, Salt, Staging, StoredKeyspace, begin_cluster, conclude, stage};
 use crate::config::ServerConfig;
 use crate::remedy::REVISION_BUMP;
 
@@ -55,7 +55,8 @@ impl ArchiveRestore {
     /// See [`RestoreError`]. If it fails, no restored data is left in the data directory.
     #[inline(never)]
     pub fn run(&self, watch: &mut Watch<'_>, stop: &AtomicBool) -> Result<(Restored, Origin), RestoreError> {
-        let (archive, staging) = (self.archive.open()?, stage(&self.member)?);
+        let archive = self.archive.open()?;
+        let staging = stage(&self.member)?;
         let written = self.write(&archive, &staging, watch, stop);
         conclude(staging, written, stop)
     }
@@ -70,31 +71,47 @@ impl ArchiveRestore {
         let path = staging.path();
         let scratch = Scratch::within(&path).map_err(|source| RestoreError::Io { path, source })?;
         let archived = Archived::read(archive, self.goal, &scratch, watch)?;
+
+        let bump = self.revision_bump(&archived);
+        let salt = Salt::of_state(archived.source, &archived.state, bump);
+        let restored = begin_cluster(staging, &self.member, &salt, archived.predecessor, |segments| {
+            let keyspace = archived.state.store(bump, &segments, stop)?;
+            Ok(StoredKeyspace { keyspace, orphans: 0 })
+        })?;
+        Ok((restored, archived.origin))
+    }
+
+    /// Computes how far the revision of the restored state is raised.
+    fn revision_bump(&self, archived: &Archived) -> RevisionBump {
         let ahead = archived
             .highest_revision
             .saturating_sub(archived.state.revision().unsigned_abs());
-        let (step, compact) = match self.bump {
+        let step = match self.bump {
             Bump::By {
                 revisions,
                 mark_compacted,
-            } => (revisions, mark_compacted),
+            } => RevisionBump {
+                by: revisions,
+                compact: mark_compacted,
+            },
             // Each later lineage may have begun with such a jump, and its end may be damaged.
-            Bump::BeyondClients => (REVISION_BUMP.saturating_mul(archived.later_lineages + 1), true),
+            Bump::BeyondClients => RevisionBump {
+                by: REVISION_BUMP.saturating_mul(archived.later_lineages + 1),
+                compact: true,
+            },
         };
+
         // Whole multiples give all members the same result, even if the old cluster writes between their restores.
-        let needed = ahead.saturating_add(step / 2).max(1);
-        let mut by = needed.checked_next_multiple_of(step).unwrap_or(step);
-        if self.bump == Bump::BeyondClients && self.member.initial_cluster.iter().count() < 2 {
+        let needed = ahead.saturating_add(step.by / 2).max(1);
+        let mut by = needed.checked_next_multiple_of(step.by).unwrap_or(step.by);
+
+        let is_single_member = self.member.initial_cluster.iter().count() < 2;
+        if self.bump == Bump::BeyondClients && is_single_member {
             // An earlier restore may have served clients, and been lost before it wrote to the backup. It has made
             // fewer than one write a microsecond. Several members cannot go by their clocks, because they must agree.
             let since = archived.time.elapsed().unwrap_or_default();
             by = by.saturating_add(since.as_micros().try_into().unwrap_or(u64::MAX));
         }
-        let bump = RevisionBump { by, compact };
-        let salt = Salt::of_state(archived.source, &archived.state, bump);
-        let restored = begin_cluster(staging, &self.member, (&salt, archived.predecessor), |segments| {
-            Ok((archived.state.store(bump, &segments, stop)?, 0))
-        })?;
-        Ok((restored, archived.origin))
+        RevisionBump { by, ..step }
     }
 }

@@ -154,18 +154,24 @@ impl CheckedRestore {
     /// # Errors
     /// See [`RestoreError`]. If it fails, no restored data is left in the data directory.
     pub fn write(self, stop: &AtomicBool) -> Result<Restored, RestoreError> {
-        let (backup, mut refusal) = (&self.backup, None);
+        let backup = &self.backup;
         let salt = Salt::of(backup.digest(), self.bump);
         let staging = self.staging;
         let salt = if self.is_closed { salt.of_closed() } else { salt };
-        let restored = begin_cluster(&staging, &self.member, (&salt, None), |segments| {
+
+        // The callback can only return an `io::Error`, so the typed error is kept here.
+        let mut refusal = None;
+        let restored = begin_cluster(&staging, &self.member, &salt, None, |segments| {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
             let mut imported =
                 imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
             if self.is_closed {
                 imported.keyspace.close();
             }
-            Ok((imported.keyspace, imported.orphans))
+            Ok(StoredKeyspace {
+                keyspace: imported.keyspace,
+                orphans: imported.orphans,
+            })
         });
         let restored = restored.map_err(|error| refusal.map_or(error, RestoreError::Backup));
         conclude(staging, restored, stop)
@@ -178,14 +184,17 @@ pub(crate) fn recover(
     member: &ServerConfig,
     predecessor: Option<Predecessor>,
 ) -> Result<(), RestoreError> {
-    let (by, compact, staging) = (crate::remedy::REVISION_BUMP, true, stage(member)?);
-    let bump = RevisionBump { by, compact };
-    begin_cluster(
-        &staging,
-        member,
-        (&Salt::of_state([0; 2], &state, bump), predecessor),
-        |segments| Ok((state.store(bump, &segments, &AtomicBool::new(false))?, 0)),
-    )?;
+    let staging = stage(member)?;
+    let bump = RevisionBump {
+        by: crate::remedy::REVISION_BUMP,
+        compact: true,
+    };
+    let salt = Salt::of_state([0; 2], &state, bump);
+
+    begin_cluster(&staging, member, &salt, predecessor, |segments| {
+        let keyspace = state.store(bump, &segments, &AtomicBool::new(false))?;
+        Ok(StoredKeyspace { keyspace, orphans: 0 })
+    })?;
     staging.finish().map_err(of_staging)
 }
 
@@ -209,29 +218,35 @@ fn stage(member: &ServerConfig) -> Result<Staging, RestoreError> {
     Staging::begin(&member.data_dir, refuse_unless_empty).map_err(of_staging)
 }
 
-/// Writes a member's directory, from any source. `fill` stores the values, and returns the keyspace and its orphans.
+/// A keyspace whose values have been written to segment files.
+struct StoredKeyspace {
+    keyspace: Keyspace,
+    /// The number of keys whose lease is missing from the source.
+    orphans: usize,
+}
+
+/// Writes a member's directory, from any source. `fill` stores the values.
 fn begin_cluster(
     staging: &Staging,
     member: &ServerConfig,
-    (salt, predecessor): (&Salt, Option<Predecessor>),
-    fill: impl FnOnce(Segments) -> io::Result<(Keyspace, usize)>,
+    salt: &Salt,
+    predecessor: Option<Predecessor>,
+    fill: impl FnOnce(Segments) -> io::Result<StoredKeyspace>,
 ) -> Result<Restored, RestoreError> {
     let identity = member.identity(Some(salt));
     let member = ServerConfig {
         data_dir: staging.path(),
         ..member.clone()
     };
-    let (salt, predecessor) = (salt.to_file(), predecessor.map(|it| it.format()));
+    let salt = salt.to_file();
+    let predecessor = predecessor.map(|it| it.format());
     let mut files = vec![(salt::FILE, &salt[..])];
-    files.extend(
-        predecessor
-            .iter()
-            .map(|text| (predecessor::FILE, text.as_bytes())),
-    );
-    let (config, options) = (
-        group_config(&member, &identity),
-        Memory::of(&member.limits).segment_options(),
-    );
+    if let Some(text) = &predecessor {
+        files.push((predecessor::FILE, text.as_bytes()));
+    }
+
+    let config = group_config(&member, &identity);
+    let options = Memory::of(&member.limits).segment_options();
     let mut restored = Restored {
         identity,
         revision: 0,
@@ -239,27 +254,31 @@ fn begin_cluster(
         orphans: 0,
     };
     let written = quorate::bootstrap_with_segments(&config, &files, options, |segments| {
-        let (keyspace, orphans) = fill(segments)?;
-        (restored.revision, restored.keys, restored.orphans) =
-            (keyspace.revision().0, keyspace.size().keys, orphans);
+        let StoredKeyspace { keyspace, orphans } = fill(segments)?;
+        restored.revision = keyspace.revision().0;
+        restored.keys = keyspace.size().keys;
+        restored.orphans = orphans;
         Ok(Box::new(snapshot_chunks(keyspace)))
     });
     written.map_err(RestoreError::Write)?;
+
     let guarded =
         OsDisk::open(&member.data_dir).and_then(|directory| crate::etcd_guard::write_markers(&directory));
-    guarded.map(|()| restored).map_err(|source| {
+    guarded.map_err(|source| {
         let path = member.data_dir.display().to_string();
         RestoreError::Write(StorageError::Io { path, source }.into())
-    })
+    })?;
+    Ok(restored)
 }
 
 fn of_staging(error: quorate::BackupError) -> RestoreError {
     let quorate::BackupError::File { path, source } = error else {
         return RestoreError::Write(quorate::StartError::System(io::Error::other(error)));
     };
-    match source.kind() == io::ErrorKind::DirectoryNotEmpty {
-        true => RestoreError::NotEmpty(path),
-        false => RestoreError::Io { path, source },
+    if source.kind() == io::ErrorKind::DirectoryNotEmpty {
+        RestoreError::NotEmpty(path)
+    } else {
+        RestoreError::Io { path, source }
     }
 }
 

@@ -37,7 +37,8 @@ impl Salt {
 
     /// The salt for a replayed state. `source` identifies the history that the state belongs to.
     pub(super) fn of_state(source: [u64; 2], state: &OfflineState, bump: RevisionBump) -> Salt {
-        let ((index, term), revision) = (state.last_entry(), state.revision().unsigned_abs());
+        let (index, term) = state.last_entry();
+        let revision = state.revision().unsigned_abs();
         let position = [source[0], source[1], index, term, revision].map(u64::to_be_bytes);
         Salt::of(&Sha256::digest(position.as_flattened()).into(), bump)
     }

@@ -176,7 +176,8 @@ impl RequestRouter {
     /// Calls a method once the state of this member allows it, and if the rights of the caller do.
     fn admit(self: &Arc<Self>, method: &Arc<Method>, request: Request<Body>) -> ResponseFuture {
         if !self.node.is_ready() {
-            let (router, method) = (Arc::clone(self), Arc::clone(method));
+            let router = Arc::clone(self);
+            let method = Arc::clone(method);
             return Box::pin(async move {
                 match router.node.until_ready().await {
                     Ok(()) => router.admit(&method, request).await,
@@ -196,9 +197,10 @@ impl RequestRouter {
     fn serve_once_led(self: &Arc<Self>, method: Arc<Method>, request: Request<Body>) -> ResponseFuture {
         let router = Arc::clone(self);
         Box::pin(async move {
-            match router.node.is_led().await {
-                true => router.serve(&method, request).await,
-                false => refusal(EtcdError::NoLeader.into()).await,
+            if router.node.is_led().await {
+                router.serve(&method, request).await
+            } else {
+                refusal(EtcdError::NoLeader.into()).await
             }
         })
     }
@@ -222,7 +224,9 @@ impl RequestRouter {
 
     /// Authenticates the caller, checks that it may call the method, and writes the audit log.
     fn guarded(self: &Arc<Self>, method: &Method, mut request: Request<Body>) -> ResponseFuture {
-        let (router, service, demand) = (Arc::clone(self), method.service, method.demand);
+        let router = Arc::clone(self);
+        let service = method.service;
+        let demand = method.demand;
         let handler = method.handler;
         Box::pin(async move {
             let evidence = router.node.evidence(request.headers(), request.extensions());

@@ -55,12 +55,14 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
 
 /// Reports the alarms, and a keyspace that is about to raise one, until the server stops.
 pub(super) async fn follow_alarms(node: Arc<Node>) {
-    let (mut alarms, mut read_at) = (Vec::new(), None);
+    let mut alarms = Vec::new();
+    let mut read_at = None;
     loop {
         refresh_disk_figures(&node);
         // Only an entry changes the alarms, so an idle state machine is left asleep.
         let applied = node.raft().applied_index;
-        if read_at.replace(applied) != Some(applied) {
+        if read_at != Some(applied) {
+            read_at = Some(applied);
             let Ok(current) = node.alarms().await else { return };
             alarms = current;
         }

@@ -75,7 +75,7 @@ impl Auth {
         let outcome = self.log_in(request, turn.proven()).await;
         match &outcome {
             Ok(_) => turn.succeeded(),
-            Err(status) if translate::is_etcd_error(&status, EtcdError::AuthFailed) => turn.failed().await,
+            Err(status) if translate::is_etcd_error(status, EtcdError::AuthFailed) => turn.failed().await,
             // Other errors say nothing about the password.
             Err(_) => {}
         }

@@ -34,7 +34,9 @@ impl Follow {
     /// Proposes an encoded [`FollowEntry`], and returns the revision after it.
     pub(crate) async fn propose(&self, request: Request<Bytes>) -> RpcResult<i64> {
         self.check_root(&request).await?;
-        let (node, session, bytes) = (&self.node, session(&request), request.into_inner());
+        let node = &self.node;
+        let session = session(&request);
+        let bytes = request.into_inner();
         // An entry that cannot be decoded would stop every member.
         let Ok(Some(entry)) = FollowEntry::decode(&bytes) else {
             let problem = "quorate: malformed replication request; run `quorate ctl follow` from the same \

@@ -73,9 +73,10 @@ impl Kv {
         }
         let session = session(&request);
         let is_serializable = IsSerializable::from(request.get_ref().serializable);
-        let charge = match has_many_keys(request.get_ref()) {
-            true => Some(Box::pin(reserve_keys(&request)).await),
-            false => None,
+        let charge = if has_many_keys(request.get_ref()) {
+            Some(Box::pin(reserve_keys(&request)).await)
+        } else {
+            None
         };
         let range = &Arc::new(translate::range(request.into_inner())?);
         session.note(&**range);
@@ -124,9 +125,10 @@ impl Kv {
 
     pub(crate) async fn txn(&self, request: Request<pb::TxnRequest>) -> Answered<pb::TxnResponse> {
         let session = session(&request);
-        let charge = match ranges(request.get_ref()).flatten().any(has_many_keys) {
-            true => Some(Box::pin(reserve_keys(&request)).await),
-            false => None,
+        let charge = if ranges(request.get_ref()).flatten().any(has_many_keys) {
+            Some(Box::pin(reserve_keys(&request)).await)
+        } else {
+            None
         };
         let request = request.into_inner();
         // A transaction is serializable only if all its operations are serializable ranges.
@@ -188,10 +190,11 @@ fn has_many_keys(range: &pb::RangeRequest) -> bool {
 /// Waits for the memory of the keys that the keyspace may return at once.
 async fn reserve_keys(request: &Request<impl Message>) -> Charge {
     let account = account(request.extensions());
-    match request.get_ref().encoded_len() < SMALL_REQUEST {
-        true => account.reserve(Share::Requests, KEYS_BYTES).await,
+    if request.get_ref().encoded_len() < SMALL_REQUEST {
+        account.reserve(Share::Requests, KEYS_BYTES).await
+    } else {
         // A large request holds a part of this share already, so it must not wait for it again.
-        false => account.charge(Share::Requests, KEYS_BYTES),
+        account.charge(Share::Requests, KEYS_BYTES)
     }
 }
 
@@ -204,9 +207,10 @@ enum IsSerializable {
 
 impl From<bool> for IsSerializable {
     fn from(is_serializable: bool) -> IsSerializable {
-        match is_serializable {
-            true => IsSerializable::Yes,
-            false => IsSerializable::No,
+        if is_serializable {
+            IsSerializable::Yes
+        } else {
+            IsSerializable::No
         }
     }
 }

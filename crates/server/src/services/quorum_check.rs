@@ -156,7 +156,8 @@ async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> 
 /// A question to one address of a voter: is this voter there, and in the same cluster? True if the right member
 /// answers in time.
 async fn is_at(node: &Node, voter: NodeId, address: String) -> bool {
-    let (cluster, tls) = (node.identity().cluster_id, node.peer_tls.clone());
+    let cluster = node.identity().cluster_id;
+    let tls = node.peer_tls.clone();
     let ask = move || tls.inquire(std::slice::from_ref(&address), &address);
     let answered = tokio::time::timeout(QUESTION_TIMEOUT, tokio::task::spawn_blocking(ask)).await;
     matches!(answered, Ok(Ok(Ok(found))) if found.node == voter && found.cluster.0 == cluster)

@@ -234,7 +234,8 @@ impl Watching {
         if let WatchOutput::Events { events, prev_kv, .. } = &mut output
             && count > FEW_EVENTS
         {
-            let (events, prev_kv) = (std::mem::take(events), *prev_kv);
+            let events = std::mem::take(events);
+            let prev_kv = *prev_kv;
             return Reply::events(&translate::watch_response(&self.node, output), events, prev_kv);
         }
         translate::watch_response(&self.node, output).into()

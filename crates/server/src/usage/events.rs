@@ -101,8 +101,11 @@ impl Observer {
                 (Some(_), _) => {}
             }
         }
-        let removed = before.iter().filter(|(id, _)| !members.contains_key(id));
-        removed.for_each(|(id, (name, _))| note(id, name, detail::REMOVED, "was removed from the cluster"));
+        for (id, (name, _)) in &before {
+            if !members.contains_key(id) {
+                note(id, name, detail::REMOVED, "was removed from the cluster");
+            }
+        }
         self.members = Some(members);
     }
 

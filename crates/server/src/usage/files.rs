@@ -161,7 +161,8 @@ impl Worker {
     }
 
     fn save(&mut self) {
-        let (directory, path) = (&self.directory, Path::new(FILE));
+        let directory = &self.directory;
+        let path = Path::new(FILE);
         let length = directory.open(path, OpenMode::Read).and_then(|file| file.len());
         let Some(unsaved) = self.history.lock().take_unsaved(length.unwrap_or(0)) else {
             return;

@@ -98,7 +98,8 @@ pub(crate) async fn report(
     name: &str,
     request: &Value,
 ) -> Result<Value, Status> {
-    let (usage, id) = (&node.usage, node.replica().node());
+    let usage = &node.usage;
+    let id = node.replica().node();
     let mut report = match name {
         "top" => {
             unless_stuck(node, node.check_root(caller)).await?;

@@ -70,15 +70,12 @@ pub(super) fn flood(member: &str, busiest: &Busiest, usual: (u64, u64)) -> Optio
 /// The watcher that has lagged longest, if that is more than a moment.
 pub(super) fn watcher(member: &str, watchers: &WatchersReport) -> Option<Notice> {
     let lag = watchers.lagging.first().filter(|lag| lag.seconds >= LAG_SECS)?;
-    let (verb, how) = match lag.stalled_seconds >= LAG_SECS {
-        true => (
-            "has stalled",
-            format!("has not read any events for {} s", lag.stalled_seconds),
-        ),
-        false => (
-            "is lagging",
-            format!("has been reading events too slowly for {} s", lag.seconds),
-        ),
+    let is_stalled = lag.stalled_seconds >= LAG_SECS;
+    let verb = if is_stalled { "has stalled" } else { "is lagging" };
+    let how = if is_stalled {
+        format!("has not read any events for {} s", lag.stalled_seconds)
+    } else {
+        format!("has been reading events too slowly for {} s", lag.seconds)
     };
     let keys = lag.keys.as_ref().map(|keys| format!(" for {keys}"));
     let more = match watchers.lagging_streams {

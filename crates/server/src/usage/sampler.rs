@@ -18,7 +18,9 @@ use crate::server::health::is_space_alarm;
 
 /// Takes samples and notes events until the server stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (usage, id, mut stop) = (&node.usage, node.replica().node(), node.stop());
+    let usage = &node.usage;
+    let id = node.replica().node();
+    let mut stop = node.stop();
     let text = format!(
         "member \"{}\"{STARTED} (version {})",
         node.config().name,
@@ -84,7 +86,9 @@ impl<'a> Sampler<'a> {
     }
 
     fn sample(&mut self) {
-        let (node, usage, now) = (self.node, &self.node.usage, Instant::now());
+        let node = self.node;
+        let usage = &self.node.usage;
+        let now = Instant::now();
         let id = node.replica().node();
         let gap = now - std::mem::replace(&mut self.last, now);
         let name = shown(node.name_of(id).as_bytes());
@@ -112,11 +116,14 @@ impl<'a> Sampler<'a> {
     }
 
     fn sample_load(&mut self) {
-        let (node, traffic, time) = (self.node, &self.node.usage.traffic, unix_time());
+        let node = self.node;
+        let traffic = &self.node.usage.traffic;
+        let time = unix_time();
         if time / 60 != self.minute.time / 60 {
             self.end_minute();
         }
-        let (transferred, [reads, writes, syncs]) = (traffic.transferred(), &*self.latencies);
+        let transferred = traffic.transferred();
+        let [reads, writes, syncs] = &*self.latencies;
         let sample = Sample {
             time,
             seconds: 1,
@@ -138,7 +145,8 @@ impl<'a> Sampler<'a> {
     }
 
     fn end_minute(&mut self) {
-        let (usage, minute) = (&self.node.usage, std::mem::take(&mut self.minute));
+        let usage = &self.node.usage;
+        let minute = std::mem::take(&mut self.minute);
         if minute.seconds > 0 {
             let [reads, writes, syncs] = self
                 .latencies
@@ -158,7 +166,8 @@ impl<'a> Sampler<'a> {
 
 /// Keeps the notice about the largest prefix up to date while a member is short of space. Never returns.
 async fn follow_space(node: &Node) {
-    let (notice, mut due) = (&node.usage.space_notice, Instant::now());
+    let notice = &node.usage.space_notice;
+    let mut due = Instant::now();
     loop {
         next_beat(SECOND).await;
         if node.is_witness() || !would_fewer_keys_help(&node.replica().health()) {

@@ -83,7 +83,8 @@ async fn again_with(
 ) -> (Cluster, Restored) {
     let dir = Scratch::new();
     let file = written(&dir, "backup.db", bytes);
-    let (mut configs, mut restored) = (Vec::new(), Vec::new());
+    let mut configs = Vec::new();
+    let mut restored = Vec::new();
     for member in 0..size {
         let mut restore = restore(&file, old.config(member), &dir);
         change(&mut restore);

@@ -349,7 +349,8 @@ async fn the_first_promotion_of_a_learner_that_has_promoted_itself_succeeds() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let joining = cluster.room("m4");
-    let (mut client, url) = (cluster.client(leader), peer_url(&joining));
+    let mut client = cluster.client(leader);
+    let url = peer_url(&joining);
     let id = client.add_learner(&url).await.unwrap().member.unwrap().id;
     client.update(id, &[&url]).await.unwrap();
     let index = cluster.join_ready(joining).await;

@@ -240,7 +240,8 @@ async fn pages_are_for_get_alone_but_for_metrics() {
 
 #[tokio::test]
 async fn a_learner_is_not_ready() {
-    let (cluster, learner) = (with_learner().await, 1);
+    let cluster = with_learner().await;
+    let learner = 1;
     let not_ready = "[-]non_learner failed: not supported for learner\n\n";
     let (status, told) = get_checks(&cluster, learner, "/readyz/non_learner").await;
     assert_eq!((status, told.as_str()), (503, not_ready));

@@ -122,7 +122,8 @@ async fn watchers_are_bounded_by_stream_and_in_all() {
     })
     .await;
     let mut open = async |count: usize| {
-        let (mut stream, mut reasons) = (Stream::open(&mut client).await, Vec::new());
+        let mut stream = Stream::open(&mut client).await;
+        let mut reasons = Vec::new();
         stream.ask_for_all((0..count).map(|n| watch(&n.to_string(), "")));
         for _ in 0..count {
             reasons.push(stream.next().await.cancel_reason);

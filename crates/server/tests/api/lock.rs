@@ -101,7 +101,8 @@ async fn only_the_first_of_many_holds_a_lock() {
     let mut tasks = Vec::new();
     for (position, lease) in (1..=12).enumerate() {
         client.grant(100, lease).await;
-        let (mut locks, mut client) = (locks(&cluster, position % 3), cluster.client(0));
+        let mut locks = locks(&cluster, position % 3);
+        let mut client = cluster.client(0);
         tasks.push(tokio::spawn(async move {
             let key = ok(locks.lock(request("l", lease)).await).key;
             // The lock protects this read and write. Without it, updates would be lost.

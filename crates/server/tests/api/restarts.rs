@@ -390,7 +390,8 @@ pub(crate) async fn left_behind(meanwhile: impl AsyncFnOnce(&Cluster, u64)) -> C
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_left_behind_lets_no_stranger_change_the_members() {
     let mut cluster = left_behind(async |cluster, _| drop(guard(cluster).await)).await;
-    let (id, same_as_before) = (cluster.id(2), peer_url(cluster.config(2)));
+    let id = cluster.id(2);
+    let same_as_before = peer_url(cluster.config(2));
     let mut stranger = cluster.client(2);
     assert_eq!(stranger.range(local("a")).await.kvs[0].value, "1");
     let update = tokio::spawn(async move { stranger.update(id, &[&same_as_before]).await });

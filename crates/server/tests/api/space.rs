@@ -138,7 +138,8 @@ async fn what_the_memory_has_no_room_for_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_without_room_stops_no_writes_while_the_others_are_a_majority() {
     let mut cluster = Cluster::start(3).await;
-    let (mut client, mut config) = (cluster.client(0), cluster.room("m4"));
+    let mut client = cluster.client(0);
+    let mut config = cluster.room("m4");
     for number in 0..52 {
         client.put(&format!("{number:x<20000}"), "").await;
     }

@@ -172,7 +172,8 @@ impl Queues {
             ..Default::default()
         };
         let txn = self.if_held(caller, claim, OpRequest::RequestPut(put)).await?;
-        Ok(txn.succeeded.then_some(txn.header.ok_or_else(unexpected)?))
+        let header = txn.header.ok_or_else(unexpected)?;
+        Ok(txn.succeeded.then_some(header))
     }
 
     /// Deletes a claim if it still exists.
@@ -342,7 +343,8 @@ async fn enter_for(queues: Queues, caller: Caller, entry: Entry, mut answer: Ans
     if matches!(turn, Err(QueueError::Failed(_))) {
         give_up(&queues, &caller, claim.id.clone()).await;
     }
-    let (claim, is_new) = (claim.id, claim.origin == Origin::Made);
+    let is_new = claim.origin == Origin::Made;
+    let claim = claim.id;
     let unheard = answer.send(turn.map(|header| Turn { header, claim }));
     // The caller left just as its turn came and does not know of it. Nobody would release the claim before
     // its lease ends.
