@@ -42,7 +42,7 @@ pub(crate) fn create(root: &Path, name: &str, bytes: &[u8]) -> io::Result<Creati
     let is_unsupported = |error: &io::Error| error.kind() != ErrorKind::AlreadyExists;
     let mut named = fs::hard_link(&temporary, &path);
     if named.as_ref().is_err_and(is_unsupported) {
-        named = rename_unless_taken(&temporary, &path);
+        named = rename_no_replace(&temporary, &path);
         if named.is_ok() {
             return sync_parent(&path).map(|()| Creation::Created);
         }
@@ -95,7 +95,7 @@ fn write_new(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     written.inspect_err(|_| drop(fs::remove_file(path)))
 }
 
-fn rename_unless_taken(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }

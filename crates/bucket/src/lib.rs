@@ -2,7 +2,7 @@
 //! their protocols, and finds the credentials in the environment.
 //!
 //! - Every call has a deadline that grows with its bytes, and [`Store::close`] ends all calls at once.
-//! - A [repeating](Store::repeating) store repeats each request that fails, alone.
+//! - A [retrying](Store::retrying) store repeats each request that fails, alone.
 //! - No error has a secret: the texts of the service and of `object_store` are never passed on (`problem`).
 //! - A store has a runtime of its own, so its calls block the calling thread, as those of `std::fs` do.
 //!
@@ -40,7 +40,7 @@ pub struct Store {
     client: Option<Arc<dyn ObjectStore>>,
     /// The client that sends checksums, once the bucket has asked for them.
     checksumming: OnceLock<Arc<dyn ObjectStore>>,
-    is_repeating: bool,
+    is_retrying: bool,
     has_answered: AtomicBool,
     /// `None` only while the store is dropped.
     runtime: Option<Runtime>,
@@ -63,12 +63,12 @@ impl Store {
             .thread_name("bucket");
         let runtime = builder.enable_all().build();
         let runtime = runtime
-            .map_err(|error| problem::lasting(format!("cannot start the backup I/O thread: {error}")))?;
+            .map_err(|error| problem::permanent(format!("cannot start the backup I/O thread: {error}")))?;
         Ok(Self {
             location,
             client,
             checksumming: OnceLock::new(),
-            is_repeating: false,
+            is_retrying: false,
             has_answered: AtomicBool::new(false),
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
@@ -84,8 +84,8 @@ impl Store {
     /// Makes it repeat a request that fails, for a long job that a person waits for. The first request is not repeated,
     /// because its failure more likely comes from a wrong setting.
     #[must_use]
-    pub fn repeating(mut self) -> Self {
-        self.is_repeating = true;
+    pub fn retrying(mut self) -> Self {
+        self.is_retrying = true;
         self
     }
 
@@ -98,7 +98,7 @@ impl Store {
             tokio::select! {
                 biased;
                 _ = is_closed.wait_for(|is_closed| *is_closed) => {
-                    Err(problem::passing("the member is shutting down".to_owned()))
+                    Err(problem::transient("the member is shutting down".to_owned()))
                 }
                 done = work => done,
             }
@@ -111,18 +111,18 @@ impl Store {
         bytes: u64,
         request: impl AsyncFn() -> Result<T, BucketError>,
     ) -> Result<T, BucketError> {
-        let timeout = TIMEOUT + Duration::from_secs(bytes / LEAST_BYTES_A_SECOND).min(LONGEST);
+        let timeout = TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND).min(MAX_TRANSFER_TIME);
         let (begun, mut pause) = (Instant::now(), FIRST_PAUSE);
         loop {
-            let error = match self.within(timeout, request()).await.flatten() {
+            let error = match self.with_timeout(timeout, request()).await.flatten() {
                 Ok(done) => {
                     self.has_answered.store(true, Ordering::Relaxed);
                     return Ok(done);
                 }
                 Err(error) => error,
             };
-            let repeats = self.is_repeating && self.has_answered.load(Ordering::Relaxed);
-            if !repeats || error.is_lasting || begun.elapsed() > REPEATED_FOR {
+            let repeats = self.is_retrying && self.has_answered.load(Ordering::Relaxed);
+            if !repeats || error.is_lasting || begun.elapsed() > RETRY_FOR {
                 return Err(error);
             }
             if pause >= LONGEST_PAUSE {
@@ -133,9 +133,13 @@ impl Store {
         }
     }
 
-    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, BucketError> {
+    async fn with_timeout<T>(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, BucketError> {
         let done = tokio::time::timeout(timeout, work).await;
-        done.map_err(|_| problem::of_silence(&self.location, timeout))
+        done.map_err(|_| problem::of_timeout(&self.location, timeout))
     }
 
     /// Makes one call of `object_store`.
@@ -208,11 +212,11 @@ impl Store {
             Err(Error::NotFound { .. }) => Ok(None),
             found => found.map(Some),
         });
-        let Some(found) = self.within(TIMEOUT, found).await?? else {
+        let Some(found) = self.with_timeout(TIMEOUT, found).await?? else {
             return Ok(None);
         };
         let (mut pieces, mut bytes) = (found.into_stream(), Vec::new());
-        while let Some(piece) = self.within(TIMEOUT, pieces.next()).await? {
+        while let Some(piece) = self.with_timeout(TIMEOUT, pieces.next()).await? {
             bytes.extend_from_slice(&piece.map_err(|error| problem::of_call(&self.location, &error))?);
         }
         Ok(Some(bytes.into()))
@@ -290,7 +294,7 @@ impl Bucket for Store {
     }
 
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {
-        names.chunks(DELETED_AT_ONCE).try_for_each(|names| {
+        names.chunks(DELETE_BATCH).try_for_each(|names| {
             let delete = async |client: &dyn ObjectStore| {
                 let paths = Vec::from_iter(names.iter().map(|name| Ok(self.path(name))));
                 let mut outcomes = client.delete_stream(stream::iter(paths).boxed());
@@ -341,14 +345,14 @@ impl std::fmt::Debug for Store {
 /// The time that a call without bytes may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A slower transfer counts as hung.
-const LEAST_BYTES_A_SECOND: u64 = 64 << 10;
-const LONGEST: Duration = Duration::from_secs(3600);
+const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(3600);
 /// The size of a few pages of a listing.
 const LISTING_BYTES: u64 = 1 << 20;
-const DELETED_AT_ONCE: usize = 250;
+const DELETE_BATCH: usize = 250;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-const REPEATED_FOR: Duration = Duration::from_secs(600);
+const RETRY_FOR: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_creates_once_keeps_others_out_and_is_empty_again_after_deleting() {
+    fn directory_objects_are_immutable_private_and_deletable() {
         let folder = tempfile::tempdir().unwrap();
         let store = store(folder.path());
         std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o755)).unwrap();

@@ -147,10 +147,10 @@ impl Cloud {
         };
         let own = variables.filter(|(name, _)| name.starts_with(prefix));
         own.map(|(name, value)| {
-            let (value, is_address) = (value.trim(), ADDRESSES.contains(&name.as_str()));
+            let (value, is_address) = (value.trim(), ENDPOINT_VARIABLES.contains(&name.as_str()));
             let is_url = reqwest::Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
             match is_address && !is_url {
-                true => Err(problem::lasting(format!(
+                true => Err(problem::permanent(format!(
                     "{name} must be a URL that begins with https:// or http://"
                 ))),
                 false => Ok((name.to_ascii_lowercase(), value.to_owned())),
@@ -170,12 +170,12 @@ impl Cloud {
             .and_then(Result::ok)
             .unwrap_or_default();
         if String::from_utf8_lossy(&account).contains("\"external_account\"") {
-            return Err(problem::lasting(EXTERNAL_ACCOUNT.to_owned()));
+            return Err(problem::permanent(EXTERNAL_ACCOUNT.to_owned()));
         }
         let bundle = file("aws_ca_bundle").map(|pem| {
             let authorities = pem.ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
             let wrong = || {
-                problem::lasting(
+                problem::permanent(
                     "AWS_CA_BUNDLE must be the path to a file containing PEM-encoded CA certificates"
                         .to_owned(),
                 )
@@ -254,7 +254,7 @@ fn configure<B, K: FromStr>(builder: B, settings: &[(String, String)], set: fn(B
 }
 
 /// The variables with the address of a service.
-const ADDRESSES: [&str; 6] = [
+const ENDPOINT_VARIABLES: [&str; 6] = [
     "AWS_ENDPOINT",
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_S3",
@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_location_is_read_as_people_write_it() {
+    fn locations_are_normalized() {
         for (text, shown) in [
             ("S3://backups/etcd/prod/", "s3://backups/etcd/prod"),
             ("gs://backups", "gs://backups"),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_lose_their_newlines_and_an_address_needs_its_scheme() {
+    fn variables_are_trimmed_and_endpoints_require_a_scheme() {
         let settings =
             |name: &str, value: &str| Cloud::S3.settings(std::iter::once((name.into(), value.into())));
         assert_eq!(

@@ -13,14 +13,14 @@ use quorate_archive::BucketError;
 use crate::location::{Cloud, Location, LocationKind};
 use crate::temporary::{CODES, is_temporary_code, is_temporary_status};
 
-pub(crate) fn lasting(problem: String) -> BucketError {
+pub(crate) fn permanent(problem: String) -> BucketError {
     BucketError {
         problem,
         is_lasting: true,
     }
 }
 
-pub(crate) fn passing(problem: String) -> BucketError {
+pub(crate) fn transient(problem: String) -> BucketError {
     BucketError {
         problem,
         is_lasting: false,
@@ -29,18 +29,18 @@ pub(crate) fn passing(problem: String) -> BucketError {
 
 /// The error of a client that cannot be built, or cannot build its requests.
 pub(crate) fn of_settings(location: &Location, cloud: Cloud) -> BucketError {
-    lasting(format!(
+    permanent(format!(
         "the environment variables for {location} are missing or invalid: check {} and any referenced files",
         cloud.credentials()
     ))
 }
 
-pub(crate) fn of_silence(location: &Location, timeout: Duration) -> BucketError {
+pub(crate) fn of_timeout(location: &Location, timeout: Duration) -> BucketError {
     let advice = match location.kind {
         LocationKind::Folder(_) => "the backup file system",
         LocationKind::Bucket(..) => "the storage service, network connectivity and credentials",
     };
-    passing(format!(
+    transient(format!(
         "request to {location} timed out after {} s: check {advice}",
         timeout.as_secs()
     ))
@@ -52,16 +52,16 @@ pub(crate) fn of_folder(location: &Location, error: &io::Error) -> BucketError {
     };
     let kind = error.kind();
     if kind == NotFound {
-        lasting(format!(
+        permanent(format!(
             "the backup directory {location} does not exist or no longer contains the backup: check the \
              path, then create the directory or mount its volume"
         ))
     } else if kind == NotADirectory {
-        lasting(format!(
+        permanent(format!(
             "{location} is not a directory: specify a directory as the backup location"
         ))
     } else if matches!(kind, StorageFull | QuotaExceeded) {
-        lasting(format!(
+        permanent(format!(
             "the disk containing {location} is full: free up space on that disk"
         ))
     } else {
@@ -80,7 +80,7 @@ pub(crate) fn of_call(location: &Location, error: &Error) -> BucketError {
     match (&location.kind, system) {
         (LocationKind::Folder(_), Some(system)) => of_folder(location, system),
         // The texts about a folder have nothing but paths.
-        (LocationKind::Folder(_), None) => passing(format!("{location}: {error}")),
+        (LocationKind::Folder(_), None) => transient(format!("{location}: {error}")),
         (LocationKind::Bucket(cloud, _), system) => {
             let text = causes().fold(error.to_string(), |text, cause| format!("{text}\n{cause}"));
             of_request(location, *cloud, &text, system)
@@ -103,7 +103,7 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
         .any(|host| text.contains(&format!("//{host}")))
     {
         if let Some(status) = status.filter(|it| is_temporary_status(*it)) {
-            return passing(format!(
+            return transient(format!(
                 "cannot get credentials for {location}: the instance metadata service returned HTTP \
                  status {status}"
             ));
@@ -121,9 +121,9 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
         let answer = status.map_or("a temporary error".to_owned(), |status| {
             format!("HTTP status {status}")
         });
-        let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
-        return passing(format!(
-            "{location} returned {answer}{said}: check the health of the storage service"
+        let code_suffix = code.map(|code| format!(" ({code})")).unwrap_or_default();
+        return transient(format!(
+            "{location} returned {answer}{code_suffix}: check the health of the storage service"
         ));
     }
     let mut error = of_failure(location, cloud, text, system);
@@ -137,59 +137,61 @@ fn of_failure(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
     let (credentials, endpoint) = (cloud.credentials(), cloud.endpoint());
     let status = status_after("status code: ", text);
     let code = code_of(text);
-    let said = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    let code_suffix = code.map(|code| format!(" ({code})")).unwrap_or_default();
     // Azure tells a wrong clock, and its emulator a wrong key, only in words.
-    let meant = match text.contains("Request date header too") {
+    let effective_code = match text.contains("Request date header too") {
         true => Some(SKEWED),
         false => code.filter(|_| !text.contains("failed to authenticate")),
     };
-    if let Some(cause) = meant.and_then(cause_of) {
-        return lasting(format!("{location} rejected the request{said} because {cause}"));
+    if let Some(cause) = effective_code.and_then(cause_of) {
+        return permanent(format!(
+            "{location} rejected the request{code_suffix} because {cause}"
+        ));
     }
     match (status, system) {
         _ if text.contains("status code: 407") || text.contains("proxy authentication required") => {
-            lasting(format!(
+            permanent(format!(
                 "the proxy used to reach {location} requires authentication: add credentials to \
                  HTTPS_PROXY, or add the storage service's host to NO_PROXY"
             ))
         }
-        _ if text.contains("CaUsedAsEndEntity") => lasting(format!(
+        _ if text.contains("CaUsedAsEndEntity") => permanent(format!(
             "the TLS certificate for {location} is a CA certificate and cannot be used as a server \
              certificate: reissue it with CA:FALSE"
         )),
-        _ if text.contains("UnknownIssuer") => lasting(format!(
+        _ if text.contains("UnknownIssuer") => permanent(format!(
             "the TLS certificate for {location} is signed by an unknown CA: set SSL_CERT_FILE to a \
              readable PEM file containing the CA certificate"
         )),
-        _ if text.contains("invalid peer certificate") => lasting(format!(
+        _ if text.contains("invalid peer certificate") => permanent(format!(
             "the TLS certificate for {location} is for another host, expired or not yet valid: check it, \
              the clock, and {endpoint}"
         )),
-        (None, _) if text.contains("(code: ") => lasting(format!(
-            "{location} rejected a request to delete objects{said}: grant delete permission to the \
+        (None, _) if text.contains("(code: ") => permanent(format!(
+            "{location} rejected a request to delete objects{code_suffix}: grant delete permission to the \
              credentials, and check the bucket's object locks and policies"
         )),
-        (Some(401 | 403), _) => lasting(format!(
-            "access to {location} was denied{said}: check {credentials}, and grant list, read, create \
+        (Some(401 | 403), _) => permanent(format!(
+            "access to {location} was denied{code_suffix}: check {credentials}, and grant list, read, create \
              and delete permissions"
         )),
-        (Some(404), _) => lasting(format!(
-            "the bucket for {location} does not exist{said}: create the bucket or correct the backup URL"
+        (Some(404), _) => permanent(format!(
+            "the bucket for {location} does not exist{code_suffix}: create the bucket or correct the backup URL"
         )),
-        (Some(status), _) if code.is_some_and(|code| !WRONG_PLACE.contains(&code)) => lasting(format!(
-            "{location} returned HTTP status {status}{said}: look up the error code in the storage \
+        (Some(status), _) if code.is_some_and(|code| !WRONG_ENDPOINT.contains(&code)) => permanent(format!(
+            "{location} returned HTTP status {status}{code_suffix}: look up the error code in the storage \
              service's documentation"
         )),
-        (Some(status), _) => lasting(format!(
-            "{location} returned HTTP status {status}{said}: check {endpoint}"
+        (Some(status), _) => permanent(format!(
+            "{location} returned HTTP status {status}{code_suffix}: check {endpoint}"
         )),
-        (None, _) if text.contains("redirect") => lasting(format!(
+        (None, _) if text.contains("redirect") => permanent(format!(
             "the bucket for {location} is in a different region: check {endpoint}"
         )),
-        (None, Some(system)) => passing(format!(
+        (None, Some(system)) => transient(format!(
             "{location} is unreachable ({system}): check network connectivity, and check {endpoint}"
         )),
-        (None, None) => passing(format!(
+        (None, None) => transient(format!(
             "{location} did not return a valid response: check the storage service, and check {endpoint}"
         )),
     }
@@ -273,7 +275,7 @@ const COLD: &str = "backup objects are in cold storage: restore them to an onlin
 const LOCKED: &str = "a bucket retention policy locks the objects: set the backup retention longer than \
     the policy's retention period";
 /// The codes for a request that has gone to another region or service.
-const WRONG_PLACE: [&str; 4] = [
+const WRONG_ENDPOINT: [&str; 4] = [
     "AuthorizationHeaderMalformed",
     "PermanentRedirect",
     "IllegalLocationConstraintException",
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_a_request_or_a_response_but_status_and_code_is_told() {
+    fn errors_reveal_only_the_status_and_the_error_code() {
         let location = "s3://b/f".parse().unwrap();
         let request =
             "Error performing PUT https://host/b?sig=secret in 3ms - Server returned non-2xx status code:";

@@ -66,7 +66,7 @@ impl Host {
         }
     }
 
-    /// The place at which clients are served, for the log.
+    /// The address at which clients are served, for the log.
     pub(crate) fn client_port(self) -> &'static str {
         match self {
             Self::Library => "the client port (`Replica::serve_clients`)",

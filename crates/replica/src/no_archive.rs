@@ -1,4 +1,4 @@
-//! Takes the place of `archive` in builds without that feature. Its type has no values, so no method is ever called.
+//! Replaces `archive` in builds without that feature. Its type has no values, so no method is ever called.
 
 use std::convert::Infallible;
 use std::ops::ControlFlow;
@@ -66,11 +66,11 @@ impl ArchiveConfig {
         match *self {}
     }
 
-    pub(crate) fn remember(&self, _: &Queue<()>) {}
+    pub(crate) fn save_timeline(&self, _: &Queue<()>) {}
 
     pub(crate) async fn flush(&self) {}
 
     pub(crate) fn ship(&self, _: &watch::Receiver<Arc<Status>>, _: &Queue<()>) {}
 
-    pub(crate) fn keep_up(&self, _: &dyn Fn(), _: &Queue<()>) {}
+    pub(crate) fn maintain_full_backups(&self, _: &dyn Fn(), _: &Queue<()>) {}
 }

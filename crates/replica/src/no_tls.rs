@@ -1,4 +1,4 @@
-//! Takes the place of `tls` in builds without that feature.
+//! Replaces `tls` in builds without that feature.
 //!
 //! All types of TLS are [`NoTls`] here, of which no value exists. So there are no settings, certificates or errors of
 //! TLS, and what the transport would do with them is never reached.

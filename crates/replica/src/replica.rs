@@ -147,8 +147,8 @@ impl<M: Machine> Replica<M> {
         Self::start_at(config, machine, Backend::Memory(network.clone()))
     }
 
-    pub(crate) fn start_at(config: Config, machine: M, place: Backend) -> Result<Self, StartError> {
-        let shared = Arc::new(threads::start(config, machine, place)?);
+    pub(crate) fn start_at(config: Config, machine: M, backend: Backend) -> Result<Self, StartError> {
+        let shared = Arc::new(threads::start(config, machine, backend)?);
         Ok(Self { shared })
     }
 

@@ -120,7 +120,7 @@ async fn a_session_lives_as_long_as_its_handle_and_no_longer() {
     let session = eventually("the first session is opened", || async {
         match node.open_session_for(ttl).await {
             Ok(session) => Some(session),
-            // An attempt that timed out has opened one, which takes the only place until it expires.
+            // An attempt that timed out has opened one, which takes the only session slot until it expires.
             Err(OpenError::Refused(Refusal::TooManySessions { max: 1 })) => None,
             Err(error) => panic!("{error}"),
         }

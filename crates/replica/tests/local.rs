@@ -87,12 +87,12 @@ async fn with_leases_every_node_answers_at_every_consistency() {
         }
         let known = || async { nodes[0].status().await.unwrap().leader };
         let leader = eventually("a leader is known", known).await;
-        let place = nodes.iter().position(|node| node.node() == leader).unwrap();
-        let local = without_fences(nodes[place].query((), Consistency::Local).await.unwrap());
+        let position = nodes.iter().position(|node| node.node() == leader).unwrap();
+        let local = without_fences(nodes[position].query((), Consistency::Local).await.unwrap());
         assert_eq!(local, expected, "the leader has applied what it has acknowledged");
         // The next leader must have a lease of its own, and what the one before acknowledged.
         if round == 0 {
-            nodes.remove(place).shutdown().await;
+            nodes.remove(position).shutdown().await;
             follows_another_than(&nodes[0], leader).await;
         }
     }

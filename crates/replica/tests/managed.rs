@@ -264,7 +264,7 @@ async fn the_directory_of_another_program_is_refused_and_not_touched() {
         processes.room.config(1),
     );
     let started = tokio::time::timeout(TIMEOUT, managed.start(&config, Typed::<Journal>::default)).await;
-    let error = started.expect("it waits for a place").unwrap_err();
+    let error = started.expect("it waits for an assignment").unwrap_err();
     assert!(
         error.to_string().contains("IDENTITY") && foreign.exists(),
         "{error}"

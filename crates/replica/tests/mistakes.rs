@@ -54,12 +54,12 @@ machine!(
 );
 
 /// Addresses and directories for `size` nodes, none of which runs.
-fn place(size: u64) -> Cluster {
+fn prepare_cluster(size: u64) -> Cluster {
     Cluster::prepare(size, size, |config| config)
 }
 
-fn start<S: StateMachine>(place: &Cluster, node: u64) -> ReplicaOf<S> {
-    place.config(node).start().unwrap()
+fn start<S: StateMachine>(cluster: &Cluster, node: u64) -> ReplicaOf<S> {
+    cluster.config(node).start().unwrap()
 }
 
 /// Proposes a command that may be applied twice, until its outcome is known.
@@ -75,11 +75,11 @@ async fn propose<S: StateMachine>(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_field_or_variant_waits_for_all_members_even_without_a_version() {
-    let place = place(3);
-    let old = [1, 2, 3].map(|node| start::<Seats>(&place, node));
+    let cluster = prepare_cluster(3);
+    let old = [1, 2, 3].map(|node| start::<Seats>(&cluster, node));
     old[0].wait_for_version(1).await.unwrap();
     old[0].shutdown().await;
-    let first = start::<MoreSeats>(&place, 1);
+    let first = start::<MoreSeats>(&cluster, 1);
     let seat = |seat, and_next| move || SellMore::Seat { seat, and_next };
     propose(&first, seat(1, false)).await.unwrap();
     let refusal = propose(&first, seat(2, true)).await.unwrap_err();
@@ -91,7 +91,7 @@ async fn a_new_field_or_variant_waits_for_all_members_even_without_a_version() {
     let mut new = vec![first];
     for node in [2, 3] {
         old[node - 1].shutdown().await;
-        new.push(start(&place, node as u64));
+        new.push(start(&cluster, node as u64));
     }
     eventually("the new field is accepted", || async {
         propose(&new[0], seat(2, true)).await.ok()
@@ -104,13 +104,16 @@ async fn a_new_field_or_variant_waits_for_all_members_even_without_a_version() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_in_good_order_leaves_nothing_to_replay() {
-    let place = place(1);
-    let old = start::<Seats>(&place, 1);
+    let cluster = prepare_cluster(1);
+    let old = start::<Seats>(&cluster, 1);
     for seat in [1, 200] {
         old.propose(Sell::Seat { seat }).await.unwrap();
     }
     old.shutdown().await;
-    assert_eq!(start::<CountedSeats>(&place, 1).read(()).await.unwrap(), "(2, 0)");
+    assert_eq!(
+        start::<CountedSeats>(&cluster, 1).read(()).await.unwrap(),
+        "(2, 0)"
+    );
 }
 
 machine!(Lottery { drawn: Vec<u32> }, (), |lottery, ()| {
@@ -126,14 +129,14 @@ machine!(FairLottery { drawn: Vec<u32> }, (), |lottery, ()| {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_back() {
     for is_killed in [true, false] {
-        let mut place =
+        let mut cluster =
             Cluster::prepare_for(3, 3, |config| config, |config| config.start::<Lottery>().unwrap());
-        (1..=3).for_each(|node| place.start_node(node));
-        place.node(1).wait_for_version(1).await.unwrap();
+        (1..=3).for_each(|node| cluster.start_node(node));
+        cluster.node(1).wait_for_version(1).await.unwrap();
         // They may stop before it is answered.
-        let _ = propose(place.node(1), || ()).await;
+        let _ = propose(cluster.node(1), || ()).await;
         let stopped = eventually("a member stops", || async {
-            place.nodes.values().find(|node| node.failure().is_some())
+            cluster.nodes.values().find(|node| node.failure().is_some())
         });
         let stopped = stopped.await;
         assert_says(
@@ -142,21 +145,21 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
         );
         for node in 1..=3 {
             if !is_killed {
-                place.node(node).shutdown().await;
+                cluster.node(node).shutdown().await;
             }
-            place.nodes.remove(&node);
+            cluster.nodes.remove(&node);
             until("it has ended", async || {
-                quorate::storage::inspect(&place.data_dir(node)).is_ok()
+                quorate::storage::inspect(&cluster.data_dir(node)).is_ok()
             })
             .await;
         }
-        let (config, file) = (|node| place.config(node).reconcile(), place.data_dir(9));
+        let (config, file) = (|node| cluster.config(node).reconcile(), cluster.data_dir(9));
         let save = |config: Config| {
             config
                 .machine(FairLottery::default())
                 .backup_with(Entries::All, &file)
         };
-        assert!((1..=3).any(|node| save(place.config(node)).is_err()));
+        assert!((1..=3).any(|node| save(cluster.config(node)).is_err()));
         assert!((1..=3).all(|node| save(config(node)).is_ok()));
 
         let nodes = [1, 2, 3].map(|node| config(node).start::<FairLottery>().unwrap());
@@ -211,8 +214,8 @@ machine!(Rules { rules: Vec<Rule> }, Rule, |rules, rule| {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_read_back_enters_neither_the_log_nor_a_snapshot() {
-    let place = place(1);
-    let node = start::<Rules>(&place, 1);
+    let cluster = prepare_cluster(1);
+    let node = start::<Rules>(&cluster, 1);
     let address = IpAddr::from([10, 0, 0, 2]);
     assert!(matches!(
         node.propose(Rule::Ban { address }).await,
@@ -232,19 +235,19 @@ async fn what_cannot_be_read_back_enters_neither_the_log_nor_a_snapshot() {
         finding.detail.contains("Rules` cannot be deserialized"),
         "{finding}"
     );
-    let backup = node.backup(place.data_dir(1).with_extension("backup")).await;
+    let backup = node.backup(cluster.data_dir(1).with_extension("backup")).await;
     assert!(backup.unwrap_err().to_string().contains("attempts were aborted"));
     node.shutdown().await;
     // The whole log is replayed, and a local read waits for that.
-    assert_eq!(start::<Rules>(&place, 1).read_local(()).await.unwrap(), "2");
+    assert_eq!(start::<Rules>(&cluster, 1).read_local(()).await.unwrap(), "2");
 }
 
 machine!(Fragile { values: BTreeMap<u8, u8> }, (), |fragile, ()| fragile.values.insert(0, 7).is_none(), fragile.values[&0]);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_query_fails_only_that_query() {
-    let place = place(1);
-    let node = start::<Fragile>(&place, 1);
+    let cluster = prepare_cluster(1);
+    let node = start::<Fragile>(&cluster, 1);
     assert_eq!(node.read(()).await, Err(ReadError::Panicked));
     assert_eq!(node.read_local(()).await, Err(Stopped::QueryPanicked));
     node.propose(()).await.unwrap();
@@ -253,11 +256,11 @@ async fn a_panic_in_a_query_fails_only_that_query() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_state_of_another_machine_is_refused() {
-    let place = place(1);
-    let node = start::<Fragile>(&place, 1);
+    let cluster = prepare_cluster(1);
+    let node = start::<Fragile>(&cluster, 1);
     node.propose(()).await.unwrap();
     node.shutdown().await;
-    let refusal = place.config(1).start::<Seats>().unwrap_err();
+    let refusal = cluster.config(1).start::<Seats>().unwrap_err();
     assert_says(refusal, &["`values`"]);
 }
 
@@ -288,9 +291,9 @@ impl Publishes for Countdown {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_resumes_on_another_member_while_timers_go_on() {
-    let place = place(3);
+    let cluster = prepare_cluster(3);
     let start = |node| {
-        place
+        cluster
             .config(node)
             .machine(Countdown)
             .with_sessions(SessionLimits::default())

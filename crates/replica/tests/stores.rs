@@ -183,10 +183,10 @@ async fn an_empty_member_gets_a_copy_and_one_whose_rows_were_changed_gets_anothe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_existing_database_begins_a_cluster_and_comes_back_from_each_kind_of_backup() {
-    let place = cluster(1, |config| config);
+    let fixture = cluster(1, |config| config);
     let (path, config) = (
-        |at| place.data_dir(at),
-        |at| place.config(1).data_dir(place.data_dir(at)),
+        |at| fixture.data_dir(at),
+        |at| fixture.config(1).data_dir(fixture.data_dir(at)),
     );
     let old = rusqlite::Connection::open(path(10)).unwrap();
     old.execute_batch(&format!("{}; {}", TABLES[0], put(0))).unwrap();
@@ -231,17 +231,17 @@ async fn an_existing_database_begins_a_cluster_and_comes_back_from_each_kind_of_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
-    let place = cluster(1, |config| config);
-    let start = |at| place.config(1).data_dir(place.data_dir(at)).start::<Sql>();
+    let fixture = cluster(1, |config| config);
+    let start = |at| fixture.config(1).data_dir(fixture.data_dir(at)).start::<Sql>();
     for at in 1..=3 {
         let node = start(at).unwrap();
         write(&node, at..at + 1).await;
         node.shutdown().await;
         if at == 1 {
-            quorate_wal::copy_folder(&place.data_dir(1), &place.data_dir(2)).unwrap();
+            quorate_wal::copy_folder(&fixture.data_dir(1), &fixture.data_dir(2)).unwrap();
         }
     }
-    let file = |at| place.data_dir(at).join("quorate-store/state.db");
+    let file = |at| fixture.data_dir(at).join("quorate-store/state.db");
     let [older, newer, foreign] = [1, 2, 3].map(|at| fs::read(file(at)).unwrap());
     for (at, store, words) in [
         (1, newer, "the Raft log ends at"),
@@ -250,11 +250,11 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
     ] {
         fs::write(file(at), &store).unwrap();
         assert_says(start(at).unwrap_err(), &[words]);
-        let stopped = place
+        let stopped = fixture
             .config(1)
-            .data_dir(place.data_dir(at))
+            .data_dir(fixture.data_dir(at))
             .machine(<Sql>::default());
-        assert_says(stopped.backup(place.data_dir(9)).unwrap_err(), &[words]);
+        assert_says(stopped.backup(fixture.data_dir(9)).unwrap_err(), &[words]);
         assert!(fs::read(file(at)).unwrap() == store);
     }
     let full = "PRAGMA max_page_count = 1; INSERT INTO items VALUES (9, zeroblob(99999))";
@@ -264,12 +264,15 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_without_room_fails_only_its_backup() {
-    let (place, disk) = (cluster(1, small_snapshots), quorate_wal::MemDisk::new());
+    let (fixture, disk) = (cluster(1, small_snapshots), quorate_wal::MemDisk::new());
     disk.set_capacity(200 << 20);
-    let node = ReplicaOf::<Sql>::start_on_disk(place.config(1), Typed::default(), Arc::new(disk)).unwrap();
+    let node = ReplicaOf::<Sql>::start_on_disk(fixture.config(1), Typed::default(), Arc::new(disk)).unwrap();
     let large = "INSERT INTO items VALUES ('a', zeroblob(999999))";
     node.propose(large.to_owned()).await.unwrap().unwrap();
-    assert_says(node.backup(place.data_dir(9)).await.unwrap_err(), &["full disk"]);
+    assert_says(
+        node.backup(fixture.data_dir(9)).await.unwrap_err(),
+        &["full disk"],
+    );
     write(&node, 0..60).await;
     until_status(&node, "snapshots go on", |it| it.snapshot.index.0 > 40).await;
 }

@@ -181,9 +181,9 @@ fn write_pair(directory: &Path, name: &str, certificate: &Certificate, key: &Key
 
 fn distinguished<'a>(common_names: impl IntoIterator<Item = &'a str>) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    for (place, common_name) in common_names.into_iter().enumerate() {
+    for (position, common_name) in common_names.into_iter().enumerate() {
         // The library keeps one entry of each type: the second common name goes in by its number.
-        match place {
+        match position {
             0 => name.push(DnType::CommonName, common_name),
             _ => name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), common_name),
         }

@@ -76,14 +76,14 @@ impl Archiving {
 
     /// Checks the bucket, and writes and expires bases (full copies of the state), until `stop` is closed. `save` asks
     /// the machine for a snapshot.
-    pub(crate) fn keep_up(&self, save: &dyn Fn(), stop: &Queue<()>) {
+    pub(crate) fn maintain_full_backups(&self, save: &dyn Fn(), stop: &Queue<()>) {
         let mut bases = BaseLoop::new(self);
         repeat(stop, || bases.step(self, save));
     }
 
     /// Saves the timeline when it has changed, until `stop` is closed, and once more then. The timeline says when the
     /// entries that are not in the backup yet were applied.
-    pub(crate) fn remember(&self, stop: &Queue<()>) {
+    pub(crate) fn save_timeline(&self, stop: &Queue<()>) {
         let mut saving = SaveLoop::default();
         repeat(stop, || saving.step(self));
         SaveLoop::default().step(self);

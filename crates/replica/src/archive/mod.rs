@@ -116,7 +116,7 @@ impl ArchiveConfig {
     /// Returns an error if the key file cannot be loaded or the storage settings in the environment are
     /// invalid.
     pub fn open(&self) -> Result<Archive, ArchiveError> {
-        let store = Store::open(self.location.clone())?.repeating();
+        let store = Store::open(self.location.clone())?.retrying();
         Ok(Archive::new(Arc::new(store), self.keys(Keys::parse)?))
     }
 
@@ -162,9 +162,9 @@ type ParseKeys = fn(&[u8]) -> Result<Keys, KeysError>;
 
 fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
     let mut bytes = Vec::new();
-    let read = File::open(file).and_then(|opened| opened.take(MOST_KEY_BYTES).read_to_end(&mut bytes));
+    let read = File::open(file).and_then(|opened| opened.take(KEY_FILE_LIMIT).read_to_end(&mut bytes));
     let keys = match read {
-        Ok(length) if length as u64 == MOST_KEY_BYTES => {
+        Ok(length) if length as u64 == KEY_FILE_LIMIT => {
             Err("the file must be smaller than 64 KiB".to_owned())
         }
         Ok(_) => parse(&bytes).map_err(|error| error.to_string()),
@@ -180,4 +180,4 @@ fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
     keys.map_err(|problem| ArchiveError::Setting(format!("failed to load {name}: {problem}")))
 }
 
-const MOST_KEY_BYTES: u64 = 64 << 10;
+const KEY_FILE_LIMIT: u64 = 64 << 10;

@@ -54,14 +54,14 @@ impl Config {
             bytes = progress.done;
             watch(progress)
         })?;
-        let place = [
+        let restore_point = [
             state.cluster,
             state.lineage,
             state.later_lineages,
             state.last().index.0,
         ];
         let succession = Succession {
-            checksum: crc32c::crc32c(place.map(u64::to_le_bytes).as_flattened()),
+            checksum: crc32c::crc32c(restore_point.map(u64::to_le_bytes).as_flattened()),
             predecessor: state.predecessor,
             skipped: state.later_lineages,
         };
@@ -129,7 +129,7 @@ impl Scratch {
         watch: &mut Watch<'_>,
     ) -> Result<Replayed<M>, ArchiveError> {
         let folder = self.0.join("state");
-        let state = archive.replay(goal, &mut InFolder { folder, machine }, watch)?;
+        let state = archive.replay(goal, &mut ReplayDirectory { folder, machine }, watch)?;
         if state.skips_writes {
             tracing::warn!("{SKIPS_WRITES}");
         }
@@ -148,12 +148,12 @@ impl Drop for Scratch {
     }
 }
 
-struct InFolder<F> {
+struct ReplayDirectory<F> {
     folder: PathBuf,
     machine: F,
 }
 
-impl<M: Machine, F: Fn() -> M> Workspace<M> for InFolder<F> {
+impl<M: Machine, F: Fn() -> M> Workspace<M> for ReplayDirectory<F> {
     fn machine(&mut self) -> M {
         (self.machine)()
     }

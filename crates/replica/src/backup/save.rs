@@ -148,7 +148,7 @@ struct Unfinished {
 
 impl Unfinished {
     fn beside(path: &Path) -> io::Result<Self> {
-        // A rename would put the backup in the place of a device or a pipe.
+        // A rename would replace a device or a pipe with the backup.
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other(
                 "not a regular file; specify a file path for the backup",

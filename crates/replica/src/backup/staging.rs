@@ -1,7 +1,7 @@
-//! The place where a restore writes until it is complete. It is always on the disk of the data directory.
+//! The directory to which a restore writes until it is complete. It is always on the disk of the data directory.
 //!
-//! - A missing data directory is made beside its place, as `NAME.restoring`, and renamed.
-//! - One that exists is kept, because it may be a mount point, a link, or the only place that this user may write to.
+//! - A missing data directory is made beside its final path, as `NAME.restoring`, and renamed.
+//! - One that exists is kept, because it may be a mount point, a link, or the only writable directory.
 //!   The data is made in its folder `unfinished-restore` and then moved up, `IDENTITY` last. Foreign files stay.
 //! - No node starts without data while either temporary directory exists.
 //! - The next attempt removes what a crash has left, and nothing else.
@@ -105,13 +105,13 @@ impl Staging {
 
     /// The temporary directory of a restore into `target` that is running or was interrupted.
     pub(crate) fn unfinished(target: &Path) -> Option<PathBuf> {
-        let mut places = places_beside(target).chain([target.join(WITHIN)]);
-        places.find(|path| path.is_dir())
+        let mut candidates = staging_directories_beside(target).chain([target.join(WITHIN)]);
+        candidates.find(|path| path.is_dir())
     }
 
     /// True if such a directory is beside `target`, where code that sees only the data directory cannot find it.
     pub(crate) fn is_unfinished_beside(target: &Path) -> bool {
-        places_beside(target).next().is_some()
+        staging_directories_beside(target).next().is_some()
     }
 
     fn outermost(&self) -> PathBuf {
@@ -126,7 +126,7 @@ impl Staging {
             .unwrap_or_else(|| self.target.join(WITHIN).join("data"))
     }
 
-    /// Puts the data into its place, and makes that durable.
+    /// Moves the data into the data directory, and makes that durable.
     ///
     /// # Errors
     /// If something has appeared there since the check, or the disk fails.
@@ -187,7 +187,7 @@ impl Staging {
         sync(&self.target)?;
         // An earlier attempt may have been interrupted before the data directory existed. If its leftovers stay, they
         // only take space.
-        for earlier in places_beside(&self.target) {
+        for earlier in staging_directories_beside(&self.target) {
             if let Ok(_lock) = lock(&earlier) {
                 let _ = remove(&earlier);
             }
@@ -236,7 +236,7 @@ fn is_shared(name: &OsString) -> bool {
 }
 
 /// The temporary directories of restores that began while `target` was missing. It may have been created since.
-fn places_beside(target: &Path) -> impl Iterator<Item = PathBuf> {
+fn staging_directories_beside(target: &Path) -> impl Iterator<Item = PathBuf> {
     let paths = fs::canonicalize(target)
         .into_iter()
         .chain([behind_dangling_links(target)]);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_exists_is_filled_in_its_place() {
+    fn an_existing_directory_is_filled_in_place() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, link) = (dir.path().join("volume"), dir.path().join("link"));
         fs::create_dir_all(volume.join("lost+found")).unwrap();

@@ -145,7 +145,7 @@ async fn ask<M: Repeatable<Answer: Serialize>>(
     consistency: Consistency,
     deadline: Instant,
 ) -> Answer {
-    // A local query has no deadline. It keeps its place among the connection's requests for as long as it is queued.
+    // A local query has no deadline. It counts against the connection's request limit while it is queued.
     match node.query_until(query, consistency, deadline).await {
         Ok(answer) => encoded(&answer),
         Err(ReadError::Rejected(rejection)) => rejected(rejection),

@@ -142,7 +142,7 @@ struct Port<M: Repeatable> {
     complaints: LogThrottle<String>,
 }
 
-/// The place of a connection within the limits.
+/// The permits that count a connection against the per-address and total limits.
 struct Admission {
     of_address: ConnectionPermit,
     _of_all: OwnedSemaphorePermit,
@@ -165,7 +165,7 @@ where
 {
     /// Accepts connections. Dropping the future closes them all.
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
-        let places = Arc::new(Semaphore::new(
+        let permits = Arc::new(Semaphore::new(
             self.settings.max_connections.min(Semaphore::MAX_PERMITS),
         ));
         let limiter = Arc::new(ConnectionLimiter::new(ConnectionLimits {
@@ -193,7 +193,7 @@ where
             };
             let setting = match (
                 limiter.enter(address.ip()),
-                Arc::clone(&places).try_acquire_owned(),
+                Arc::clone(&permits).try_acquire_owned(),
             ) {
                 (Ok(of_address), Ok(_of_all)) => {
                     let permit = Arc::new(Admission { of_address, _of_all });

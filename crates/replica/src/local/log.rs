@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_replaces_what_is_at_its_place_and_after() {
+    fn a_write_replaces_the_entries_from_its_first_index() {
         let log = MemoryLog::default();
         log.write(write(1, &[(1, 1), (2, 1), (3, 1)]));
         assert_eq!(log.write(write(2, &[(2, 2)])), WriteSeq(2));

@@ -17,12 +17,12 @@ use super::blocking;
 pub(crate) struct List {
     wanted: Mutex<Arc<Wanted>>,
     file: Option<PathBuf>,
-    /// The last reading of the file. A list takes effect only when two readings in a row are equal.
+    /// The last reading of the file. A list takes effect only when two reads in a row are equal.
     last_read: Mutex<Option<Wanted>>,
     /// True once it is known that this process has no TLS between peers. Lists with `https://` are then refused.
-    is_plain: AtomicBool,
-    readings: LogThrottle<()>,
-    complaints: LogThrottle<String>,
+    lacks_peer_tls: AtomicBool,
+    reload_throttle: LogThrottle<()>,
+    warning_throttle: LogThrottle<String>,
 }
 
 impl List {
@@ -31,9 +31,9 @@ impl List {
             wanted: Mutex::new(Arc::new(wanted)),
             file,
             last_read: Mutex::new(None),
-            is_plain: AtomicBool::new(false),
-            readings: LogThrottle::once_a_second(),
-            complaints: LogThrottle::once_in(LOG_PERIOD),
+            lacks_peer_tls: AtomicBool::new(false),
+            reload_throttle: LogThrottle::once_a_second(),
+            warning_throttle: LogThrottle::once_in(LOG_PERIOD),
         }
     }
 
@@ -43,22 +43,22 @@ impl List {
 
     /// Refuses this list and all later ones if they have `https://` addresses.
     pub(super) fn refuse_https(&self) -> Result<(), String> {
-        self.is_plain.store(true, Ordering::Relaxed);
+        self.lacks_peer_tls.store(true, Ordering::Relaxed);
         match self.get().has_https() {
             true => Err(NO_TLS.to_owned()),
             false => Ok(()),
         }
     }
 
-    fn complain(&self, problem: &str) {
-        if self.complaints.is_due(problem.to_owned(), Instant::now()) {
+    fn warn_of_failed_reload(&self, problem: &str) {
+        if self.warning_throttle.is_due(problem.to_owned(), Instant::now()) {
             tracing::warn!("failed to reload the members file; keeping the previous list: {problem}");
         }
     }
 
     pub(super) fn set(&self, wanted: Wanted) {
-        if wanted.has_https() && self.is_plain.load(Ordering::Relaxed) {
-            return self.complain(NO_TLS);
+        if wanted.has_https() && self.lacks_peer_tls.load(Ordering::Relaxed) {
+            return self.warn_of_failed_reload(NO_TLS);
         }
         let mut present = self.wanted.lock();
         if **present != wanted {
@@ -76,16 +76,16 @@ impl List {
         if let Some(file) = self
             .file
             .clone()
-            .filter(|_| self.readings.is_due((), Instant::now()))
+            .filter(|_| self.reload_throttle.is_due((), Instant::now()))
         {
             match blocking(move || read(&file)).await {
-                // A file that is being written can be a shorter list, so only two equal readings count.
+                // A file that is being written can be a shorter list, so only two equal reads count.
                 Ok(wanted) => {
                     if self.last_read.lock().replace(wanted.clone()).as_ref() == Some(&wanted) {
                         self.set(wanted);
                     }
                 }
-                Err(problem) => self.complain(&problem),
+                Err(problem) => self.warn_of_failed_reload(&problem),
             }
         }
         self.get()
@@ -101,13 +101,13 @@ pub(super) fn read(path: &Path) -> Result<Wanted, String> {
         Ok(length) if length as u64 > MAX_BYTES => {
             Err("the file exceeds the maximum size of 1 MiB".to_owned())
         }
-        Ok(_) => text_of(&bytes).parse().map_err(|error| format!("{error}")),
+        Ok(_) => decode_text(&bytes).parse().map_err(|error| format!("{error}")),
     };
     wanted.map_err(|problem| format!("{}: {problem}", path.display()))
 }
 
 /// Windows saves text as UTF-16, which its first two bytes show.
-fn text_of(bytes: &[u8]) -> String {
+fn decode_text(bytes: &[u8]) -> String {
     let unit = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,

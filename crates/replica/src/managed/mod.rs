@@ -21,6 +21,7 @@
 //! ```
 
 mod launch;
+mod library;
 mod list;
 mod reconciling;
 mod restoring;
@@ -171,7 +172,7 @@ impl Managed {
         if config.tls.is_none() && self.shared.local.get().is_none() {
             self.refuse_https()?;
         }
-        let mut library = launch::Library {
+        let mut library = library::Library {
             managed: self,
             config,
             machine,

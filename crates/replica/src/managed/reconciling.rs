@@ -26,7 +26,7 @@ use crate::threads::{Inbox, Operator, StopSignal};
 use crate::transport::{Listed, Questioner, Requests};
 
 /// The parts of a node that its rounds need. They do not keep the node running.
-struct Keeping<M: Machine> {
+struct ReconcilerTask<M: Machine> {
     shared: Arc<Shared>,
     status: watch::Receiver<Arc<Status>>,
     snapshots: Snapshots,
@@ -37,7 +37,7 @@ struct Keeping<M: Machine> {
     /// True if no damaged record is known. Cached each round, because the loop's thread must not wait for the segments.
     /// A member that has rejoined asks for it, to decide whether its old data is still needed.
     is_whole: Arc<AtomicBool>,
-    said: LogThrottle<String>,
+    log_throttle: LogThrottle<String>,
 }
 
 impl Managed {
@@ -62,7 +62,7 @@ impl Managed {
         ) {
             return node.stop_signal.seal(Stopped::Removed(reason.into()));
         }
-        let keeping = Keeping {
+        let task = ReconcilerTask {
             shared: Arc::clone(&self.shared),
             status: node.status.clone(),
             snapshots: node.snapshots(),
@@ -71,10 +71,10 @@ impl Managed {
             health: Arc::clone(&node.health),
             requests: node.requests.clone(),
             is_whole: Arc::default(),
-            said: LogThrottle::once_in(LOG_PERIOD),
+            log_throttle: LogThrottle::once_in(LOG_PERIOD),
         };
         let (shared, same) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
-        let (status, is_whole) = (node.status.clone(), Arc::clone(&keeping.is_whole));
+        let (status, is_whole) = (node.status.clone(), Arc::clone(&task.is_whole));
         let process_status = move || {
             let (wanted, is_whole) = (shared.list.get(), is_whole.load(Ordering::Relaxed));
             ProcessStatus::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
@@ -99,22 +99,23 @@ impl Managed {
             .local
             .get()
             .inspect(|it| it.answer(Some(node.node), &answering));
-        let rounds = Arc::new(keeping).run(Questioner::new(tls.into(), local.cloned()));
+        let rounds = Arc::new(task).run(Questioner::new(tls.into(), local.cloned()));
         tokio::spawn(async move { (rounds.await, drop(answering)) });
     }
 }
 
-impl<M: Machine> Keeping<M> {
+impl<M: Machine> ReconcilerTask<M> {
     /// Runs until the node stops.
     async fn run(self: Arc<Self>, questioner: Questioner) -> Option<()> {
         let (origin, mut moved) = (Instant::now(), Default::default());
         loop {
             let wanted = self.shared.list.refreshed().await;
             let same = Arc::clone(&wanted);
-            let questions =
-                self.with(move |_, it, status| it.reconciler_questions(status, &same, origin.elapsed()));
+            let questions = self.with_lifecycle(move |_, it, status| {
+                it.reconciler_questions(status, &same, origin.elapsed())
+            });
             let answers = questioner.ask(questions.await?).await;
-            let kept = self.with(move |own, it, status| {
+            let kept = self.with_lifecycle(move |own, it, status| {
                 own.is_whole.store(is_whole(&own.snapshots), Ordering::Relaxed);
                 own.carry_out(it.reconcile(status, &wanted, &answers, origin.elapsed()), status);
                 it.reconciler().map(|reconciler| reconciler.moved().clone())
@@ -130,7 +131,7 @@ impl<M: Machine> Keeping<M> {
     }
 
     /// Calls the lifecycle on a thread that may wait for a disk, unless the node has stopped.
-    async fn with<T: Send + 'static>(
+    async fn with_lifecycle<T: Send + 'static>(
         self: &Arc<Self>,
         call: impl FnOnce(&Arc<Self>, &mut Lifecycle, &Status) -> T + Send + 'static,
     ) -> Option<T> {
@@ -177,7 +178,7 @@ impl<M: Machine> Keeping<M> {
             )
         });
         for warning in halted.into_iter().chain(not_deleted) {
-            if self.said.is_due(warning.clone(), Instant::now()) {
+            if self.log_throttle.is_due(warning.clone(), Instant::now()) {
                 tracing::warn!("{warning}");
             }
         }
@@ -209,7 +210,7 @@ impl<M: Machine> Keeping<M> {
             .into_iter()
             .filter(|node| !wanted.contains_key(node));
         let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
-        if self.said.is_due(target.to_string(), Instant::now()) {
+        if self.log_throttle.is_due(target.to_string(), Instant::now()) {
             tracing::info!(
                 %joining,
                 %leaving,

@@ -23,10 +23,10 @@ pub(super) struct Failure {
 }
 
 impl Shared {
-    /// The function that a restore calls with its progress. It makes the restore give up once `is_wanted` is dropped.
-    pub(super) fn progress(self: &Arc<Self>, is_wanted: &Arc<()>) -> Progress {
-        let (shared, is_wanted) = (Arc::clone(self), Arc::downgrade(is_wanted));
-        let said = LogThrottle::once_in(Duration::from_secs(10));
+    /// The function that a restore calls with its progress. It makes the restore give up once `cancel_on_drop` is dropped.
+    pub(super) fn progress(self: &Arc<Self>, cancel_on_drop: &Arc<()>) -> Progress {
+        let (shared, cancel_on_drop) = (Arc::clone(self), Arc::downgrade(cancel_on_drop));
+        let log_throttle = LogThrottle::once_in(Duration::from_secs(10));
         Box::new(move |done, total| {
             let percent = u128::from(done) * 100 / u128::from(total.max(1));
             let stage = match percent {
@@ -37,11 +37,11 @@ impl Shared {
                 "member {:?} is restoring from the continuous backup: {stage}",
                 shared.name
             );
-            if said.is_due((), Instant::now()) {
+            if log_throttle.is_due((), Instant::now()) {
                 tracing::info!("{text}");
             }
             *shared.waiting.lock() = Some(text.into());
-            match is_wanted.strong_count() {
+            match cancel_on_drop.strong_count() {
                 0 => ControlFlow::Break(()),
                 _ => ControlFlow::Continue(()),
             }
@@ -61,7 +61,7 @@ impl Shared {
 }
 
 /// Looks at the backup of the settings again and again, until the receiver is dropped.
-pub(super) fn follow_backup(
+pub(super) fn poll_backup(
     config: &Config,
     shared: &Arc<Shared>,
 ) -> Result<watch::Receiver<Backup>, StartError> {

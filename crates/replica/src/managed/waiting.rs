@@ -12,7 +12,7 @@ use quorate_raft::NodeId;
 use tokio::task::JoinSet;
 
 use super::Managed;
-use super::restoring::follow_backup;
+use super::restoring::poll_backup;
 use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::local::Answering;
@@ -34,7 +34,7 @@ impl Managed {
         }
         let (shared, begun) = (&self.shared, Instant::now());
         tracing::info!(name = shared.name.as_str(), "waiting to join the cluster");
-        let backup = follow_backup(&config, shared)?;
+        let backup = poll_backup(&config, shared)?;
         let port = Arc::new(Waiting {
             process_status: None.into(),
             caller: None.into(),
@@ -49,7 +49,7 @@ impl Managed {
                     transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?
             }
         }
-        let said = LogThrottle::once_in(LOG_PERIOD);
+        let log_throttle = LogThrottle::once_in(LOG_PERIOD);
         let next = loop {
             let inputs = Inputs {
                 wanted: shared.list.refreshed().await,
@@ -87,7 +87,7 @@ impl Managed {
             match decided.await? {
                 (Some(next), _) => break next,
                 (None, Some((severity, text))) => {
-                    log_wait(&said, severity, &text, begun.elapsed());
+                    log_wait(&log_throttle, severity, &text, begun.elapsed());
                     *shared.waiting.lock() = Some(text.into());
                 }
                 (None, None) => {}

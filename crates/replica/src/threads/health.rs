@@ -102,12 +102,14 @@ impl HealthThreads {
             own.ship(&status, stop)
         })?;
         let own = Arc::clone(archiving);
-        self.add(config, "times", &node.stop_signal, move |stop| own.remember(stop))?;
+        self.add(config, "times", &node.stop_signal, move |stop| {
+            own.save_timeline(stop)
+        })?;
         let (own, apply) = (Arc::clone(archiving), Arc::clone(&node.apply));
         // The queue is closed only when the node ends.
         let save = move || drop(apply.push(ApplyWork::BeginSnapshot(tokio::sync::oneshot::channel().0)));
         self.add(config, "bases", &node.stop_signal, move |stop| {
-            own.keep_up(&save, stop)
+            own.maintain_full_backups(&save, stop)
         })
     }
 

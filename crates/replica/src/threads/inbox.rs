@@ -133,7 +133,7 @@ impl<M: Machine> Inbox<M> {
     }
 }
 
-/// The size in bytes of a client's request, without its place in the queue.
+/// The size in bytes of a client's request, without its slot in the queue.
 fn weight<M: Machine>(request: &Request<M>) -> u64 {
     match request {
         DriverInput::Propose { command, .. } => command.len() as u64,

@@ -62,7 +62,7 @@ pub(super) enum PeerOutbox {
     Local(LocalOutbox),
 }
 
-/// The place of the log.
+/// Where the log is stored.
 pub(super) enum Log {
     /// On a disk, with one thread for writes and one for reads.
     Disk,

@@ -1,4 +1,4 @@
-//! TLS between peers, and for clients. In builds without the feature `tls`, `no_tls` takes the place of this module.
+//! TLS between peers, and for clients. In builds without the feature `tls`, `no_tls` replaces this module.
 
 mod clients;
 mod security;

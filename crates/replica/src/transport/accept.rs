@@ -39,7 +39,7 @@ impl ConnectionSlots {
 /// Accepts connections for as long as the node runs.
 pub(super) async fn accept(shared: Arc<TransportContext>, listener: TcpListener, room: ConnectionSlots) {
     loop {
-        // Taken first: without a free place, a connection waits in the system's queue. The semaphore is never
+        // Taken first: without a free permit, a connection waits in the system's queue. The semaphore is never
         // closed.
         let Ok(permit) = Arc::clone(&room.permits).acquire_owned().await else {
             return;

@@ -186,8 +186,8 @@ async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> Result<T
     let (mut waiting, mut attempts) = (addresses.iter().copied().enumerate(), JoinSet::new());
     let mut errors = BTreeMap::new();
     loop {
-        if let Some((place, address)) = waiting.next() {
-            attempts.spawn(async move { (place, connect_to(address, timeout).await) });
+        if let Some((position, address)) = waiting.next() {
+            attempts.spawn(async move { (position, connect_to(address, timeout).await) });
         }
         let ended = tokio::select! {
             ended = attempts.join_next() => ended,
@@ -195,7 +195,7 @@ async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> Result<T
         };
         match ended {
             Some(Ok((_, Ok(stream)))) => return Ok(stream),
-            Some(Ok((place, Err(error)))) => drop(errors.insert(place, error)),
+            Some(Ok((position, Err(error)))) => drop(errors.insert(position, error)),
             Some(Err(_cancelled)) => {}
             None => break,
         }

@@ -21,7 +21,7 @@ async fn commands_from_every_node_are_read_at_every_node() {
             assert_eq!(
                 length,
                 expected.len(),
-                "the response is that of applying it in its place"
+                "the response is that of applying it in log order"
             );
         }
         for node in cluster.nodes.values() {
