@@ -112,7 +112,8 @@ impl Store {
         request: impl AsyncFn() -> Result<T, BucketError>,
     ) -> Result<T, BucketError> {
         let timeout = TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND).min(MAX_TRANSFER_TIME);
-        let (begun, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let begun = Instant::now();
+        let mut pause = FIRST_PAUSE;
         loop {
             let error = match self.with_timeout(timeout, request()).await.flatten() {
                 Ok(done) => {
@@ -215,7 +216,8 @@ impl Store {
         let Some(found) = self.with_timeout(TIMEOUT, found).await?? else {
             return Ok(None);
         };
-        let (mut pieces, mut bytes) = (found.into_stream(), Vec::new());
+        let mut pieces = found.into_stream();
+        let mut bytes = Vec::new();
         while let Some(piece) = self.with_timeout(TIMEOUT, pieces.next()).await? {
             bytes.extend_from_slice(&piece.map_err(|error| problem::of_call(&self.location, &error))?);
         }
@@ -269,7 +271,8 @@ impl Bucket for Store {
         };
         let listed = self.block_on(self.request(LISTING_BYTES, list))?;
         let object = |found: &object_store::ObjectMeta| {
-            let (name, bytes) = (self.name(&found.location)?, found.size);
+            let name = self.name(&found.location)?;
+            let bytes = found.size;
             let tag = found.e_tag.as_deref().unwrap_or_default();
             let version = format!("{tag} {}", found.last_modified.timestamp_micros());
             Some(Object { name, bytes, version })
@@ -320,9 +323,10 @@ impl Bucket for Store {
             self.in_folder(move |root| folder::create_folder(root, &root.join(name)))
                 .await
         };
-        match self.is_file_system() {
-            true => self.block_on(self.request(0, create)),
-            false => Ok(()),
+        if self.is_file_system() {
+            self.block_on(self.request(0, create))
+        } else {
+            Ok(())
         }
     }
 }
@@ -379,7 +383,8 @@ mod tests {
         );
         assert_eq!(store.list("").unwrap().folders, ["a"]);
         let mut objects = store.list("a/b").unwrap().objects;
-        let (name, bytes) = ("a/missing".to_owned(), 0);
+        let name = "a/missing".to_owned();
+        let bytes = 0;
         objects.push(Object::unlisted(name, bytes));
         assert_eq!(store.read(&objects).unwrap(), [Some("first".into()), None]);
         store

@@ -147,13 +147,15 @@ impl Cloud {
         };
         let own = variables.filter(|(name, _)| name.starts_with(prefix));
         own.map(|(name, value)| {
-            let (value, is_address) = (value.trim(), ENDPOINT_VARIABLES.contains(&name.as_str()));
+            let value = value.trim();
+            let is_address = ENDPOINT_VARIABLES.contains(&name.as_str());
             let is_url = reqwest::Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-            match is_address && !is_url {
-                true => Err(problem::permanent(format!(
+            if is_address && !is_url {
+                Err(problem::permanent(format!(
                     "{name} must be a URL that begins with https:// or http://"
-                ))),
-                false => Ok((name.to_ascii_lowercase(), value.to_owned())),
+                )))
+            } else {
+                Ok((name.to_ascii_lowercase(), value.to_owned()))
             }
         })
         .collect()

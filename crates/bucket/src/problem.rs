@@ -134,14 +134,16 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
 
 /// Finds the cause of a failure that is not just a busy service.
 fn of_failure(location: &Location, cloud: Cloud, text: &str, system: Option<&io::Error>) -> BucketError {
-    let (credentials, endpoint) = (cloud.credentials(), cloud.endpoint());
+    let credentials = cloud.credentials();
+    let endpoint = cloud.endpoint();
     let status = status_after("status code: ", text);
     let code = code_of(text);
     let code_suffix = code.map(|code| format!(" ({code})")).unwrap_or_default();
     // Azure tells a wrong clock, and its emulator a wrong key, only in words.
-    let effective_code = match text.contains("Request date header too") {
-        true => Some(SKEWED),
-        false => code.filter(|_| !text.contains("failed to authenticate")),
+    let effective_code = if text.contains("Request date header too") {
+        Some(SKEWED)
+    } else {
+        code.filter(|_| !text.contains("failed to authenticate"))
     };
     if let Some(cause) = effective_code.and_then(cause_of) {
         return permanent(format!(

@@ -27,9 +27,10 @@ pub fn bind(
         socket.bind(&own.into()).map(|()| socket)
     };
     let is_needed = other.iter().any(|it| it.is_ipv6() && it.port() == address.port());
-    match address.ip() == Ipv4Addr::UNSPECIFIED && !is_needed {
-        true => bind_to((Ipv6Addr::UNSPECIFIED, address.port()).into()).or_else(|_| bind_to(address)),
-        false => bind_to(address),
+    if address.ip() == Ipv4Addr::UNSPECIFIED && !is_needed {
+        bind_to((Ipv6Addr::UNSPECIFIED, address.port()).into()).or_else(|_| bind_to(address))
+    } else {
+        bind_to(address)
     }
 }
 

@@ -330,7 +330,8 @@ impl LocalEndpoint {
         requested: Option<Index>,
     ) -> Result<Envelope, TransferError> {
         // The receiver is locked for the whole transfer, so it never sees two streams at once.
-        let (mut receiver, number) = (self.receiver.lock(), 0);
+        let mut receiver = self.receiver.lock();
+        let number = 0;
         let stream = Stream {
             number,
             peer,

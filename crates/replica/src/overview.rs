@@ -53,9 +53,11 @@ impl<M: Machine> Replica<M> {
     /// without a leader.
     #[must_use]
     pub fn overview(&self) -> Overview {
-        let (status, verdict) = (self.shared.status.borrow().clone(), self.health());
+        let status = self.shared.status.borrow().clone();
+        let verdict = self.health();
         let member = |node: NodeId| {
-            let (info, health) = (status.configuration.info(node), verdict.members.get(&node));
+            let info = status.configuration.info(node);
+            let health = verdict.members.get(&node);
             let MemberContext { name, addresses } = MemberContext::of(&info);
             let role = match info.kind {
                 _ if status.leader == Some(node) => "leader",
@@ -96,8 +98,11 @@ impl fmt::Display for Overview {
             .iter()
             .try_for_each(|version| write!(f, "; state machine version {version} is active"))?;
         for member in &self.members {
-            let (id, addresses) = (NodeId(member.id), member.addresses.join(","));
-            let (role, health, name) = (&member.role, &member.health, &member.name);
+            let id = NodeId(member.id);
+            let addresses = member.addresses.join(",");
+            let role = &member.role;
+            let health = &member.health;
+            let name = &member.name;
             let applied = member.applied.map_or("?".to_owned(), |index| index.to_string());
             let line = format!("{id}  {role:8}  {health:8}  applied {applied}  {addresses}  {name}");
             write!(f, "\n{}", line.trim_end())?;

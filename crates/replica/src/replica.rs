@@ -331,10 +331,7 @@ impl<M: Machine> Replica<M> {
             // A query changes nothing, so it may be repeated whatever became of it.
             Failure::Unknown => ReadError::TimedOut,
         };
-        match retry.wait().await {
-            true => Ok(()),
-            false => Err(error),
-        }
+        if retry.wait().await { Ok(()) } else { Err(error) }
     }
 
     /// Runs a query against this node's local state, which may be arbitrarily stale. After a restart, the

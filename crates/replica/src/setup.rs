@@ -31,7 +31,8 @@ impl Config {
     /// `state` is the initial state, which must be identical on all members and across restarts. Pass a
     /// different state only to seed a new cluster with [`Setup::bootstrap`].
     pub fn machine<const KIND: u8, S: IntoMachine<KIND>>(&self, state: S) -> Setup<S::Machine> {
-        let (config, machine) = (self.clone(), state.into_machine());
+        let config = self.clone();
+        let machine = state.into_machine();
         Setup { config, machine }
     }
 }
@@ -43,7 +44,8 @@ impl<M: Machine> Setup<M> {
     where
         M: Repeatable,
     {
-        let (config, machine) = (self.config, Sessions::new(self.machine, limits));
+        let config = self.config;
+        let machine = Sessions::new(self.machine, limits);
         Setup { config, machine }
     }
 

@@ -199,7 +199,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn one_clock_of_three_moves_no_time_and_no_backup_and_two_are_undone() {
-        let (month, begun) = (Duration::from_secs(30 * 86_400), SystemTime::now());
+        let month = Duration::from_secs(30 * 86_400);
+        let begun = SystemTime::now();
         let [data, folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let archive = ArchiveConfig::new(folder.path().to_str().unwrap()).unwrap();
         let ports = [1, 2, 3].map(|node| (node, Arc::new(TcpListener::bind("127.0.0.1:0").unwrap())));
@@ -208,7 +209,8 @@ mod tests {
                 .iter()
                 .map(|(node, port)| (*node, port.local_addr().unwrap().to_string()));
             let mut config = Config::new(node).peers(peers).archive(archive.clone());
-            (config.listener, config.data_dir) = (Some(port), data.path().join(node.to_string()));
+            config.listener = Some(port);
+            config.data_dir = data.path().join(node.to_string());
             config.start::<Clock>().unwrap()
         });
         nodes[0].propose(()).await.unwrap();

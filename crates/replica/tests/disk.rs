@@ -15,9 +15,10 @@ async fn on_failing_disk(cluster: &mut Cluster, node: u64) -> (Node, Arc<AtomicB
     let has_died = Arc::clone(&fails);
     let disk = OsDisk::open(cluster.data_dir(node)).unwrap();
     let disk = Hooked::new(disk, move |operation, _, _| {
-        match matches!(operation, DiskOp::Sync | DiskOp::SyncDir) && has_died.load(Ordering::SeqCst) {
-            true => Err(io::Error::other("this disk has died")),
-            false => Ok(()),
+        if matches!(operation, DiskOp::Sync | DiskOp::SyncDir) && has_died.load(Ordering::SeqCst) {
+            Err(io::Error::other("this disk has died"))
+        } else {
+            Ok(())
         }
     });
     (cluster.move_to_disk(node, disk).await, fails)

@@ -68,7 +68,8 @@ fn install_snapshot(term: Term) -> Message {
 
 /// Sends a message in the name of the member whose directory has this incarnation. Returns why its receiver has stopped.
 async fn stopped_by(cluster: &Cluster, incarnation: Incarnation, envelope: Envelope) -> String {
-    let (from, to) = (envelope.from, envelope.to);
+    let from = envelope.from;
+    let to = envelope.to;
     let mut line = Line::dial(&cluster.address(to.0));
     be_welcomed(
         &mut line,

@@ -337,7 +337,8 @@ async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
     let mut processes = Processes::started(3).await;
     let first = processes.settled().await;
     processes.stop_all().await;
-    let (path, volume) = (processes.room.data_dir(1), processes.room.data_dir(5));
+    let path = processes.room.data_dir(1);
+    let volume = processes.room.data_dir(5);
     fs::rename(&path, &volume).unwrap();
     processes.start(1);
     processes.waits(1, "no response from \"").await;

@@ -153,7 +153,8 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
             })
             .await;
         }
-        let (config, file) = (|node| cluster.config(node).reconcile(), cluster.data_dir(9));
+        let config = |node| cluster.config(node).reconcile();
+        let file = cluster.data_dir(9);
         let save = |config: Config| {
             config
                 .machine(FairLottery::default())
@@ -174,7 +175,9 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_managed_member_that_alone_differs_heals_and_a_wrong_program_keeps_its_data() {
-    let (network, config, limits) = (LocalNetwork::new(), local_config(0, []), SessionLimits::default());
+    let network = LocalNetwork::new();
+    let config = local_config(0, []);
+    let limits = SessionLimits::default();
     let process = |name: &str| Managed::new(name, "a=a:1,b=b:1,c=c:1".parse().unwrap()).on(&network);
     let start = async |name, first| {
         let machine = move || Sessions::new(Typed::from(Journal::of([first])), limits);

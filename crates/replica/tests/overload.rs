@@ -121,7 +121,8 @@ struct Outcomes {
 
 /// Floods the nodes until commands were both applied and refused. While a disk stalls, none is applied in time.
 async fn flood(nodes: &[Replica<Count>], rounds: usize) -> Outcomes {
-    let (mut sum, mut timeout) = (Outcomes::default(), Duration::from_millis(30));
+    let mut sum = Outcomes::default();
+    let mut timeout = Duration::from_millis(30);
     flood_once(nodes, rounds, timeout, &mut sum).await;
     let deadline = Instant::now() + TIMEOUT;
     while (sum.applied == 0 || sum.refused == 0) && Instant::now() < deadline {

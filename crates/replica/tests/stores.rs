@@ -184,13 +184,12 @@ async fn an_empty_member_gets_a_copy_and_one_whose_rows_were_changed_gets_anothe
 #[tokio::test(flavor = "multi_thread")]
 async fn an_existing_database_begins_a_cluster_and_comes_back_from_each_kind_of_backup() {
     let fixture = cluster(1, |config| config);
-    let (path, config) = (
-        |at| fixture.data_dir(at),
-        |at| fixture.config(1).data_dir(fixture.data_dir(at)),
-    );
+    let path = |at| fixture.data_dir(at);
+    let config = |at| fixture.config(1).data_dir(fixture.data_dir(at));
     let old = rusqlite::Connection::open(path(10)).unwrap();
     old.execute_batch(&format!("{}; {}", TABLES[0], put(0))).unwrap();
-    let (commands, db) = (0, Sqlite::existing(path(10)));
+    let commands = 0;
+    let db = Sqlite::existing(path(10));
     config(1).machine(Sql::<1> { commands, db }).bootstrap().unwrap();
     fs::create_dir(path(20)).unwrap();
     let first = config(1);
@@ -221,7 +220,8 @@ async fn an_existing_database_begins_a_cluster_and_comes_back_from_each_kind_of_
     assert_eq!([rows(2).await, rows(3).await], [3, 4]);
     #[cfg(feature = "archive")]
     {
-        let (archive, latest) = (first.archive.unwrap(), quorate::archive::Moment::Latest);
+        let archive = first.archive.unwrap();
+        let latest = quorate::archive::Moment::Latest;
         config(4)
             .restore_archive(&archive, latest, Typed::<Sql>::default)
             .unwrap();
@@ -264,7 +264,8 @@ async fn a_store_that_does_not_fit_its_log_is_refused_and_left_untouched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_without_room_fails_only_its_backup() {
-    let (fixture, disk) = (cluster(1, small_snapshots), quorate_wal::MemDisk::new());
+    let fixture = cluster(1, small_snapshots);
+    let disk = quorate_wal::MemDisk::new();
     disk.set_capacity(200 << 20);
     let node = ReplicaOf::<Sql>::start_on_disk(fixture.config(1), Typed::default(), Arc::new(disk)).unwrap();
     let large = "INSERT INTO items VALUES ('a', zeroblob(999999))";
@@ -279,7 +280,8 @@ async fn a_copy_without_room_fails_only_its_backup() {
 
 /// Takes a snapshot into a store with this mark, and returns the machine's answer.
 fn resume(mark: Option<&[u8]>, snapshot: &[u8]) -> Result<u64, RestoreError> {
-    let (mut machine, folder) = (Typed::<List>::default(), tempfile::tempdir()?);
+    let mut machine = Typed::<List>::default();
+    let folder = tempfile::tempdir()?;
     let store = machine.embedded_store().unwrap();
     store.open(folder.path())?;
     mark.map(|mark| store.commit(mark, Durability::Unsynced))

@@ -41,9 +41,10 @@ fn pair(config: &Config) -> KeyPairFiles {
         cert_file: directory.join(format!("{name}.pem")),
         key_file: directory.join(format!("{name}-key.pem")),
     };
-    match pair.cert_file.exists() {
-        true => pair,
-        false => OURS.issue(&directory, &name, &for_members().and_named("peer")),
+    if pair.cert_file.exists() {
+        pair
+    } else {
+        OURS.issue(&directory, &name, &for_members().and_named("peer"))
     }
 }
 

@@ -68,7 +68,8 @@ impl Issuer {
     /// # Errors
     /// If a host cannot be in a certificate.
     pub fn issue(&self, name: &str, hosts: &[String]) -> Result<(String, String), rcgen::Error> {
-        let (mut params, key) = (describe(DnType::CommonName, name, hosts)?, KeyPair::generate()?);
+        let mut params = describe(DnType::CommonName, name, hosts)?;
+        let key = KeyPair::generate()?;
         params.use_authority_key_identifier_extension = true;
         Ok((params.signed_by(&key, &self.0)?.pem(), key.serialize_pem()))
     }

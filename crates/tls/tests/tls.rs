@@ -316,7 +316,8 @@ fn what_is_wrong_with_a_file_names_it() {
         error
     };
     let (cert, key) = (good.cert_file.as_path(), good.key_file.as_path());
-    let (missing, anyone) = (directory.join("missing.pem"), Clients::Anyone);
+    let missing = directory.join("missing.pem");
+    let anyone = Clients::Anyone;
     let kind = error(&missing, key, &anyone, &["missing.pem"]);
     assert!(matches!(kind, TlsError::Read { .. }), "{kind}");
     let kind = error(&empty, key, &anyone, &["empty.pem"]);

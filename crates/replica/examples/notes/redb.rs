@@ -78,14 +78,16 @@ impl Store for Redb {
 
     /// A row is the length of its key in 8 bytes, the key and the value.
     fn checkpoint(&mut self) -> io::Result<Checkpoint> {
-        let (view, mut tables) = (self.database()?.begin_read().map_err(Error::other)?, Vec::new());
+        let view = self.database()?.begin_read().map_err(Error::other)?;
+        let mut tables = Vec::new();
         if view.list_multimap_tables().map_err(Error::other)?.count() > 0 {
             return Err(Error::other("this store cannot copy a multimap table"));
         }
         for handle in (view.list_tables().map_err(Error::other)?).filter(|it| it.name() != MARK) {
             let table = view.open_table(Table::new(handle.name())).map_err(Error::other)?;
             tables.push(table.range_owned(..).map_err(Error::other)?.map(move |pair| {
-                let ((key, value), table) = (pair.map_err(Error::other)?, handle.name().to_owned());
+                let (key, value) = pair.map_err(Error::other)?;
+                let table = handle.name().to_owned();
                 let length = (key.value().len() as u64).to_le_bytes();
                 let bytes = [&length, key.value(), value.value()].concat();
                 Ok(Row { table, bytes })

@@ -36,7 +36,8 @@ impl Archiving {
         let Some(settings) = &config.archive else {
             return Ok(None);
         };
-        let (url, origin) = (settings.url(), Instant::now());
+        let url = settings.url();
+        let origin = Instant::now();
         let keys = settings.keys_for_writing().map_err(StartError::of_archive)?;
         if let Some(fingerprint) = keys.fingerprint() {
             tracing::info!(%url, %fingerprint, "continuous backup encryption is enabled");
@@ -61,7 +62,8 @@ impl Archiving {
     pub(crate) fn ship(&self, status: &watch::Receiver<Arc<Status>>, stop: &Queue<()>) {
         let mut shipping = ShipLoop::new(self);
         repeat(stop, || {
-            let (status, before) = (Arc::clone(&status.borrow()), shipping.lineage());
+            let status = Arc::clone(&status.borrow());
+            let before = shipping.lineage();
             let pause = shipping.step(self, &status);
             if let Some(lineage) = shipping.lineage().filter(|_| before.is_none()) {
                 tracing::info!(
@@ -91,7 +93,8 @@ impl Archiving {
 
     /// Waits a little until what was applied is in the backup, if this node ships it and the bucket works.
     pub(crate) async fn flush(&self) {
-        let (hurry, deadline) = (self.hurry(), Instant::now() + FLUSH_TIMEOUT);
+        let hurry = self.hurry();
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         while hurry.is_pending() && Instant::now() < deadline {
             in_runtime(|| sleep(FLUSH_TIMEOUT / 100)).await;
         }

@@ -144,7 +144,8 @@ impl ArchiveConfig {
     /// it by itself. That function blocks.
     pub(crate) fn lookup(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
-        let (archive, may_restore) = (Archive::new(store, self.keys_for_writing()?), self.auto_restore);
+        let archive = Archive::new(store, self.keys_for_writing()?);
+        let may_restore = self.auto_restore;
         Ok(move || archive.look(may_restore))
     }
 }
@@ -173,9 +174,10 @@ fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
         )),
     };
     // The error omits the file's name if that name may be the key itself.
-    let name = match file.exists() || file.extension().is_some() {
-        true => format!("the key file {}", file.display()),
-        false => "the key file".to_owned(),
+    let name = if file.exists() || file.extension().is_some() {
+        format!("the key file {}", file.display())
+    } else {
+        "the key file".to_owned()
     };
     keys.map_err(|problem| ArchiveError::Setting(format!("failed to load {name}: {problem}")))
 }

@@ -46,7 +46,9 @@ impl Config {
         machine: impl Fn() -> M,
         watch: &mut Watch<'_>,
     ) -> Result<Backup, BackupError> {
-        let (archive, staging, mut bytes) = (archive.open()?, self.stage()?, 0);
+        let archive = archive.open()?;
+        let staging = self.stage()?;
+        let mut bytes = 0;
         let scratch =
             Scratch::within(&staging.path()).map_err(|error| BackupError::file(&self.data_dir, error))?;
         let machine = || self.for_replay(machine());

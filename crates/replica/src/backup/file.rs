@@ -146,10 +146,13 @@ impl<R: Read> Reader<R> {
                 self.has_chunks = true;
                 Ok(Some(Block::Chunk(body)))
             }
-            (END, _) => match self.up_to(1)?.is_empty() {
-                true => Ok(None),
-                false => Err(self.damaged("unexpected data after the end marker")),
-            },
+            (END, _) => {
+                if self.up_to(1)?.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(self.damaged("unexpected data after the end marker"))
+                }
+            }
             _ => Err(self.damaged("unexpected block type")),
         }
     }
@@ -175,9 +178,10 @@ impl<R: Read> Reader<R> {
 
     fn exactly(&mut self, length: u64) -> Result<Bytes, ReadError> {
         let bytes = self.up_to(length)?;
-        match bytes.len() as u64 == length {
-            true => Ok(bytes),
-            false => Err(self.damaged("unexpected end of file")),
+        if bytes.len() as u64 == length {
+            Ok(bytes)
+        } else {
+            Err(self.damaged("unexpected end of file"))
         }
     }
 

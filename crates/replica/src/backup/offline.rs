@@ -48,7 +48,8 @@ impl<M: Machine> Setup<M> {
     /// # Errors
     /// Returns the same errors as [`Self::backup`].
     pub fn backup_with(self, entries: Entries, file: impl AsRef<Path>) -> Result<Backup, BackupError> {
-        let (path, mut machine) = (&self.config.data_dir, self.config.for_replay(self.machine));
+        let path = &self.config.data_dir;
+        let mut machine = self.config.for_replay(self.machine);
         let failed = |problem: &dyn std::fmt::Display| BackupError::directory(path, problem);
         let directory = open(path)?;
         let copy = store::open_copy(&mut machine, path, file.as_ref());
@@ -58,7 +59,8 @@ impl<M: Machine> Setup<M> {
             ))
         })?;
         let (mut replay, header) = replay(path, &directory, machine, entries)?;
-        let (segments, last) = (replay.segments(), header.last);
+        let segments = replay.segments();
+        let last = header.last;
         let machine = replay.commit().map_err(|error| failed(&error))?;
         let chunks = chunks_of(machine).map_err(|error| failed(&error))?;
         Ok(Backup {
@@ -99,7 +101,8 @@ fn replay<M: Machine>(
             return Err(BackupError::directory(path, refusal));
         }
     }
-    let (salvage, notes) = (None, Vec::new());
+    let salvage = None;
+    let notes = Vec::new();
     let mut stopped = Stopped {
         directory,
         salvage,
@@ -127,13 +130,14 @@ pub fn describe_entry(data_dir: impl AsRef<Path>, index: u64) -> Result<String, 
     let directory = open(path)?;
     let (index, range) = (Index(index), directory.indexes());
     if !range.contains(&index) {
-        let problem = match range.is_empty() {
-            true => format!("entry {index} not found: the Raft log is empty"),
-            false => format!(
+        let problem = if range.is_empty() {
+            format!("entry {index} not found: the Raft log is empty")
+        } else {
+            format!(
                 "entry {index} not found: the Raft log contains entries {} to {}",
                 range.start(),
                 range.end()
-            ),
+            )
         };
         return Err(BackupError::directory(path, problem));
     }

@@ -78,9 +78,10 @@ impl Config {
     fn refuse_used(&self) -> Result<(), BackupError> {
         let problem =
             "the directory already contains node data; move it aside or restore into a new directory";
-        match storage::is_used(&self.data_dir) {
-            true => Err(BackupError::directory(&self.data_dir, problem)),
-            false => Ok(()),
+        if storage::is_used(&self.data_dir) {
+            Err(BackupError::directory(&self.data_dir, problem))
+        } else {
+            Ok(())
         }
     }
 
@@ -100,7 +101,8 @@ impl Config {
         (mut replay, old): (Replay<M>, ClusterId),
         succession: Succession,
     ) -> Result<Backup, BackupError> {
-        let (header, records) = (Header::of(old, &replay), replay.segments());
+        let header = Header::of(old, &replay);
+        let records = replay.segments();
         self.begin_cluster(staging, &header, succession, |segments| {
             records
                 .iter()

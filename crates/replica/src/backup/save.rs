@@ -36,7 +36,8 @@ impl<M: Machine> Replica<M> {
         let path = file.as_ref().to_owned();
         let index = self.read_index().await.map_err(BackupError::NotCurrent)?;
         let (last, snapshot) = self.snapshot_from(index).await?;
-        let (cluster, kind) = (self.shared.cluster, self.shared.kind.clone());
+        let cluster = self.shared.cluster;
+        let kind = self.shared.kind.clone();
         let copy = move || {
             let header = Header {
                 cluster,
@@ -80,7 +81,8 @@ impl<M: Machine> Replica<M> {
         loop {
             let status = self.status().await.map_err(stopped)?;
             if status.snapshot.index >= index {
-                let (snapshots, id) = (self.shared.snapshots(), status.snapshot);
+                let snapshots = self.shared.snapshots();
+                let id = status.snapshot;
                 match tokio::task::spawn_blocking(move || snapshots.send(id))
                     .await
                     .map_err(|error| failed(&error))?

@@ -146,7 +146,8 @@ impl Staging {
     }
 
     fn move_up(&self) -> io::Result<()> {
-        let (data, folder) = (self.path(), self.target.join(WITHIN));
+        let data = self.path();
+        let folder = self.target.join(WITHIN);
         let disk = OsDisk::open(&self.target)?;
         let present = Contents::of(&disk, Path::new(""))?;
         // Other users may need the foreign files. Only the owner may change a mode, and the data is private either way.
@@ -371,7 +372,8 @@ mod tests {
     #[test]
     fn an_existing_directory_is_filled_in_place() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, link) = (dir.path().join("volume"), dir.path().join("link"));
+        let volume = dir.path().join("volume");
+        let link = dir.path().join("link");
         fs::create_dir_all(volume.join("lost+found")).unwrap();
         symlink("volume", &link).unwrap();
         let inode = fs::metadata(&volume).unwrap().ino();

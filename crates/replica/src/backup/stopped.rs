@@ -49,7 +49,8 @@ impl<M: Machine> Stopped<'_, M> {
     /// # Errors
     /// See [`Unreadable`].
     pub fn replay(&mut self, machine: M, entries: Entries) -> Result<Replay<M>, Unreadable> {
-        let (mut replay, committed) = (self.beginning(machine)?, self.directory.committed()?);
+        let mut replay = self.beginning(machine)?;
+        let committed = self.directory.committed()?;
         if let Some(damage) = self.directory.damage() {
             self.lose(format!("the write-ahead log is corrupt: {damage}"))?;
         }

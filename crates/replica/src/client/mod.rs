@@ -117,9 +117,11 @@ impl ClientConfig {
     /// # Errors
     /// Returns an error if the configuration is invalid or no member responds before the timeout.
     pub async fn overview(&self) -> Result<Overview, ClientError> {
-        let (security, mut asking) = (self.security()?.map(Arc::new), JoinSet::new());
+        let security = self.security()?.map(Arc::new);
+        let mut asking = JoinSet::new();
         for address in checked(self.members.clone())? {
-            let (security, limit) = (security.clone(), self.request_timeout);
+            let security = security.clone();
+            let limit = self.request_timeout;
             asking.spawn(async move {
                 let answer = timeout(limit, connection::overview(&address, security.as_deref())).await;
                 (address, answer.unwrap_or_else(|elapsed| Err(elapsed.into())))

@@ -17,11 +17,12 @@ pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x01\0\0\0";
 pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut greeting = [0; GREETING.len()];
     input.read_exact(&mut greeting).await?;
-    match greeting[..8] == GREETING[..8] {
-        true => Ok(()),
-        false => Err(invalid(
+    if greeting[..8] == GREETING[..8] {
+        Ok(())
+    } else {
+        Err(invalid(
             "the remote endpoint is not using the Quorate client protocol",
-        )),
+        ))
     }
 }
 

@@ -32,7 +32,8 @@ impl LocalNetwork {
         let disk = &mut all.entry(address.clone()).or_default().disk;
         *disk = disk.fork();
         disk.kill_process();
-        let (network, disk) = (self.clone(), disk.clone());
+        let network = self.clone();
+        let disk = disk.clone();
         LocalProcess {
             network,
             disk,
@@ -53,14 +54,16 @@ impl LocalProcess {
     /// Answers the other processes until `answering` is dropped.
     pub(crate) fn answer(&self, node: Option<NodeId>, answering: &Arc<Answering>) {
         if let Some(own) = self.network.processes.lock().get_mut(&self.address) {
-            (own.node, own.answering) = (node, Some(Arc::downgrade(answering)));
+            own.node = node;
+            own.answering = Some(Arc::downgrade(answering));
         }
     }
 
     pub(crate) fn ask(&self, addresses: Vec<String>) -> Answers {
         let all = self.network.processes.lock();
         let answer = |address: String| {
-            let (own, other) = (all.get(&self.address)?, all.get(&address)?);
+            let own = all.get(&self.address)?;
+            let other = all.get(&address)?;
             let [from, to] = [own, other].map(|it| it.node.unwrap_or(NodeId(0)));
             let is_cut = self.network.links.read().is_cut(from, to);
             Some((

@@ -77,7 +77,8 @@ impl Managed {
             let Some(damage) = L::cause(&error).and_then(StartError::damage) else {
                 return Err(error);
             };
-            let (wanted, same) = (self.wanted(), damage.clone());
+            let wanted = self.wanted();
+            let same = damage.clone();
             let heals = self.decide(data_dir, move |it| Ok(it.on_damage(&same, &wanted)));
             match (heals.await?, damage.remedy) {
                 (false, _) => return Err(error),

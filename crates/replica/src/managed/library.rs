@@ -26,7 +26,8 @@ pub(super) struct Library<'a, F> {
 impl<F> Library<'_, F> {
     /// The settings with the listed address, and without any members.
     fn config(&self) -> Result<Config, StartError> {
-        let (mut config, name) = (self.config.clone(), &self.managed.shared.name);
+        let mut config = self.config.clone();
+        let name = &self.managed.shared.name;
         config.listen = config.listen.or(self.address());
         if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
             let setting = MEMBERS_SETTING;
@@ -37,7 +38,8 @@ impl<F> Library<'_, F> {
             return Err(StartError::Config { setting, problem });
         }
         (config.peers, config.names, config.witnesses) = Default::default();
-        (config.is_managed, config.cluster_alias) = (true, Some(config.cluster));
+        config.is_managed = true;
+        config.cluster_alias = Some(config.cluster);
         config.has_listed_peers = self.managed.has_peers();
         Ok(config)
     }
@@ -65,7 +67,8 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         &mut self,
         assignment: Option<(Assignment, Start)>,
     ) -> Result<Option<Replica<M>>, StartError> {
-        let (mut config, machine) = (self.config()?, self.machine.clone());
+        let mut config = self.config()?;
+        let machine = self.machine.clone();
         let local = self.managed.shared.local.get().cloned();
         if let Some((assignment, start)) = assignment {
             apply_assignment(&mut config, &assignment, start);
@@ -79,7 +82,9 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
             let Some(owner) = owner else {
                 return Ok(None);
             };
-            (config.cluster, config.node, config.start) = (owner.cluster, owner.node, Start::Join);
+            config.cluster = owner.cluster;
+            config.node = owner.node;
+            config.start = Start::Join;
         }
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
@@ -94,17 +99,20 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
                 "recovery is not supported on a `LocalNetwork`".to_owned(),
             ));
         }
-        let (node, machine) = (NodeId(random()?.max(1)), self.machine.clone());
+        let node = NodeId(random()?.max(1));
+        let machine = self.machine.clone();
         let peers = self.address().map(|address| (node.0, address));
         let mut alone = self.config()?.peers(peers).data_dir(into).cluster(random()?);
-        (alone.node, alone.start) = (node, Start::Bootstrap);
+        alone.node = node;
+        alone.start = Start::Bootstrap;
         alone.names.insert(node, self.managed.shared.name.clone());
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
             Origin::OldData { from, predecessor } => {
                 let mut machine = alone.for_replay(machine());
                 let _copy = crate::store::open_copy(&mut machine, &from, &alone.data_dir)?;
-                let (old, staging) = (read_stopped(&from, machine)?, alone.stage()?);
+                let old = read_stopped(&from, machine)?;
+                let staging = alone.stage()?;
                 let succession = Succession {
                     predecessor,
                     ..Succession::default()
@@ -127,7 +135,9 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
 /// Copies the ids and the members of an assignment into `config`.
 fn apply_assignment(config: &mut Config, assignment: &Assignment, start: Start) {
-    (config.cluster, config.node, config.start) = (assignment.cluster, assignment.node, start);
+    config.cluster = assignment.cluster;
+    config.node = assignment.node;
+    config.start = start;
     for node in assignment.members.members() {
         let info = assignment.members.info(node);
         let MemberContext { name, addresses } = MemberContext::of(&info);

@@ -44,9 +44,10 @@ impl List {
     /// Refuses this list and all later ones if they have `https://` addresses.
     pub(super) fn refuse_https(&self) -> Result<(), String> {
         self.lacks_peer_tls.store(true, Ordering::Relaxed);
-        match self.get().has_https() {
-            true => Err(NO_TLS.to_owned()),
-            false => Ok(()),
+        if self.get().has_https() {
+            Err(NO_TLS.to_owned())
+        } else {
+            Ok(())
         }
     }
 

@@ -111,7 +111,8 @@ impl Managed {
     /// a real address. Recovery from quorum loss using a surviving member's data is not supported in memory.
     #[must_use]
     pub fn on(self, network: &LocalNetwork) -> Self {
-        let (wanted, name) = (self.wanted(), &self.shared.name);
+        let wanted = self.wanted();
+        let name = &self.shared.name;
         let address = wanted.named(name).map_or(name, |own| &own.address);
         self.shared.local.get_or_init(|| network.process(address.clone()));
         self
@@ -211,7 +212,8 @@ impl Managed {
         data_dir: &Path,
         call: impl FnOnce(&mut Lifecycle) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, StartError> {
-        let (shared, path) = (Arc::clone(&self.shared), data_dir.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let path = data_dir.to_owned();
         let decided = blocking(move || {
             let mut slot = shared.lifecycle.lock();
             let (lifecycle, _) = match &mut *slot {
@@ -235,7 +237,8 @@ impl Managed {
 
 fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), StorageError> {
     if let Some(process) = shared.local.get() {
-        let (disk, lock) = (Arc::new(process.disk.clone()), Box::new(|| Ok(Box::new(()) as _)));
+        let disk = Arc::new(process.disk.clone());
+        let lock = Box::new(|| Ok(Box::new(()) as _));
         return Ok((Directory::new(disk, shared.name.clone(), lock), None));
     }
     // Otherwise the member could take a new id, or restore another state automatically, before its start is refused.
@@ -249,7 +252,8 @@ fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), Stor
             .unwrap_or(storage::failed(&name, error))
     };
     let disk = Arc::new(OsDisk::open(path).map_err(cause)?);
-    let (id, same) = (disk.id(), Arc::clone(&disk));
+    let id = disk.id();
+    let same = Arc::clone(&disk);
     let lock = Box::new(move || Ok(Box::new(same.lock()?) as _));
     Ok((Directory::new(disk, name, lock), Some(id)))
 }

@@ -44,7 +44,8 @@ impl Managed {
     /// Reconciles the membership with the list for as long as this node runs.
     #[doc(hidden)]
     pub fn start_reconciler<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
-        let (node, mut slot) = (&replica.shared, self.shared.lifecycle.lock());
+        let node = &replica.shared;
+        let mut slot = self.shared.lifecycle.lock();
         node.list.get_or_init(|| Arc::clone(&self.shared.list));
         let Some((lifecycle, examined)) = slot.as_mut() else {
             return;
@@ -53,7 +54,8 @@ impl Managed {
             let why = "the data volume was mounted while the node was starting";
             return node.stop_signal.seal(Stopped::DirectoryReplaced(why.into()));
         }
-        let (cluster, status) = (node.cluster, Arc::clone(&node.status.borrow()));
+        let cluster = node.cluster;
+        let status = Arc::clone(&node.status.borrow());
         if let Some(reason) = lifecycle.on_started(
             (cluster, &status),
             node.progress(),
@@ -73,10 +75,13 @@ impl Managed {
             is_whole: Arc::default(),
             log_throttle: LogThrottle::once_in(LOG_PERIOD),
         };
-        let (shared, same) = (Arc::clone(&self.shared), Arc::clone(&self.shared));
-        let (status, is_whole) = (node.status.clone(), Arc::clone(&task.is_whole));
+        let shared = Arc::clone(&self.shared);
+        let same = Arc::clone(&self.shared);
+        let status = node.status.clone();
+        let is_whole = Arc::clone(&task.is_whole);
         let process_status = move || {
-            let (wanted, is_whole) = (shared.list.get(), is_whole.load(Ordering::Relaxed));
+            let wanted = shared.list.get();
+            let is_whole = is_whole.load(Ordering::Relaxed);
             ProcessStatus::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
         };
         if let Some(requests) = &node.requests {
@@ -107,7 +112,8 @@ impl Managed {
 impl<M: Machine> ReconcilerTask<M> {
     /// Runs until the node stops.
     async fn run(self: Arc<Self>, questioner: Questioner) -> Option<()> {
-        let (origin, mut moved) = (Instant::now(), Default::default());
+        let origin = Instant::now();
+        let mut moved = Default::default();
         loop {
             let wanted = self.shared.list.refreshed().await;
             let same = Arc::clone(&wanted);
@@ -198,7 +204,8 @@ impl<M: Machine> ReconcilerTask<M> {
 
     /// Asks for a change. If it does not begin, the next round asks again.
     fn change(&self, status: &Status, target: Target) {
-        let (members, wanted) = (&status.configuration, target.info());
+        let members = &status.configuration;
+        let wanted = target.info();
         let named =
             |node: NodeId, info: &MemberInfo| format!("{:?} ({:016x})", MemberContext::of(info).name, node.0);
         let joining = wanted

@@ -25,7 +25,8 @@ pub(super) struct Failure {
 impl Shared {
     /// The function that a restore calls with its progress. It makes the restore give up once `cancel_on_drop` is dropped.
     pub(super) fn progress(self: &Arc<Self>, cancel_on_drop: &Arc<()>) -> Progress {
-        let (shared, cancel_on_drop) = (Arc::clone(self), Arc::downgrade(cancel_on_drop));
+        let shared = Arc::clone(self);
+        let cancel_on_drop = Arc::downgrade(cancel_on_drop);
         let log_throttle = LogThrottle::once_in(Duration::from_secs(10));
         Box::new(move |done, total| {
             let percent = u128::from(done) * 100 / u128::from(total.max(1));
@@ -54,7 +55,8 @@ impl Shared {
         let pause = failure
             .as_ref()
             .map_or(FIRST_PAUSE, |last| (last.pause * 2).min(LONGEST_PAUSE));
-        let (at, seconds) = (Instant::now(), pause.as_secs());
+        let at = Instant::now();
+        let seconds = pause.as_secs();
         let problem = format!("{problem} (retrying in {seconds} s, or when the member restarts)");
         *failure = Some(Failure { at, pause, problem });
     }
@@ -68,10 +70,8 @@ pub(super) fn poll_backup(
     let Some(archive) = &config.archive else {
         return Ok(watch::channel(Backup::Absent).1);
     };
-    let (look, shared) = (
-        archive.lookup().map_err(StartError::of_archive)?,
-        Arc::clone(shared),
-    );
+    let look = archive.lookup().map_err(StartError::of_archive)?;
+    let shared = Arc::clone(shared);
     let (sender, receiver) = watch::channel(Backup::Unknown(
         "no response from the backup location yet".to_owned(),
     ));

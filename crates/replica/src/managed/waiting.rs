@@ -32,14 +32,16 @@ impl Managed {
         if let Some(next) = next {
             return Ok(next);
         }
-        let (shared, begun) = (&self.shared, Instant::now());
+        let shared = &self.shared;
+        let begun = Instant::now();
         tracing::info!(name = shared.name.as_str(), "waiting to join the cluster");
         let backup = poll_backup(&config, shared)?;
         let port = Arc::new(Waiting {
             process_status: None.into(),
             caller: None.into(),
         });
-        let (same, mut answering) = (Arc::clone(&port), JoinSet::new());
+        let same = Arc::clone(&port);
+        let mut answering = JoinSet::new();
         let process_status: Arc<Answering> = Arc::new(move || same.process_status.lock().clone());
         // A process on an in-memory network answers without a socket.
         match shared.local.get() {
@@ -59,7 +61,8 @@ impl Managed {
                 backup: backup.borrow().clone(),
                 expects_cluster: config.start == Start::Join,
             };
-            let (asking, same) = (inputs.clone(), Arc::clone(&port));
+            let asking = inputs.clone();
+            let same = Arc::clone(&port);
             let questions = self.decide(&config.data_dir, move |it| {
                 let questions = it.questions(&asking);
                 *same.process_status.lock() = it.process_status(&asking.wanted);

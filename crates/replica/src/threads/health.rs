@@ -45,12 +45,15 @@ impl HealthThreads {
         // A node of a local network has its disk in memory.
         if let Peers::Sockets(_) = sources.peers {
             let activity = Arc::clone(&sources.disk);
-            let (directory, id) = (node.directory.clone(), node.node);
-            let (board, signal) = (Arc::clone(&node.health), Arc::clone(&node.stop_signal));
+            let directory = node.directory.clone();
+            let id = node.node;
+            let board = Arc::clone(&node.health);
+            let signal = Arc::clone(&node.stop_signal);
             let progress = node.progress();
             let lost_backup =
                 node.archiving.is_none() && Archived::read(disk.as_ref()).is_some_and(|it| it.began > 0);
-            let (own, started) = (Arc::clone(&disk), Instant::now());
+            let own = Arc::clone(&disk);
+            let started = Instant::now();
             let check = move || {
                 if lost_backup {
                     board.set(
@@ -105,7 +108,8 @@ impl HealthThreads {
         self.add(config, "times", &node.stop_signal, move |stop| {
             own.save_timeline(stop)
         })?;
-        let (own, apply) = (Arc::clone(archiving), Arc::clone(&node.apply));
+        let own = Arc::clone(archiving);
+        let apply = Arc::clone(&node.apply);
         // The queue is closed only when the node ends.
         let save = move || drop(apply.push(ApplyWork::BeginSnapshot(tokio::sync::oneshot::channel().0)));
         self.add(config, "bases", &node.stop_signal, move |stop| {
@@ -146,7 +150,8 @@ fn without_backup(disk: &dyn Disk, node: NodeId, started: Instant) -> Option<Fin
 /// its open files may be the last copy, and a start there could begin an empty cluster.
 fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Board, signal: &StopSignal<M>) {
     let Some(directory) = directory else { return };
-    let (path, mut findings) = (directory.root().display(), Vec::new());
+    let path = directory.root().display();
+    let mut findings = Vec::new();
     let found = DirId::at(directory.root());
     if found != Some(directory.id()) {
         // The id is read again, because the node's own directory may just have reappeared at the path.

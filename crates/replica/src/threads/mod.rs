@@ -299,7 +299,9 @@ pub(crate) fn start<M: Machine>(
     let archiving = Archiving::open(&config, (identity, machine.kind()), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
-    let (node, storage, mut applier) = (member.node, member.storage, member.applier);
+    let node = member.node;
+    let storage = member.storage;
+    let mut applier = member.applier;
 
     let queues = Queues::new(&config);
     let mut workers = Workers::new(&queues, lock, archiving);

@@ -84,7 +84,8 @@ impl<M: Machine> Workers<M> {
         // First, so that the first command can have a damaged record fetched.
         self.start_segments(config, &snapshots, &carrier)?;
         let (applied, epoch) = (Arc::default(), Instant::now());
-        let (reader, queues) = (storage.reader(), Arc::clone(&self.queues));
+        let reader = storage.reader();
+        let queues = Arc::clone(&self.queues);
         let mut log = LogLoop {
             storage,
             queues: Arc::clone(&queues),

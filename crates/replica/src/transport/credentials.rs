@@ -16,7 +16,8 @@ pub struct PeerCredentials {
 
 impl PeerCredentials {
     pub(crate) fn of(config: &Config) -> Self {
-        let (tls, client_pair) = (config.tls.clone(), config.tls_client_pair.clone());
+        let tls = config.tls.clone();
+        let client_pair = config.tls_client_pair.clone();
         Self { tls, client_pair }
     }
 

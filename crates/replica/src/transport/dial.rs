@@ -35,7 +35,8 @@ pub(super) async fn keep_sending(
     let mut has_connected = false;
     // A managed member's reconciler looks at the listed addresses itself.
     for may_fall_back in [false, !shared.is_managed].into_iter().cycle() {
-        let (roster, has_leader) = (shared.roster(), shared.admission().has_leader());
+        let roster = shared.roster();
+        let has_leader = shared.admission().has_leader();
         let fallback = roster.fallback(to).filter(|_| may_fall_back && !has_leader);
         contact = fallback
             .or(roster.contacts().get(&to))
@@ -106,7 +107,8 @@ fn log_failure(severity: Severity, step: LinkStep, peer: &str, error: &Connectio
 
 /// Waits until the peer has another address than `connected`, and the same process answers there.
 async fn has_moved(shared: &TransportContext, to: NodeId, connected: &str) {
-    let (mut rosters, same) = (shared.rosters(), shared.links.start_of(to).map(AtAddress::Start));
+    let mut rosters = shared.rosters();
+    let same = shared.links.start_of(to).map(AtAddress::Start);
     loop {
         let contact = rosters.borrow_and_update().contacts().get(&to).cloned();
         match contact.filter(|it| it.address != connected) {

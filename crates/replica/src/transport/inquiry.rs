@@ -242,7 +242,9 @@ fn begin_asking(
 ) -> JoinSet<Option<(String, Introduction)>> {
     let mut asking = JoinSet::new();
     for member in members {
-        let (member, address, security) = (member.clone(), address.to_owned(), security.clone());
+        let member = member.clone();
+        let address = address.to_owned();
+        let security = security.clone();
         asking.spawn(async move {
             let answer = ask(&member, &address, security.as_deref()).await.ok()?;
             Some((member, answer))

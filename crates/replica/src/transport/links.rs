@@ -112,7 +112,8 @@ impl Links {
     /// The connections to other addresses than the roster's: the address in use, and the roster's. Health warns of
     /// them.
     pub(crate) fn outdated(&self) -> Vec<(String, String)> {
-        let (roster, links) = (Arc::clone(&self.roster.borrow()), self.links.lock());
+        let roster = Arc::clone(&self.roster.borrow());
+        let links = self.links.lock();
         let contacts = roster.contacts().iter();
         let both =
             contacts.filter_map(|(peer, it)| Some((links.get(peer)?.address.clone()?, it.address.clone())));
@@ -159,14 +160,16 @@ impl Links {
     pub(super) fn note_connected(&self, peer: NodeId, address: &str) {
         let address = Some(address.to_owned());
         self.change(peer, |it| {
-            (it.state, it.address) = (LinkState::Connected, address)
+            it.state = LinkState::Connected;
+            it.address = address;
         });
     }
 
     pub(super) fn note_down(&self, peer: NodeId, step: LinkStep, error: &dyn Display) {
         let error = error.to_string();
         self.change(peer, |it| {
-            (it.state, it.address) = (LinkState::Down { step, error }, None)
+            it.state = LinkState::Down { step, error };
+            it.address = None;
         });
     }
 

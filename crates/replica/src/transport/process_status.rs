@@ -140,7 +140,8 @@ async fn accept(listener: TcpListener, security: Option<Arc<Security>>, waiting:
             tokio::time::sleep(QUESTION_TIMEOUT).await;
             continue;
         };
-        let (security, waiting) = (security.clone(), Arc::clone(&waiting));
+        let security = security.clone();
+        let waiting = Arc::clone(&waiting);
         // The asker reports what goes wrong.
         open.spawn(async move {
             drop(

@@ -63,7 +63,8 @@ pub(crate) fn fetch(
 
 async fn search(shared: &TransportContext, least: Index, failure: &Failure) -> io::Result<()> {
     let timeout = shared.timeout * TIMEOUT;
-    let (began, mut search) = (Instant::now(), Search::new(Goal::Start { timeout }));
+    let began = Instant::now();
+    let mut search = Search::new(Goal::Start { timeout });
     let mut errors = BTreeMap::new();
     check_own_start(shared).await?;
     loop {
