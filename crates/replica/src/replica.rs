@@ -27,7 +27,7 @@ use crate::driver::{DriverInput, Failure};
 use crate::error::{ProposeError, ReadError, StartError, Stopped, TransferError};
 use crate::health::{Cause, Effect, Finding, Verdict};
 use crate::local::LocalNetwork;
-use crate::machine::Machine;
+use crate::machine::{ApplyError, Machine};
 use crate::segments;
 use crate::storage::{Beginning, DiskRoom, StateChunks, StorageError};
 use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Running};
@@ -515,6 +515,13 @@ impl<M: Machine> Replica<M> {
     #[must_use]
     pub fn failure(&self) -> Option<Stopped> {
         self.shared.stop_signal.reason()
+    }
+
+    /// Returns the [`ApplyError`] that stopped the node, or `None` if the node is still running or stopped for
+    /// another reason. [`Stopped::Failed`] reports the same error as text.
+    #[must_use]
+    pub fn apply_error(&self) -> Option<&ApplyError> {
+        self.shared.stop_signal.apply_error()
     }
 
     /// The data directory that this node has locked, wherever its path leads.

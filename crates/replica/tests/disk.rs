@@ -37,6 +37,7 @@ async fn a_failed_sync_stops_the_node_before_it_acknowledges() {
     };
     assert!(why.contains("this disk has died"), "{why}");
     assert!(matches!(node.closed().await, Stopped::Failed(_)));
+    assert_eq!(node.apply_error(), None);
     assert!(matches!(node.failure(), Some(Stopped::Failed(_))));
     assert!(node.read(()).await.is_err());
 

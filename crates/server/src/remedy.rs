@@ -101,21 +101,24 @@ impl StorageFailure {
         ApplyError(format!("entry {}: {}", self.entry, self.error))
     }
 
-    /// The replica's stop reason without the general advice. `None` if a different failure stopped the replica first.
-    fn problem_in(&self, stopped: &Stopped) -> Option<String> {
-        let Stopped::Failed(reason) = stopped else {
+    /// Describes this failure without the general advice, if it is the `cause` for which the replica stopped.
+    ///
+    /// The replica may have recovered from this failure and stopped for another reason. Advice to replace the member
+    /// would then hide the actual problem.
+    fn problem_if_cause(&self, cause: Option<&ApplyError>, data_dir: &Path) -> Option<String> {
+        if cause != Some(&self.with_general_advice()) {
             return None;
-        };
-        // `Stopped` carries only a string, so look for the exact error that was returned, whatever its wording.
-        let (context, _) = reason.split_once(&self.with_general_advice().to_string())?;
-        Some(format!("{context}{}", self.without_advice()))
+        }
+        Some(format!("{}: {}", data_dir.display(), self.without_advice()))
     }
 }
 
 /// The reason why a member has stopped, with repair instructions if a command needs a value that is lost.
 pub(crate) async fn with_repair_steps(stopped: Stopped, node: &Node) -> Stopped {
     let failure = node.shared().storage_failure.get();
-    let Some(problem) = failure.and_then(|failure| failure.problem_in(&stopped)) else {
+    let cause = node.replica().apply_error();
+    let Some(problem) = failure.and_then(|failure| failure.problem_if_cause(cause, &node.config().data_dir))
+    else {
         return stopped;
     };
     if node.is_managed && node.raft().configuration.members().len() > 1 {
@@ -389,13 +392,13 @@ mod tests {
             entry: EntryId::ZERO,
             error: quorate_kv::Error::StorageFailed("a; b".to_owned()),
         };
-        let stopped = Stopped::Failed(format!("/data: {}", failure.with_general_advice()).into());
+        let data_dir = Path::new("/data");
+        let own = failure.with_general_advice();
         let expected = format!("/data: {}", failure.without_advice());
-        assert_eq!(failure.problem_in(&stopped), Some(expected));
-        assert_eq!(
-            failure.problem_in(&Stopped::Failed("disk full; free space".into())),
-            None
-        );
-        assert_eq!(failure.problem_in(&Stopped::Shutdown), None);
+        assert_eq!(failure.problem_if_cause(Some(&own), data_dir), Some(expected));
+
+        let other = ApplyError("unknown command; upgrade".to_owned());
+        assert_eq!(failure.problem_if_cause(Some(&other), data_dir), None);
+        assert_eq!(failure.problem_if_cause(None, data_dir), None);
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct ApplyLoop<M: Machine> {
 impl<M: Machine> ApplyLoop<M> {
     pub(super) fn run(&mut self) {
         if let Err(error) = self.serve() {
-            self.queues.stop_signal.fail_on_disk(&error);
+            self.queues.stop_signal.fail_to_apply(error);
             // Callers that wait for this work learn that the node has stopped.
             self.queues.apply.abandon();
         }

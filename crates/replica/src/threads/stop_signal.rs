@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::inbox::Inbox;
+use crate::apply::ApplyFailure;
 use crate::error::Stopped;
-use crate::machine::Machine;
+use crate::machine::{ApplyError, Machine};
 
 /// The reason why the node ends. The first one is kept.
 pub(crate) struct StopSignal<M: Machine> {
-    reason: OnceLock<Stopped>,
+    cause: OnceLock<Cause>,
     /// True if a caller waits for the end, and nothing has failed. A machine with a supervisor then saves a last
     /// snapshot, so that the next start need not apply the log again.
     is_in_good_order: AtomicBool,
@@ -18,11 +19,17 @@ pub(crate) struct StopSignal<M: Machine> {
     directory: String,
 }
 
+/// Both fields are set in one step, so they describe the same failure even if two threads fail at once.
+struct Cause {
+    reason: Stopped,
+    apply_error: Option<ApplyError>,
+}
+
 impl<M: Machine> StopSignal<M> {
     pub(crate) fn new(inbox: Arc<Inbox<M>>, directory: &Path) -> Self {
         Self {
             directory: directory.display().to_string(),
-            reason: OnceLock::new(),
+            cause: OnceLock::new(),
             is_in_good_order: AtomicBool::new(false),
             inbox,
         }
@@ -30,7 +37,15 @@ impl<M: Machine> StopSignal<M> {
 
     /// Ends the node for `reason`, unless it is ending already.
     pub(crate) fn seal(&self, reason: Stopped) {
-        if self.reason.set(reason.clone()).is_ok() {
+        self.seal_with(reason, None);
+    }
+
+    fn seal_with(&self, reason: Stopped, apply_error: Option<ApplyError>) {
+        let cause = Cause {
+            reason: reason.clone(),
+            apply_error,
+        };
+        if self.cause.set(cause).is_ok() {
             match &reason {
                 Stopped::Shutdown | Stopped::QueryPanicked => tracing::info!("shutting down node"),
                 Stopped::Failed(why) | Stopped::DirectoryReplaced(why) => {
@@ -51,32 +66,54 @@ impl<M: Machine> StopSignal<M> {
 
     /// Ends the node for a caller that waits for the end, so that there is time to save the state.
     pub(crate) fn stop_in_good_order(&self) {
-        if self.reason.get().is_none() {
+        if self.cause.get().is_none() {
             self.is_in_good_order.store(true, Ordering::SeqCst);
         }
         self.seal(Stopped::Shutdown);
     }
 
     pub(crate) fn is_in_good_order(&self) -> bool {
-        self.is_in_good_order.load(Ordering::SeqCst) && self.reason.get() == Some(&Stopped::Shutdown)
+        self.is_in_good_order.load(Ordering::SeqCst) && self.reason() == Some(Stopped::Shutdown)
     }
 
     /// Ends the node because of a failure.
     pub(crate) fn fail(&self, why: &dyn std::fmt::Display) {
+        self.fail_with(why.to_string(), None);
+    }
+
+    fn fail_with(&self, message: String, apply_error: Option<ApplyError>) {
         // Work that is finished after a shutdown can fail too, and may leave the state half changed.
         self.is_in_good_order.store(false, Ordering::SeqCst);
-        self.seal(Stopped::Failed(why.to_string().into()));
+        self.seal_with(Stopped::Failed(message.into()), apply_error);
     }
 
     /// Ends the node because of a failure in its data directory. The message names the directory.
     pub(crate) fn fail_on_disk(&self, error: &(dyn std::error::Error + 'static)) {
+        self.fail_with(self.describe(error), None);
+    }
+
+    /// Like [`Self::fail_on_disk`], but also records the error that the state machine returned, if there is one.
+    pub(crate) fn fail_to_apply(&self, failure: ApplyFailure) {
+        let message = self.describe(&failure);
+        if let ApplyFailure::Apply(error) = failure {
+            self.fail_with(message, Some(error));
+        } else {
+            self.fail_with(message, None);
+        }
+    }
+
+    fn describe(&self, error: &(dyn std::error::Error + 'static)) -> String {
         let advice = crate::storage::disk_full_advice(error);
         // A node of a local network has no directory.
         let separator = if self.directory.is_empty() { "" } else { ": " };
-        self.fail(&format!("{}{separator}{error}{advice}", self.directory));
+        format!("{}{separator}{error}{advice}", self.directory)
     }
 
     pub(crate) fn reason(&self) -> Option<Stopped> {
-        self.reason.get().cloned()
+        self.cause.get().map(|cause| cause.reason.clone())
+    }
+
+    pub(crate) fn apply_error(&self) -> Option<&ApplyError> {
+        self.cause.get()?.apply_error.as_ref()
     }
 }
