@@ -11,6 +11,7 @@ use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
 use tokio::sync::watch;
 
+use crate::backup::BackupError;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::queue::Queue;
@@ -42,7 +43,7 @@ impl ArchiveConfig {
         _: &Config,
         _: impl Fn() -> M,
         _: &dyn Fn(u64, u64) -> ControlFlow<()>,
-    ) -> Result<(), String> {
+    ) -> Result<(), BackupError> {
         match *self {}
     }
 

@@ -25,7 +25,7 @@ mod archiving;
 mod restore;
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,20 +161,22 @@ impl Config {
 
 type ParseKeys = fn(&[u8]) -> Result<Keys, KeysError>;
 
+#[derive(Debug, thiserror::Error)]
+enum KeyFileError {
+    #[error("{0}; specify the path to a file that contains the encryption key")]
+    Unreadable(#[from] io::Error),
+    #[error("the file must be smaller than 64 KiB")]
+    TooLarge,
+    #[error(transparent)]
+    Invalid(KeysError),
+}
+
 fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
-    let mut bytes = Vec::new();
-    let read = File::open(file).and_then(|opened| opened.take(KEY_FILE_LIMIT).read_to_end(&mut bytes));
-    let keys = match read {
-        Ok(length) if length as u64 == KEY_FILE_LIMIT => {
-            Err("the file must be smaller than 64 KiB".to_owned())
-        }
-        Ok(_) => parse(&bytes).map_err(|error| error.to_string()),
-        Err(error) => Err(format!(
-            "{error}; specify the path to a file that contains the encryption key"
-        )),
-    };
-    // The error omits the file's name if that name may be the key itself.
-    let name = if file.exists() || file.extension().is_some() {
+    let keys = parse_key_file(file, parse);
+
+    // An operator may have passed the key itself instead of a path. It must not end up in the log.
+    let looks_like_path = file.exists() || file.extension().is_some();
+    let name = if looks_like_path {
         format!("the key file {}", file.display())
     } else {
         "the key file".to_owned()
@@ -182,4 +184,15 @@ fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
     keys.map_err(|problem| ArchiveError::Setting(format!("failed to load {name}: {problem}")))
 }
 
+fn parse_key_file(file: &Path, parse: ParseKeys) -> Result<Keys, KeyFileError> {
+    let mut bytes = Vec::new();
+    let length = File::open(file)?.take(KEY_FILE_LIMIT).read_to_end(&mut bytes)?;
+    // Using only the beginning of the file could truncate or omit a key.
+    if length as u64 == KEY_FILE_LIMIT {
+        return Err(KeyFileError::TooLarge);
+    }
+    parse(&bytes).map_err(KeyFileError::Invalid)
+}
+
+/// Enough for hundreds of keys. Bounds the read if the path names a device such as `/dev/urandom`.
 const KEY_FILE_LIMIT: u64 = 64 << 10;

@@ -80,11 +80,11 @@ impl ArchiveConfig {
         config: &Config,
         machine: impl Fn() -> M,
         progress: &dyn Fn(u64, u64) -> ControlFlow<()>,
-    ) -> Result<(), String> {
+    ) -> Result<(), BackupError> {
         let restored = config.restore_watched(self, Goal::default(), machine, &mut |it| {
             progress(it.done, it.total)
         });
-        restored.map(drop).map_err(|error| error.to_string())
+        restored.map(drop)
     }
 }
 

@@ -35,11 +35,11 @@ where
         (_, Some(pause)) => Answer::Later(format!("the member {}", pause.describe())),
         (Call::Propose(command), None) => match typed::<M>(command) {
             Ok(command) => unless_paused(node, propose(node, command, deadline)).await,
-            Err(why) => Answer::Never(why),
+            Err(error) => Answer::Never(error.to_string()),
         },
         (Call::Query(consistency, query), None) => match decode("query", &query) {
             Ok(query) => unless_paused(node, ask(node, query, consistency, deadline)).await,
-            Err(why) => Answer::Never(why),
+            Err(error) => Answer::Never(error.to_string()),
         },
     }
 }
@@ -69,9 +69,20 @@ pub(super) fn too_large(is_query: bool, bytes: usize) -> Answer {
     }
 }
 
+/// A request that the client must not retry.
+#[derive(Debug, thiserror::Error)]
+enum InvalidRequest {
+    #[error("operation not permitted: clients can only open, use, renew and close sessions")]
+    NotPermitted,
+    #[error(
+        "the member failed to decode the {what} (check that the client and member use the same types): {reason}"
+    )]
+    Undecodable { what: &'static str, reason: String },
+}
+
 fn typed<M: Repeatable<Command: Serialize + DeserializeOwned>>(
     command: Command<Bytes>,
-) -> Result<Command<M::Command>, String> {
+) -> Result<Command<M::Command>, InvalidRequest> {
     Ok(match command {
         Command::Open { ttl } => Command::Open { ttl },
         Command::Close { session } => Command::Close { session },
@@ -94,22 +105,15 @@ fn typed<M: Repeatable<Command: Serialize + DeserializeOwned>>(
             command: decode("command", &command)?,
         },
         Command::Plain(_) | Command::Advance { .. } | Command::Configure(_) => {
-            return Err(
-                "operation not permitted: clients can only open, use, renew and close sessions".to_owned(),
-            );
+            return Err(InvalidRequest::NotPermitted);
         }
     })
 }
 
-fn decode<T: Serialize + DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
+fn decode<T: Serialize + DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, InvalidRequest> {
     let decoded = catch_unwind(|| encoding::decode_untrusted(bytes));
     let decoded = decoded.unwrap_or_else(|_told| Err("the `Deserialize` implementation panicked".to_owned()));
-    decoded.map_err(|why| {
-        format!(
-            "the member failed to decode the {what} (check that the client and member use the same \
-             types): {why}"
-        )
-    })
+    decoded.map_err(|reason| InvalidRequest::Undecodable { what, reason })
 }
 
 #[allow(

@@ -1,7 +1,7 @@
 //! The list of wanted members while a process runs: as it was set last, or as its file has it.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_connections::LogThrottle;
-use quorate_node::managed::Wanted;
+use quorate_node::managed::{Wanted, WantedError};
 use quorate_node::timeouts::LOG_PERIOD;
 
 use super::blocking;
@@ -23,6 +23,28 @@ pub(crate) struct List {
     lacks_peer_tls: AtomicBool,
     reload_throttle: LogThrottle<()>,
     warning_throttle: LogThrottle<String>,
+}
+
+/// The reason why a member list was rejected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ListError {
+    #[error("{}: {problem}", path.display())]
+    File { path: PathBuf, problem: FileProblem },
+    #[error(
+        "an address uses https://, but peer TLS is not configured on this member; configure peer TLS or use \
+         HOST:PORT addresses"
+    )]
+    HttpsWithoutTls,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FileProblem {
+    #[error("{0}; check that the file exists and is readable")]
+    Unreadable(#[from] io::Error),
+    #[error("the file exceeds the maximum size of 1 MiB")]
+    TooLarge,
+    #[error(transparent)]
+    Invalid(WantedError),
 }
 
 impl List {
@@ -42,24 +64,24 @@ impl List {
     }
 
     /// Refuses this list and all later ones if they have `https://` addresses.
-    pub(super) fn refuse_https(&self) -> Result<(), String> {
+    pub(super) fn refuse_https(&self) -> Result<(), ListError> {
         self.lacks_peer_tls.store(true, Ordering::Relaxed);
         if self.get().has_https() {
-            Err(NO_TLS.to_owned())
+            Err(ListError::HttpsWithoutTls)
         } else {
             Ok(())
         }
     }
 
-    fn warn_of_failed_reload(&self, problem: &str) {
-        if self.warning_throttle.is_due(problem.to_owned(), Instant::now()) {
+    fn warn_of_failed_reload(&self, problem: &ListError) {
+        if self.warning_throttle.is_due(problem.to_string(), Instant::now()) {
             tracing::warn!("failed to reload the members file; keeping the previous list: {problem}");
         }
     }
 
     pub(super) fn set(&self, wanted: Wanted) {
         if wanted.has_https() && self.lacks_peer_tls.load(Ordering::Relaxed) {
-            return self.warn_of_failed_reload(NO_TLS);
+            return self.warn_of_failed_reload(&ListError::HttpsWithoutTls);
         }
         let mut present = self.wanted.lock();
         if **present != wanted {
@@ -93,18 +115,22 @@ impl List {
     }
 }
 
-/// Reads a list. The error names the file.
-pub(super) fn read(path: &Path) -> Result<Wanted, String> {
+/// Reads and parses a members file.
+pub(super) fn read(path: &Path) -> Result<Wanted, ListError> {
+    parse_file(path).map_err(|problem| ListError::File {
+        path: path.to_owned(),
+        problem,
+    })
+}
+
+fn parse_file(path: &Path) -> Result<Wanted, FileProblem> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
-    let wanted = match read {
-        Err(error) => Err(format!("{error}; check that the file exists and is readable")),
-        Ok(length) if length as u64 > MAX_BYTES => {
-            Err("the file exceeds the maximum size of 1 MiB".to_owned())
-        }
-        Ok(_) => decode_text(&bytes).parse().map_err(|error| format!("{error}")),
-    };
-    wanted.map_err(|problem| format!("{}: {problem}", path.display()))
+    let length = File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    // Parsing only the beginning of the file could drop members from the list.
+    if length as u64 > MAX_BYTES {
+        return Err(FileProblem::TooLarge);
+    }
+    decode_text(&bytes).parse().map_err(FileProblem::Invalid)
 }
 
 /// Windows saves text as UTF-16, which its first two bytes show.
@@ -117,6 +143,5 @@ fn decode_text(bytes: &[u8]) -> String {
     String::from_utf16_lossy(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit)))
 }
 
-const NO_TLS: &str = "an address uses https://, but peer TLS is not configured on this member; configure \
-    peer TLS or use HOST:PORT addresses";
+/// Far above any real list. Bounds the read if the path names a device or an unrelated large file.
 const MAX_BYTES: u64 = 1 << 20;

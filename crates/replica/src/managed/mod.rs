@@ -87,8 +87,7 @@ impl Managed {
     /// Returns an error if the members file cannot be read or parsed.
     pub fn from_file(name: impl Into<String>, file: impl Into<PathBuf>) -> Result<Self, StartError> {
         let file = file.into();
-        let setting = MEMBERS_SETTING;
-        let wanted = list::read(&file).map_err(|problem| StartError::Config { setting, problem })?;
+        let wanted = list::read(&file).map_err(|error| StartError::config(MEMBERS_SETTING, error))?;
         Ok(Self::with(name.into(), List::new(wanted, Some(file))))
     }
 
@@ -140,8 +139,10 @@ impl Managed {
     /// Notes that this process has no TLS between peers. Fails if the list has `https://`.
     #[doc(hidden)]
     pub fn refuse_https(&self) -> Result<(), StartError> {
-        let setting = MEMBERS_SETTING;
-        (self.shared.list.refuse_https()).map_err(|problem| StartError::Config { setting, problem })
+        self.shared
+            .list
+            .refuse_https()
+            .map_err(|error| StartError::config(MEMBERS_SETTING, error))
     }
 
     /// Returns a message that explains what [`Self::start`] is waiting for and how to resolve it, or `None`

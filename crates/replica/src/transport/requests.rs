@@ -30,16 +30,21 @@ impl<M: Machine> Replica<M> {
     /// This is for `quorate-server`, and may change in any release.
     #[doc(hidden)]
     pub async fn request_of_peer(&self, peer: NodeId, body: Bytes) -> Result<Bytes, String> {
+        let response = self.send_request(peer, body).await;
+        response.map_err(|error| error.to_string())
+    }
+
+    async fn send_request(&self, peer: NodeId, body: Bytes) -> Result<Bytes, RequestError> {
         let requests = self
             .shared
             .requests
             .as_ref()
-            .ok_or("peer requests are not supported on an in-memory network")?;
+            .ok_or(RequestError::InMemoryNetwork)?;
         let (respond, response) = oneshot::channel();
         let request = Outgoing { peer, body, respond };
         let sent = requests.outgoing.try_send(request);
-        sent.map_err(|_| "the peer request queue is full or closed")?;
-        response.await.map_err(|_| "this member is stopping")?
+        sent.map_err(|_| RequestError::QueueFull)?;
+        response.await.map_err(|_| RequestError::Stopping)?
     }
 
     /// Sets the function that gets the requests of other members, with the means to respond. It runs on the loop's
@@ -52,6 +57,28 @@ impl<M: Machine> Replica<M> {
             requests.handler.get_or_init(|| Box::new(handler));
         }
     }
+}
+
+/// The reason why a request to a peer has no response.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("peer requests are not supported on an in-memory network")]
+    InMemoryNetwork,
+    #[error("the peer request queue is full or closed")]
+    QueueFull,
+    #[error("this member is stopping")]
+    Stopping,
+    #[error("too many pending requests to the peer")]
+    TooManyPending,
+    #[error("the peer is not a member of the cluster")]
+    NotAMember,
+    #[error("the peer runs an older release that does not support this request")]
+    Unsupported,
+    /// The connection for Raft messages is down, with this error message.
+    #[error("{0}")]
+    LinkDown(String),
+    #[error(transparent)]
+    Connection(#[from] ConnectionError),
 }
 
 /// The ends that the program and the transport share.
@@ -78,7 +105,7 @@ type Handler = Box<dyn Fn(Bytes, oneshot::Sender<Bytes>) + Send + Sync>;
 pub(super) struct Outgoing {
     peer: NodeId,
     body: Bytes,
-    respond: oneshot::Sender<Result<Bytes, String>>,
+    respond: oneshot::Sender<Result<Bytes, RequestError>>,
 }
 
 /// The connections to one peer.
@@ -170,8 +197,7 @@ pub(super) async fn send(shared: Arc<TransportContext>, mut requests: mpsc::Rece
             Arc::new(Pool { permits, idle })
         });
         let Ok(permit) = Arc::clone(&pool.permits).try_acquire_owned() else {
-            let why = "too many pending requests to the peer";
-            let _ = request.respond.send(Err(why.to_owned()));
+            let _ = request.respond.send(Err(RequestError::TooManyPending));
             continue;
         };
         tokio::spawn(carry(Arc::clone(&shared), Arc::clone(pool), request, permit));
@@ -196,11 +222,11 @@ async fn exchange(
     pool: &Pool,
     peer: NodeId,
     body: Bytes,
-) -> Result<Bytes, String> {
+) -> Result<Bytes, RequestError> {
     match shared.links.all().remove(&peer).map(|link| link.state) {
-        None => return Err("the peer is not a member of the cluster".to_owned()),
+        None => return Err(RequestError::NotAMember),
         // Connections to a frozen process would pile up in its queue, and all arrive when it goes on.
-        Some(LinkState::Down { error, .. }) => return Err(error),
+        Some(LinkState::Down { error, .. }) => return Err(RequestError::LinkDown(error)),
         Some(LinkState::Connecting | LinkState::Connected) => {}
     }
     let request = Frame::Request(body);
@@ -211,14 +237,11 @@ async fn exchange(
     {
         return Ok(response);
     }
-    let connection = bulk::dial(shared, peer)
-        .await
-        .map_err(|error| error.to_string())?;
+    let connection = bulk::dial(shared, peer).await?;
     if connection.version() < REQUESTS_SINCE {
-        return Err("the peer runs an older release that does not support this request".to_owned());
+        return Err(RequestError::Unsupported);
     }
-    let response = exchange_on(connection, pool, &request).await;
-    response.map_err(|error| error.to_string())
+    Ok(exchange_on(connection, pool, &request).await?)
 }
 
 async fn exchange_on(
