@@ -27,7 +27,8 @@ pub(crate) type Archiving = ArchiveConfig;
 impl ArchiveConfig {
     pub(crate) fn open(
         _: &Config,
-        _: (Identity, Option<String>),
+        _: Identity,
+        _: Option<String>,
         _: &Arc<dyn Disk>,
         _: &Storage,
     ) -> Result<Option<Arc<Self>>, StartError> {

@@ -1,4 +1,12 @@
-//! Gives a node's [`Archiver`] its bucket, its clocks and its threads.
+//! Runs a node's continuous backup with a real backup location, clocks and threads. [`Archiver`] and its loops decide
+//! what to upload and delete. See docs/internals/design/backup.md.
+//!
+//! A *lineage* is one uninterrupted cluster history in the backup. The *timeline* is a local record of when the entries
+//! that are not backed up yet were applied.
+//!
+//! - Each of the three loops has its own thread, so uploading a full backup does not hold up the log.
+//! - An unreachable backup location does not prevent startup, and a shutdown flushes for at most [`FLUSH_TIMEOUT`].
+//! - The store does not use its long retries. The loops must see failures promptly, to report them to health checks.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -29,19 +37,22 @@ impl Archiving {
     /// Returns `None` if the settings have no backup. No request is made.
     pub(crate) fn open(
         config: &Config,
-        (identity, kind): (Identity, Option<String>),
+        identity: Identity,
+        kind: Option<String>,
         disk: &Arc<dyn Disk>,
         storage: &Storage,
     ) -> Result<Option<Arc<Self>>, StartError> {
         let Some(settings) = &config.archive else {
             return Ok(None);
         };
+
         let url = settings.url();
         let origin = Instant::now();
         let keys = settings.keys_for_writing().map_err(StartError::of_archive)?;
         if let Some(fingerprint) = keys.fingerprint() {
             tracing::info!(%url, %fingerprint, "continuous backup encryption is enabled");
         }
+
         let store = Arc::new(Store::open(settings.location.clone()).map_err(StartError::of_archive)?);
         let setup = Setup {
             archive: Archive::new(Arc::clone(&store) as _, keys),
@@ -63,9 +74,9 @@ impl Archiving {
         let mut shipping = ShipLoop::new(self);
         repeat(stop, || {
             let status = Arc::clone(&status.borrow());
-            let before = shipping.lineage();
+            let was_shipping = shipping.lineage().is_some();
             let pause = shipping.step(self, &status);
-            if let Some(lineage) = shipping.lineage().filter(|_| before.is_none()) {
+            if !was_shipping && let Some(lineage) = shipping.lineage() {
                 tracing::info!(
                     url = %self.url,
                     lineage,
@@ -76,22 +87,21 @@ impl Archiving {
         });
     }
 
-    /// Checks the bucket, and writes and expires bases (full copies of the state), until `stop` is closed. `save` asks
-    /// the machine for a snapshot.
+    /// Verifies the backup, and writes and expires full backups, until `stop` is closed. `save` requests a snapshot.
     pub(crate) fn maintain_full_backups(&self, save: &dyn Fn(), stop: &Queue<()>) {
         let mut bases = BaseLoop::new(self);
         repeat(stop, || bases.step(self, save));
     }
 
-    /// Saves the timeline when it has changed, until `stop` is closed, and once more then. The timeline says when the
-    /// entries that are not in the backup yet were applied.
+    /// Saves the timeline whenever it has changed, until `stop` is closed.
     pub(crate) fn save_timeline(&self, stop: &Queue<()>) {
         let mut saving = SaveLoop::default();
         repeat(stop, || saving.step(self));
+        // Otherwise a restart would lose the times of the entries applied since the last step.
         SaveLoop::default().step(self);
     }
 
-    /// Waits a little until what was applied is in the backup, if this node ships it and the bucket works.
+    /// Waits until all applied entries are backed up, if this node uploads them and the backup location works.
     pub(crate) async fn flush(&self) {
         let hurry = self.hurry();
         let deadline = Instant::now() + FLUSH_TIMEOUT;
@@ -100,7 +110,7 @@ impl Archiving {
         }
     }
 
-    /// Ends all calls to the bucket.
+    /// Fails all pending and future requests, so that the threads can exit even if the backup location hangs.
     pub(crate) fn close(&self) {
         self.store.close();
     }
@@ -122,4 +132,5 @@ fn repeat(stop: &Queue<()>, mut step: impl FnMut() -> Duration) {
     }
 }
 
+/// Enough for a final upload to a healthy location. Entries that miss it remain in the Raft log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);

@@ -135,9 +135,11 @@ impl ArchiveConfig {
     }
 
     fn keys(&self, parse: ParseKeys) -> Result<Keys, ArchiveError> {
-        self.key_file
-            .as_deref()
-            .map_or(Ok(Keys::default()), |file| read_keys(file, parse))
+        match &self.key_file {
+            // An unusable key file is an error. Continuing without keys would upload plaintext.
+            Some(file) => read_keys(file, parse),
+            None => Ok(Keys::default()),
+        }
     }
 
     /// Returns the function by which a process without data learns whether a backup exists, and whether it may restore

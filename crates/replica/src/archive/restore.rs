@@ -1,4 +1,12 @@
-//! Prepares the data directory of a new cluster from a continuous backup.
+//! Prepares the data directory of a new cluster from a continuous backup. See docs/internals/design/backup.md.
+//!
+//! The backup is replayed in a [`Scratch`] directory, and the resulting state is written to a *staging* directory, which
+//! becomes the data directory in the last step. A *lineage* is one uninterrupted cluster history in the backup.
+//!
+//! - The backup is only read, and a data directory that contains node data is refused.
+//! - After a crash before the last step has committed, the staging directory keeps a node from starting empty, and the
+//!   next restore clears it. After that step, the data directory is complete and durable.
+//! - This file deletes only scratch directories, and `set-aside` if it is empty.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -48,6 +56,7 @@ impl Config {
     ) -> Result<Backup, BackupError> {
         let archive = archive.open()?;
         let staging = self.stage()?;
+
         let mut bytes = 0;
         let scratch =
             Scratch::within(&staging.path()).map_err(|error| BackupError::file(&self.data_dir, error))?;
@@ -56,20 +65,33 @@ impl Config {
             bytes = progress.done;
             watch(progress)
         })?;
-        let restore_point = [
-            state.cluster,
-            state.lineage,
-            state.later_lineages,
-            state.last().index.0,
-        ];
-        let succession = Succession {
-            checksum: crc32c::crc32c(restore_point.map(u64::to_le_bytes).as_flattened()),
-            predecessor: state.predecessor,
-            skipped: state.later_lineages,
-        };
-        let backup = self.begin_with(&staging, (state.replay, ClusterId(state.cluster)), succession)?;
+
+        let succession = succession_of(&state);
+        let backup = self.begin_with(&staging, state.replay, ClusterId(state.cluster), succession)?;
+
+        // The scratch directory is inside the staging directory, and would otherwise move into the data directory.
         drop(scratch);
-        staging.finish().map(|()| Backup { bytes, ..backup })
+        staging.finish()?;
+        Ok(Backup { bytes, ..backup })
+    }
+}
+
+/// Relates the new cluster to the one that wrote the backup.
+///
+/// The checksum determines the new cluster ID. Members that restore the same point get the same ID without
+/// coordination. Members that restore different points reject each other, instead of forming a cluster with diverged
+/// states. `later_lineages` distinguishes a repeated restore from one whose cluster has already continued the backup.
+fn succession_of<M: Machine>(state: &Replayed<M>) -> Succession {
+    let restore_point = [
+        state.cluster,
+        state.lineage,
+        state.later_lineages,
+        state.last().index.0,
+    ];
+    Succession {
+        checksum: crc32c::crc32c(restore_point.map(u64::to_le_bytes).as_flattened()),
+        predecessor: state.predecessor,
+        skipped: state.later_lineages,
     }
 }
 
@@ -88,12 +110,12 @@ impl ArchiveConfig {
     }
 }
 
-/// A private folder for the work of a restore. It is deleted when this is dropped.
+/// The working directory of a restore, which is deleted on drop. It is private, because it holds decrypted data.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Creates the folder, in place of one that a crash has left.
+    /// Creates the directory. Deletes whatever is at `path`, such as the files of a restore that crashed.
     ///
     /// # Errors
     /// If it cannot be created.
@@ -103,7 +125,7 @@ impl Scratch {
         Ok(Self(path))
     }
 
-    /// Creates the folder in a data directory that is about to be filled.
+    /// Creates the directory in a data directory that is about to be filled.
     ///
     /// # Errors
     /// If it cannot be created.
@@ -113,16 +135,16 @@ impl Scratch {
         Self::at(parent.join("replay"))
     }
 
-    /// The path of the folder.
+    /// The path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Restores a state, whose segments are in this folder.
+    /// Restores a state, whose segments are in this directory.
     ///
     /// # Errors
-    /// If the goal cannot be restored, the folder cannot be written, or `watch` stops the work.
+    /// If the goal cannot be restored, the directory cannot be written, or `watch` stops the work.
     pub fn replay<M: Machine>(
         &self,
         archive: &Archive,
@@ -141,10 +163,10 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What is left takes room, and does no other harm.
+        // Leftover files only waste disk space, so errors are ignored.
         let _ = remove(&self.0);
         if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
-            // This fails if the folder has old data too.
+            // Not recursive, because `set-aside` may also hold a member's earlier data.
             let _ = fs::remove_dir(parent);
         }
     }
@@ -165,6 +187,7 @@ impl<M: Machine, F: Fn() -> M> Workspace<M> for ReplayDirectory<F> {
     }
 
     fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
+        // An earlier replay attempt may have left files, which must not mix with the new ones.
         remove(&self.folder)?;
         Ok(Arc::new(OsDisk::open(&self.folder)?))
     }

@@ -98,15 +98,16 @@ impl Config {
     pub(crate) fn begin_with<M: Machine>(
         &self,
         staging: &Staging,
-        (mut replay, old): (Replay<M>, ClusterId),
+        mut replay: Replay<M>,
+        old: ClusterId,
         succession: Succession,
     ) -> Result<Backup, BackupError> {
         let header = Header::of(old, &replay);
         let records = replay.segments();
         self.begin_cluster(staging, &header, succession, |segments| {
-            records
-                .iter()
-                .try_for_each(|it| copy_records(it, &segments, &|| false))?;
+            if let Some(records) = &records {
+                copy_records(records, &segments, &|| false)?;
+            }
             chunks_of(replay.commit().map_err(io::Error::other)?)
         })?;
         Ok(Backup::of(header, 0))

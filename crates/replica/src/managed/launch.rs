@@ -1,7 +1,13 @@
-//! Takes a managed process from startup to a running node. The library and the server differ only in their
-//! [`Launcher`].
+//! Takes a managed process from startup to a running node, by executing the decisions of its `Lifecycle`. The library
+//! and the server differ only in their [`Launcher`]. See docs/internals/design/membership.md.
 //!
-//! A survivor is the member that the operator has named to begin a new cluster from its own data.
+//! An *assignment* is the member ID and configuration with which a node starts in an empty directory. A *recovery*
+//! builds a new single-member cluster, either from the continuous backup or from the data of the *survivor*: the member
+//! that the operator has selected after quorum loss.
+//!
+//! - A recovery writes to a scratch directory. Its result replaces the member's data only if it is complete, and the
+//!   lifecycle still allows it after the other members have been asked again.
+//! - A startup error is retried only if it reports corruption that the lifecycle can handle.
 
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -15,8 +21,8 @@ use crate::PeerCredentials;
 use crate::archive::ArchiveConfig;
 use crate::config::{Config, Start};
 use crate::error::StartError;
-use crate::storage::Remedy;
 use crate::storage::predecessor::Predecessor;
+use crate::storage::{Damage, Remedy};
 use crate::transport::Questioner;
 
 /// A program's part in a managed start. This is for `quorate-server`, and may change in any release.
@@ -64,6 +70,13 @@ pub type Job = Box<dyn FnOnce() -> Result<(), Box<dyn Error + Send + Sync>> + Se
 /// A callback that gets the bytes that a restore has read so far, and the total. `Break` cancels the restore.
 pub type Progress = Box<dyn Fn(u64, u64) -> ControlFlow<()> + Send>;
 
+/// Whether a [`Job`] has written a whole data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JobOutcome {
+    Complete,
+    Failed,
+}
+
 impl Managed {
     /// Carries out the decisions of the process until a node runs.
     #[doc(hidden)]
@@ -74,43 +87,61 @@ impl Managed {
                 Ok(None) => continue,
                 Err(error) => error,
             };
+
+            // Other errors, such as a port that is in use, are no reason to give up the data or the member ID.
             let Some(damage) = L::cause(&error).and_then(StartError::damage) else {
                 return Err(error);
             };
-            let wanted = self.wanted();
-            let same = damage.clone();
-            let heals = self.decide(data_dir, move |it| Ok(it.on_damage(&same, &wanted)));
-            match (heals.await?, damage.remedy) {
-                (false, _) => return Err(error),
-                (true, Remedy::DeleteFile { .. }) => {
-                    tracing::warn!("{}; deleted the file automatically", damage.problem)
-                }
-                (true, Remedy::ReplaceMember) => {
-                    tracing::warn!(
-                        problem = %damage.problem,
-                        "local data is unusable; rejoining the cluster with a new member ID"
-                    );
-                }
+            if !self.handle_corruption(data_dir, damage).await? {
+                return Err(error);
             }
         }
     }
 
-    /// Makes one attempt. Returns `None` if the next one has something new to try.
+    /// Reports corruption to the lifecycle. Returns `false` if the operator must repair it, for example because this
+    /// member has the only copy of the data.
+    async fn handle_corruption(&self, data_dir: &Path, damage: Damage) -> Result<bool, StartError> {
+        let wanted = self.wanted();
+        let reported = damage.clone();
+        let is_handled = self
+            .decide(data_dir, move |lifecycle| {
+                Ok(lifecycle.on_damage(&reported, &wanted))
+            })
+            .await?;
+        if !is_handled {
+            return Ok(false);
+        }
+
+        match damage.remedy {
+            Remedy::DeleteFile { .. } => tracing::warn!("{}; deleted the file automatically", damage.problem),
+            Remedy::ReplaceMember => tracing::warn!(
+                problem = %damage.problem,
+                "local data is unusable; rejoining the cluster with a new member ID"
+            ),
+        }
+        Ok(true)
+    }
+
+    /// Makes one attempt. Returns `None` if the lifecycle must examine the data directory again.
     async fn try_start<L: Launcher>(
         &self,
         data_dir: &Path,
         launcher: &mut L,
     ) -> Result<Option<L::Node>, L::Error> {
         let wanted = self.wanted();
-        let next = self.decide(data_dir, move |it| it.start(&wanted)).await?;
+        let next = self
+            .decide(data_dir, move |lifecycle| lifecycle.start(&wanted))
+            .await?;
         if next == Some(Next::Open) {
             return launcher.launch(None).await;
         }
+
         let config = launcher.prepare().await?;
         let questioner = Questioner::new(PeerCredentials::of(&config), self.shared.local.get().cloned());
         let archive = config.archive.clone();
         // `wait` consumes `config`, which frees the peer port for the node.
         let next = self.wait(next, config, &questioner).await?;
+
         // If this future is dropped, so is this value, which cancels a restore on its blocking thread.
         let cancel_on_drop = Arc::new(());
         let origin = match next {
@@ -138,42 +169,62 @@ impl Managed {
             Next::Restore => {
                 tracing::warn!("no member has any data; restoring the cluster from the continuous backup");
                 let progress = self.shared.progress(&cancel_on_drop);
-                let origin = archive.map(|archive| Origin::Backup(Box::new(archive), progress));
-                origin.expect("only a backup in the settings is restorable")
+                let archive = archive.expect("only a backup in the settings is restorable");
+                Origin::Backup(Box::new(archive), progress)
             }
         };
+
         let is_restore = matches!(origin, Origin::Backup(..));
         let job = launcher.job(origin, &data_dir.join(Directory::NEW_DATA))?;
-        let made = blocking(job).await.map_err(|error| error.to_string());
-        self.end_recovery(data_dir, made.is_ok(), &questioner).await?;
-        match made {
+        let result = blocking(job).await.map_err(|error| error.to_string());
+        let outcome = if result.is_ok() {
+            JobOutcome::Complete
+        } else {
+            JobOutcome::Failed
+        };
+        self.end_recovery(data_dir, outcome, &questioner).await?;
+
+        match result {
+            Ok(()) => {}
+            // The backup location may become available again, so a restore is retried after a pause.
             Err(problem) if is_restore => self.shared.note_failed_restore(&problem),
-            made => made.map_err(L::recovery_failed)?,
+            Err(problem) => return Err(L::recovery_failed(problem)),
         }
         Ok(None)
     }
 
+    /// Lets the lifecycle adopt or discard the scratch directory of a recovery.
+    ///
+    /// Adoption commits with one rename. After a crash before that rename, the member's data is unchanged and the
+    /// scratch directory is never used. After a crash that follows it, the next start completes the move.
     async fn end_recovery(
         &self,
         data_dir: &Path,
-        is_made: bool,
+        outcome: JobOutcome,
         questioner: &Questioner,
     ) -> Result<(), StartError> {
+        // The job can take minutes. If a member has returned with its data, or the operator has canceled the recovery
+        // in the meantime, acting on the earlier answers would create a second cluster.
         let wanted = self.shared.list.refreshed().await;
         let answers = questioner.ask(wanted.others(&self.shared.name)).await;
-        let is_used = self
-            .decide(data_dir, move |it| it.end_recovery(is_made, &wanted, &answers))
+
+        let is_complete = outcome == JobOutcome::Complete;
+        let decision = self
+            .decide(data_dir, move |lifecycle| {
+                lifecycle.end_recovery(is_complete, &wanted, &answers)
+            })
             .await;
         *self.shared.waiting.lock() = None;
-        match (is_made, is_used?) {
-            (true, true) => {
-                tracing::info!("recovered the data for the new cluster; the other members can now join")
-            }
-            (true, false) => tracing::warn!(
+        let is_adopted = decision?;
+
+        if is_adopted {
+            assert!(is_complete, "the result of a failed recovery was adopted");
+            tracing::info!("recovered the data for the new cluster; the other members can now join");
+        } else if is_complete {
+            tracing::warn!(
                 "discarding the recovered data because another member now has data, or because the \
                  members file or data directory changed during recovery"
-            ),
-            (false, _) => {}
+            );
         }
         Ok(())
     }

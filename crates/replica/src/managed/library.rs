@@ -1,11 +1,18 @@
-//! The launcher of an application that embeds the library.
+//! The [`Launcher`] of an application that embeds the library: starts the nodes of a managed member, and builds the data
+//! directory of a new cluster during a recovery.
+//!
+//! - IDs and members come from the data directory, or from the [`Assignment`] that a member without data receives. Those
+//!   in the application's `Config` are ignored, because they would be outdated once a member has been replaced.
+//! - A node bootstraps only if its assignment says so.
+//! - A recovery leaves the old data in place, and draws new IDs so that the old cluster's members cannot connect.
 
+use std::error::Error;
 use std::path::Path;
 
 use quorate_node::managed::Assignment;
-use quorate_raft::{MemberKind, NodeId};
+use quorate_raft::MemberKind;
 
-use super::{Job, Launcher, Managed, Origin, blocking};
+use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::PeerCredentials;
 use crate::backup::{Succession, read_stopped};
 use crate::codec::MemberContext;
@@ -14,6 +21,7 @@ use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage;
+use crate::storage::predecessor::Predecessor;
 use crate::threads::{Backend, random};
 
 /// The launcher of a program with its own machine.
@@ -29,29 +37,30 @@ impl<F> Library<'_, F> {
         let mut config = self.config.clone();
         let name = &self.managed.shared.name;
         config.listen = config.listen.or(self.address());
-        if config.listen.is_none() && config.listener.is_none() && config.listeners.is_empty() {
-            let setting = MEMBERS_SETTING;
+        let has_peer_port =
+            config.listen.is_some() || config.listener.is_some() || !config.listeners.is_empty();
+        if !has_peer_port {
             let problem = format!(
                 "member {name:?} is not listed as a cluster member; add it to the list or set \
                     `Config::listen`"
             );
-            return Err(StartError::Config { setting, problem });
+            return Err(StartError::config(MEMBERS_SETTING, problem));
         }
-        (config.peers, config.names, config.witnesses) = Default::default();
+
+        config.peers.clear();
+        config.names.clear();
+        config.witnesses.clear();
         config.is_managed = true;
+        // The real cluster ID is random, so clients identify the cluster by the configured one.
         config.cluster_alias = Some(config.cluster);
         config.has_listed_peers = self.managed.has_peers();
         Ok(config)
     }
 
     fn address(&self) -> Option<String> {
-        Some(
-            self.managed
-                .wanted()
-                .named(&self.managed.shared.name)?
-                .address
-                .clone(),
-        )
+        let wanted = self.managed.wanted();
+        let listed = wanted.named(&self.managed.shared.name)?;
+        Some(listed.address.clone())
     }
 }
 
@@ -79,13 +88,16 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
                 storage::examine(&config.data_dir).map_err(|error| config.host.reword(error))?;
                 storage::owner(&config.data_dir)?
             };
+            // The data has disappeared since the lifecycle examined the directory, so it must decide again.
             let Some(owner) = owner else {
                 return Ok(None);
             };
             config.cluster = owner.cluster;
             config.node = owner.node;
+            // If the data disappears now, the node must not bootstrap an empty cluster.
             config.start = Start::Join;
         }
+
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
         self.managed
@@ -99,7 +111,8 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
                 "recovery is not supported on a `LocalNetwork`".to_owned(),
             ));
         }
-        let node = NodeId(random()?.max(1));
+
+        let node = random_member_id()?;
         let machine = self.machine.clone();
         let peers = self.address().map(|address| (node.0, address));
         let mut alone = self.config()?.peers(peers).data_dir(into).cluster(random()?);
@@ -109,16 +122,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
             Origin::OldData { from, predecessor } => {
-                let mut machine = alone.for_replay(machine());
-                let _copy = crate::store::open_copy(&mut machine, &from, &alone.data_dir)?;
-                let old = read_stopped(&from, machine)?;
-                let staging = alone.stage()?;
-                let succession = Succession {
-                    predecessor,
-                    ..Succession::default()
-                };
-                alone.begin_with(&staging, old, succession)?;
-                Ok(staging.finish()?)
+                recover_from_directory(&alone, machine(), &from, predecessor)
             }
         }))
     }
@@ -133,6 +137,29 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
     }
 }
 
+/// Writes the data directory that `config` describes, with the state of the stopped node in `from`.
+///
+/// The whole log is replayed. Entries beyond the known commit index may have been acknowledged by the lost quorum.
+fn recover_from_directory<M: Machine>(
+    config: &Config,
+    machine: M,
+    from: &Path,
+    predecessor: Option<Predecessor>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut machine = config.for_replay(machine);
+    // The replay writes to an embedded store. It gets a copy, so that the original survives a discarded recovery.
+    let _copy = crate::store::open_copy(&mut machine, from, &config.data_dir)?;
+    let (replay, old_cluster) = read_stopped(from, machine)?;
+
+    let staging = config.stage()?;
+    let succession = Succession {
+        predecessor,
+        ..Succession::default()
+    };
+    config.begin_with(&staging, replay, old_cluster, succession)?;
+    Ok(staging.finish()?)
+}
+
 /// Copies the ids and the members of an assignment into `config`.
 fn apply_assignment(config: &mut Config, assignment: &Assignment, start: Start) {
     config.cluster = assignment.cluster;
@@ -141,12 +168,12 @@ fn apply_assignment(config: &mut Config, assignment: &Assignment, start: Start) 
     for node in assignment.members.members() {
         let info = assignment.members.info(node);
         let MemberContext { name, addresses } = MemberContext::of(&info);
-        config
-            .peers
-            .extend(addresses.into_iter().next().map(|address| (node, address)));
+        if let Some(address) = addresses.into_iter().next() {
+            config.peers.insert(node, address);
+        }
         config.names.insert(node, name);
-        config
-            .witnesses
-            .extend((info.kind == MemberKind::Witness).then_some(node));
+        if info.kind == MemberKind::Witness {
+            config.witnesses.insert(node);
+        }
     }
 }

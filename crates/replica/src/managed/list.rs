@@ -1,4 +1,10 @@
-//! The list of wanted members while a process runs: as it was set last, or as its file has it.
+//! Holds the desired member list of a process, and reloads it from the members file.
+//!
+//! The cluster removes members that are missing from the list, so a bad read must not be mistaken for a shorter list:
+//!
+//! - A file that is unreadable, too large or invalid leaves the previous list in effect.
+//! - A reloaded list takes effect only after two successive successful reads have returned it.
+//! - A process without peer TLS rejects `https://` addresses, which it would otherwise contact in plaintext.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,7 +23,7 @@ use super::blocking;
 pub(crate) struct List {
     wanted: Mutex<Arc<Wanted>>,
     file: Option<PathBuf>,
-    /// The last reading of the file. A list takes effect only when two reads in a row are equal.
+    /// The result of the last successful reload, which may not be in effect yet.
     last_read: Mutex<Option<Wanted>>,
     /// True once it is known that this process has no TLS between peers. Lists with `https://` are then refused.
     lacks_peer_tls: AtomicBool,
@@ -96,22 +102,23 @@ impl List {
 
     /// Returns the list, after reading its file again if that is due. A file that cannot be used changes nothing.
     pub(super) async fn refreshed(&self) -> Arc<Wanted> {
-        if let Some(file) = self
-            .file
-            .clone()
-            .filter(|_| self.reload_throttle.is_due((), Instant::now()))
+        if let Some(file) = self.file.clone()
+            && self.reload_throttle.is_due((), Instant::now())
         {
             match blocking(move || read(&file)).await {
-                // A file that is being written can be a shorter list, so only two equal reads count.
-                Ok(wanted) => {
-                    if self.last_read.lock().replace(wanted.clone()).as_ref() == Some(&wanted) {
-                        self.set(wanted);
-                    }
-                }
+                Ok(wanted) => self.set_if_stable(wanted),
                 Err(problem) => self.warn_of_failed_reload(&problem),
             }
         }
         self.get()
+    }
+
+    /// Accepts `wanted` if the previous read returned it too. A partly written file can parse as a shorter list.
+    fn set_if_stable(&self, wanted: Wanted) {
+        let previous = self.last_read.lock().replace(wanted.clone());
+        if previous.as_ref() == Some(&wanted) {
+            self.set(wanted);
+        }
     }
 }
 
@@ -133,7 +140,7 @@ fn parse_file(path: &Path) -> Result<Wanted, FileProblem> {
     decode_text(&bytes).parse().map_err(FileProblem::Invalid)
 }
 
-/// Windows saves text as UTF-16, which its first two bytes show.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which some Windows tools write.
 fn decode_text(bytes: &[u8]) -> String {
     let unit = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,

@@ -20,6 +20,13 @@
 //! # }
 //! ```
 
+// `Lifecycle` makes every decision, and moves or deletes data. This module supplies its threads, clocks and network
+// (docs/internals/design/membership.md), and maintains two invariants:
+//
+// - One mutex serializes all calls to the lifecycle.
+// - Before each startup decision, the lifecycle gets the directory that is currently at the data directory's path. A
+//   decision about an empty mount point is therefore not applied to a volume that was mounted there later.
+
 mod launch;
 mod library;
 mod list;
@@ -33,6 +40,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_node::managed::{Directory, Lifecycle, Stop};
+use quorate_raft::NodeId;
 use quorate_wal::{DirId, OsDisk};
 
 #[doc(hidden)]
@@ -47,6 +55,7 @@ use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::{self, StorageError};
+use crate::threads::random;
 pub(crate) use list::List;
 
 #[doc(hidden)]
@@ -63,14 +72,28 @@ pub struct Managed {
 struct Shared {
     name: String,
     list: Arc<List>,
-    /// The logic that decides what this process does, and the id of its data directory. `None` before the first start.
-    lifecycle: Mutex<Option<(Lifecycle, Option<DirId>)>>,
+    /// `None` before the first start.
+    lifecycle: Mutex<Option<BoundLifecycle>>,
     /// Set if the process runs in memory.
     local: OnceLock<LocalProcess>,
-    /// The sentence that says why the process waits, while it does.
+    /// The message that explains why startup is blocked.
     waiting: Mutex<Option<Arc<str>>>,
     /// The last restore that has failed. Until its pause has passed, the state of the backup counts as unknown.
     failed_restore: Mutex<Option<restoring::Failure>>,
+}
+
+/// A lifecycle and the identity of the directory that its decisions refer to.
+struct BoundLifecycle {
+    lifecycle: Lifecycle,
+    /// `None` for an in-memory disk, which cannot be replaced.
+    directory_id: Option<DirId>,
+}
+
+impl BoundLifecycle {
+    /// True if `path` no longer refers to the lifecycle's directory, for example because a volume was mounted.
+    fn is_directory_replaced(&self, path: &Path) -> bool {
+        self.directory_id.is_some() && DirId::at(path) != self.directory_id
+    }
 }
 
 impl Managed {
@@ -191,9 +214,10 @@ impl Managed {
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         // The reconciler may hold the lock while a disk hangs, and the caller must not block on that. The next start
         // finds the reason again.
-        let Some(mut lifecycle) = self.shared.lifecycle.try_lock_for(LONGEST_LOCK) else {
+        let Some(mut slot) = self.shared.lifecycle.try_lock_for(LONGEST_LOCK) else {
             let is_listed = self.wanted().named(&self.shared.name).is_some();
-            return stopped.is_directory_replaced() || is_listed && *stopped != Stopped::Shutdown;
+            let may_rejoin = is_listed && *stopped != Stopped::Shutdown;
+            return stopped.is_directory_replaced() || may_rejoin;
         };
         let stop = match stopped {
             Stopped::Shutdown => return false,
@@ -202,12 +226,11 @@ impl Managed {
             Stopped::Recovered(address) => Stop::Recovered(address.to_string()),
             Stopped::Failed(_) | Stopped::QueryPanicked => Stop::Failed,
         };
-        lifecycle
-            .as_mut()
-            .is_some_and(|(lifecycle, _)| lifecycle.comes_back(stop, &self.wanted()))
+        slot.as_mut()
+            .is_some_and(|bound| bound.lifecycle.comes_back(stop, &self.wanted()))
     }
 
-    /// Calls the lifecycle on a thread that may wait for a disk, with the directory to which `data_dir` leads now.
+    /// Calls the lifecycle on a blocking thread, with the directory that is currently at `data_dir`.
     async fn decide<T: Send + 'static>(
         &self,
         data_dir: &Path,
@@ -217,35 +240,46 @@ impl Managed {
         let path = data_dir.to_owned();
         let decided = blocking(move || {
             let mut slot = shared.lifecycle.lock();
-            let (lifecycle, _) = match &mut *slot {
-                Some(known) if known.1.is_none() || DirId::at(&path) == known.1 => known,
-                Some(known) => {
-                    let (directory, id) = open(&shared, &path)?;
-                    known.0.mount(directory);
-                    known.1 = id;
-                    known
+            let bound = match &mut *slot {
+                Some(bound) => {
+                    if bound.is_directory_replaced(&path) {
+                        // `mount` forgets that the previous directory was unusable. Otherwise the intact data on
+                        // the new volume could be set aside.
+                        let (directory, directory_id) = open(&shared, &path)?;
+                        bound.lifecycle.mount(directory);
+                        bound.directory_id = directory_id;
+                    }
+                    bound
                 }
                 None => {
-                    let (directory, id) = open(&shared, &path)?;
-                    slot.insert((Lifecycle::new(&shared.name, directory), id))
+                    let (directory, directory_id) = open(&shared, &path)?;
+                    let lifecycle = Lifecycle::new(&shared.name, directory);
+                    slot.insert(BoundLifecycle {
+                        lifecycle,
+                        directory_id,
+                    })
                 }
             };
-            call(lifecycle)
+            call(&mut bound.lifecycle)
         });
         Ok(decided.await?)
     }
 }
 
+/// Opens the data directory without locking it. The lifecycle takes the lock when it needs it.
 fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), StorageError> {
     if let Some(process) = shared.local.get() {
         let disk = Arc::new(process.disk.clone());
         let lock = Box::new(|| Ok(Box::new(()) as _));
         return Ok((Directory::new(disk, shared.name.clone(), lock), None));
     }
-    // Otherwise the member could take a new id, or restore another state automatically, before its start is refused.
+
+    // The lifecycle sees only the data directory, and so cannot detect an unfinished restore next to it. Without this
+    // check, the member could take a new ID or restore a different state before its startup is refused.
     if crate::backup::Staging::is_unfinished_beside(path) {
         storage::examine(path)?;
     }
+
     let name = path.display().to_string();
     let cause = |error| {
         storage::examine(path)
@@ -254,12 +288,17 @@ fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), Stor
     };
     let disk = Arc::new(OsDisk::open(path).map_err(cause)?);
     let id = disk.id();
-    let same = Arc::clone(&disk);
-    let lock = Box::new(move || Ok(Box::new(same.lock()?) as _));
+    let disk_to_lock = Arc::clone(&disk);
+    let lock = Box::new(move || Ok(Box::new(disk_to_lock.lock()?) as _));
     Ok((Directory::new(disk, name, lock), Some(id)))
 }
 
-/// Runs work that waits for a disk.
+/// Draws a random member ID. It is never 0, which means "no member" in the etcd API.
+fn random_member_id() -> Result<NodeId, StartError> {
+    Ok(NodeId(random()?.max(1)))
+}
+
+/// Runs disk I/O on a blocking thread, and propagates its panics.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work)
         .await
@@ -272,5 +311,5 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-/// The time for which the caller of [`Managed::comes_back`] waits for the end of a round.
+/// How long [`Managed::comes_back`] waits for the lifecycle. Only a slow disk keeps it locked for this long.
 const LONGEST_LOCK: Duration = Duration::from_secs(1);

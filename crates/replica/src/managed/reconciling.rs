@@ -1,7 +1,15 @@
-//! The task that reconciles the membership with the list of wanted members while a node runs.
+//! The task that reconciles the cluster membership with the members file while a node runs.
 //!
-//! In each round it asks other processes for their status, and carries out the actions that `Lifecycle` returns.
+//! In each *round*, it asks other processes for their status, passes the answers to `Lifecycle`, and executes the
+//! resulting actions. *Old data* is what a member moved to `set-aside` when it rejoined with a new ID. The lifecycle
+//! deletes it during a round, once it is no longer needed. See docs/internals/design/membership.md.
+//!
+//! - The task starts only if the node runs in the directory that the lifecycle examined.
+//! - No call to the lifecycle begins after the node has stopped. The lifecycle outlives the node, and would otherwise
+//!   apply this node's status to its successor.
+//! - A membership change applies only to the configuration from which it was computed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -12,7 +20,7 @@ use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
 
-use super::{Managed, Shared, blocking};
+use super::{BoundLifecycle, Managed, Shared, blocking};
 use crate::PeerCredentials;
 use crate::codec::MemberContext;
 use crate::driver::DriverInput;
@@ -47,13 +55,21 @@ impl Managed {
         let node = &replica.shared;
         let mut slot = self.shared.lifecycle.lock();
         node.list.get_or_init(|| Arc::clone(&self.shared.list));
-        let Some((lifecycle, examined)) = slot.as_mut() else {
+        let Some(BoundLifecycle {
+            lifecycle,
+            directory_id,
+        }) = slot.as_mut()
+        else {
             return;
         };
-        if node.directory.as_ref().map(|it| it.id()) != *examined {
+
+        // The node opened the directory by its path. If that is another directory, the lifecycle would delete old data
+        // in one directory based on the state of the other.
+        if node.directory.as_ref().map(|directory| directory.id()) != *directory_id {
             let why = "the data volume was mounted while the node was starting";
             return node.stop_signal.seal(Stopped::DirectoryReplaced(why.into()));
         }
+
         let cluster = node.cluster;
         let status = Arc::clone(&node.status.borrow());
         if let Some(reason) = lifecycle.on_started(
@@ -64,6 +80,7 @@ impl Managed {
         ) {
             return node.stop_signal.seal(Stopped::Removed(reason.into()));
         }
+
         let task = ReconcilerTask {
             shared: Arc::clone(&self.shared),
             status: node.status.clone(),
@@ -72,81 +89,117 @@ impl Managed {
             stop_signal: Arc::clone(&node.stop_signal),
             health: Arc::clone(&node.health),
             requests: node.requests.clone(),
+            // False until the first check, so that no peer deletes old data on an unverified claim.
             is_whole: Arc::default(),
             log_throttle: LogThrottle::once_in(LOG_PERIOD),
         };
+        let answering = self.publish_status(replica, Arc::clone(&task.is_whole));
+        let questioner = Questioner::new(tls.into(), self.shared.local.get().cloned());
+        tokio::spawn(async move {
+            Arc::new(task).run(questioner).await;
+            drop(answering);
+        });
+    }
+
+    /// Lets other processes query this member's status. An in-memory process answers until the result is dropped.
+    fn publish_status<M: Machine>(&self, replica: &Replica<M>, is_whole: Arc<AtomicBool>) -> Arc<Answering> {
+        let node = &replica.shared;
+        let cluster = node.cluster;
         let shared = Arc::clone(&self.shared);
-        let same = Arc::clone(&self.shared);
         let status = node.status.clone();
-        let is_whole = Arc::clone(&task.is_whole);
         let process_status = move || {
             let wanted = shared.list.get();
             let is_whole = is_whole.load(Ordering::Relaxed);
             ProcessStatus::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
         };
+
         if let Some(requests) = &node.requests {
+            let shared = Arc::clone(&self.shared);
             let process_status = process_status.clone();
             requests.set_listed(Listed {
                 process_status: Box::new(move || process_status().encode()),
                 addresses: Box::new(move || {
-                    same.list
-                        .get()
+                    let wanted = shared.list.get();
+                    wanted
                         .members()
                         .iter()
-                        .map(|it| it.address.clone())
+                        .map(|member| member.address.clone())
                         .collect()
                 }),
             });
         }
+
         let answering: Arc<Answering> = Arc::new(move || Some(process_status()));
-        let local = self
-            .shared
-            .local
-            .get()
-            .inspect(|it| it.answer(Some(node.node), &answering));
-        let rounds = Arc::new(task).run(Questioner::new(tls.into(), local.cloned()));
-        tokio::spawn(async move { (rounds.await, drop(answering)) });
+        if let Some(process) = self.shared.local.get() {
+            process.answer(Some(node.node), &answering);
+        }
+        answering
     }
 }
 
 impl<M: Machine> ReconcilerTask<M> {
     /// Runs until the node stops.
-    async fn run(self: Arc<Self>, questioner: Questioner) -> Option<()> {
+    async fn run(self: Arc<Self>, questioner: Questioner) {
         let origin = Instant::now();
-        let mut moved = Default::default();
-        loop {
-            let wanted = self.shared.list.refreshed().await;
-            let same = Arc::clone(&wanted);
-            let questions = self.with_lifecycle(move |_, it, status| {
-                it.reconciler_questions(status, &same, origin.elapsed())
-            });
-            let answers = questioner.ask(questions.await?).await;
-            let kept = self.with_lifecycle(move |own, it, status| {
-                own.is_whole.store(is_whole(&own.snapshots), Ordering::Relaxed);
-                own.carry_out(it.reconcile(status, &wanted, &answers, origin.elapsed()), status);
-                it.reconciler().map(|reconciler| reconciler.moved().clone())
-            });
-            let found = kept.await??;
-            // Members that have moved are dialed at their new addresses, because recording those needs a leader.
+        let mut moved = BTreeMap::new();
+        while let Some(found) = self.round(&questioner, origin).await {
+            // Recording a new address requires a leader. If a quorum has moved, none can be elected unless the
+            // transport dials the new addresses first.
             if found != moved {
                 moved = found;
-                self.requests.iter().for_each(|it| it.set_moved(&moved));
+                if let Some(requests) = &self.requests {
+                    requests.set_moved(&moved);
+                }
             }
             tokio::time::sleep(ROUND).await;
         }
     }
 
-    /// Calls the lifecycle on a thread that may wait for a disk, unless the node has stopped.
+    /// Runs one round. Returns the new addresses of members that have moved, or `None` if the node has stopped.
+    async fn round(
+        self: &Arc<Self>,
+        questioner: &Questioner,
+        origin: Instant,
+    ) -> Option<BTreeMap<NodeId, String>> {
+        let wanted = self.shared.list.refreshed().await;
+        let addresses = self.with_lifecycle({
+            let wanted = Arc::clone(&wanted);
+            move |_, lifecycle, status| lifecycle.reconciler_questions(status, &wanted, origin.elapsed())
+        });
+        let answers = questioner.ask(addresses.await?).await;
+
+        // This reads the Raft status again, because it may have changed while the answers were pending.
+        let moved = self.with_lifecycle(move |task, lifecycle, status| {
+            task.is_whole.store(is_whole(&task.snapshots), Ordering::Relaxed);
+            let actions = lifecycle.reconcile(status, &wanted, &answers, origin.elapsed());
+            task.carry_out(actions, status);
+            lifecycle
+                .reconciler()
+                .map(|reconciler| reconciler.moved().clone())
+        });
+        moved.await.flatten()
+    }
+
+    /// Returns the lifecycle, unless the node has stopped. Taking the locked `slot` ensures that the next node cannot
+    /// start between this check and the use of the lifecycle.
+    fn lifecycle_if_running<'a>(&self, slot: &'a mut Option<BoundLifecycle>) -> Option<&'a mut Lifecycle> {
+        if self.stop_signal.reason().is_some() {
+            return None;
+        }
+        slot.as_mut().map(|bound| &mut bound.lifecycle)
+    }
+
+    /// Calls the lifecycle on a blocking thread with the current Raft status, unless the node has stopped.
     async fn with_lifecycle<T: Send + 'static>(
         self: &Arc<Self>,
         call: impl FnOnce(&Arc<Self>, &mut Lifecycle, &Status) -> T + Send + 'static,
     ) -> Option<T> {
-        let own = Arc::clone(self);
+        let task = Arc::clone(self);
         let called = blocking(move || {
-            let mut slot = own.shared.lifecycle.lock();
-            let (lifecycle, _) = slot.as_mut().filter(|_| own.stop_signal.reason().is_none())?;
-            let status = Arc::clone(&own.status.borrow());
-            Some(call(&own, lifecycle, &status))
+            let mut slot = task.shared.lifecycle.lock();
+            let lifecycle = task.lifecycle_if_running(&mut slot)?;
+            let status = Arc::clone(&task.status.borrow());
+            Some(call(&task, lifecycle, &status))
         });
         called.await
     }
@@ -154,16 +207,16 @@ impl<M: Machine> ReconcilerTask<M> {
     /// Runs one step of the check whether old data can be deleted. The step has its own thread, so that it delays
     /// neither a round nor the node's shutdown.
     fn examine(self: &Arc<Self>, mut examination: Examination) {
-        let own = Arc::clone(self);
+        let task = Arc::clone(self);
         let work = move || {
-            let status = Arc::clone(&own.status.borrow());
-            examination.step(&status, &own.snapshots);
-            let mut slot = own.shared.lifecycle.lock();
-            if let Some((lifecycle, _)) = slot.as_mut().filter(|_| own.stop_signal.reason().is_none()) {
+            let status = Arc::clone(&task.status.borrow());
+            examination.step(&status, &task.snapshots);
+            let mut slot = task.shared.lifecycle.lock();
+            if let Some(lifecycle) = task.lifecycle_if_running(&mut slot) {
                 lifecycle.on_examined(examination);
             }
         };
-        // Without a thread the old data stays until the next start, and health says so.
+        // If no thread can be spawned, the old data is kept until the next start, which health checks report.
         let _ = std::thread::Builder::new()
             .name("quorate-old".to_owned())
             .spawn(work);
@@ -174,6 +227,7 @@ impl<M: Machine> ReconcilerTask<M> {
             self.examine(examination);
         }
         self.health.set("list", actions.findings);
+
         let halted = actions.halted.map(|advice| {
             format!("the cluster is unavailable because a quorum of members is not reachable. {advice}")
         });
@@ -194,6 +248,7 @@ impl<M: Machine> ReconcilerTask<M> {
                  any data from other clusters was kept"
             );
         }
+
         if let Some(target) = actions.change {
             self.change(status, target);
         }
@@ -202,7 +257,7 @@ impl<M: Machine> ReconcilerTask<M> {
         }
     }
 
-    /// Asks for a change. If it does not begin, the next round asks again.
+    /// Proposes a membership change without waiting for the result. If it is rejected, the next round decides again.
     fn change(&self, status: &Status, target: Target) {
         let members = &status.configuration;
         let wanted = target.info();
@@ -217,6 +272,7 @@ impl<M: Machine> ReconcilerTask<M> {
             .into_iter()
             .filter(|node| !wanted.contains_key(node));
         let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
+
         if self.log_throttle.is_due(target.to_string(), Instant::now()) {
             tracing::info!(
                 %joining,
@@ -224,6 +280,8 @@ impl<M: Machine> ReconcilerTask<M> {
                 "changing cluster membership to match the members file"
             );
         }
+
+        // `target` is a complete membership. Without the precondition, it would undo any change made since `status`.
         self.inbox.submit(DriverInput::Reconfigure {
             target,
             precondition: Precondition::Current(Box::new(status.configuration.as_ref().clone())),

@@ -1,4 +1,9 @@
-//! The continuous backup, as a process without data sees it: whether there is one, and the progress of its restore.
+//! Tells a process without data whether a continuous backup exists, and tracks the progress of an automatic restore.
+//!
+//! An empty cluster may be bootstrapped only if the backup is [`Backup::Absent`]. Reporting that by mistake would give
+//! clients an empty state although their data can be restored. A configured backup is therefore [`Backup::Unknown`],
+//! which allows neither a bootstrap nor a restore, until its location has responded, and for a while after a failed
+//! restore. See docs/internals/design/backup.md.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,7 +28,7 @@ pub(super) struct Failure {
 }
 
 impl Shared {
-    /// The function that a restore calls with its progress. It makes the restore give up once `cancel_on_drop` is dropped.
+    /// Returns the progress callback of a restore. It cancels the restore once `cancel_on_drop` is dropped.
     pub(super) fn progress(self: &Arc<Self>, cancel_on_drop: &Arc<()>) -> Progress {
         let shared = Arc::clone(self);
         let cancel_on_drop = Arc::downgrade(cancel_on_drop);
@@ -42,14 +47,26 @@ impl Shared {
                 tracing::info!("{text}");
             }
             *shared.waiting.lock() = Some(text.into());
-            match cancel_on_drop.strong_count() {
-                0 => ControlFlow::Break(()),
-                _ => ControlFlow::Continue(()),
+
+            let is_canceled = cancel_on_drop.strong_count() == 0;
+            if is_canceled {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         })
     }
 
-    /// Notes that a restore has failed. The process waits and says why, and tries again later.
+    /// The error of the last restore, if it is too early to retry.
+    fn restore_backoff(&self) -> Option<String> {
+        let failure = self.failed_restore.lock().clone()?;
+        if failure.at.elapsed() >= failure.pause {
+            return None;
+        }
+        Some(failure.problem)
+    }
+
+    /// Records a failed restore, and schedules the retry with exponential backoff.
     pub(super) fn note_failed_restore(&self, problem: &str) {
         let mut failure = self.failed_restore.lock();
         let pause = failure
@@ -62,7 +79,7 @@ impl Shared {
     }
 }
 
-/// Looks at the backup of the settings again and again, until the receiver is dropped.
+/// Polls the configured backup location until the receiver is dropped.
 pub(super) fn poll_backup(
     config: &Config,
     shared: &Arc<Shared>,
@@ -70,27 +87,29 @@ pub(super) fn poll_backup(
     let Some(archive) = &config.archive else {
         return Ok(watch::channel(Backup::Absent).1);
     };
-    let look = archive.lookup().map_err(StartError::of_archive)?;
+    let lookup = archive.lookup().map_err(StartError::of_archive)?;
     let shared = Arc::clone(shared);
     let (sender, receiver) = watch::channel(Backup::Unknown(
         "no response from the backup location yet".to_owned(),
     ));
-    let look = move || {
-        let failure = shared.failed_restore.lock().clone();
-        failure
-            .filter(|failure| failure.at.elapsed() < failure.pause)
-            .map_or_else(&look, |failure| Backup::Unknown(failure.problem))
+    let poll = move || match shared.restore_backoff() {
+        Some(problem) => Backup::Unknown(problem),
+        None => lookup(),
     };
-    // A thread of its own, because a bucket that hangs must delay neither the rounds nor the end of the process.
-    let looking = std::thread::Builder::new()
+
+    // The thread is detached, because a backup location that hangs must delay neither joining nor process exit.
+    std::thread::Builder::new()
         .name("backup".to_owned())
         .spawn(move || {
-            while sender.send(look()).is_ok() {
+            while sender.send(poll()).is_ok() {
                 std::thread::sleep(CHECK_BACKUP_EVERY);
             }
-        });
-    looking.map(|_detached| receiver).map_err(StartError::System)
+        })
+        .map_err(StartError::System)?;
+    Ok(receiver)
 }
 
+/// Short, because the cluster is unavailable until a restore succeeds.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
+/// Limits a restore that keeps failing to two downloads of the backup per hour.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1800);

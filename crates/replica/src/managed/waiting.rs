@@ -1,24 +1,43 @@
-//! The wait of a managed process until it knows how to start its node.
+//! Runs a managed process that has no node yet, until its `Lifecycle` decides how to start one.
 //!
-//! In each round it asks the listed members for their status. It answers their questions on its peer port.
+//! In each *round*, the process asks the listed members for their status and passes the answers to the lifecycle. It
+//! publishes its own status on its peer port, which is how a leader learns its new member ID and how empty members
+//! agree to bootstrap. See docs/internals/design/membership.md.
+//!
+//! - The wait has no timeout. An unreachable member may hold the cluster's data, so bootstrapping without it could
+//!   create a second cluster.
+//! - The published status is updated under the lifecycle's lock, in the same step that may have changed it.
+//! - The peer port is released before the decision is returned, because the node binds it next.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Blocker, Inputs, Next, PriorData, ROUND, Wait};
+use quorate_node::managed::{Answers, Blocker, Inputs, Lifecycle, Next, PriorData, ROUND, Wait};
 use quorate_node::timeouts::LOG_PERIOD;
-use quorate_raft::NodeId;
 use tokio::task::JoinSet;
 
-use super::Managed;
 use super::restoring::poll_backup;
+use super::{Managed, random_member_id};
 use crate::config::{Config, Start};
 use crate::error::StartError;
 use crate::local::Answering;
 use crate::startup::Severity;
-use crate::threads::random;
+use crate::storage::StorageError;
 use crate::transport::{self, Questioner, Waiting};
+
+/// The result of one round.
+enum RoundOutcome {
+    Decided(Next),
+    /// The process cannot start, for a reason that the operator should see.
+    Blocked {
+        severity: Severity,
+        message: String,
+    },
+    /// Another round is needed, and there is nothing to report.
+    Undecided,
+}
 
 impl Managed {
     /// Returns `next` if it is set. Otherwise asks and answers the others until the lifecycle decides what to do: for
@@ -32,6 +51,7 @@ impl Managed {
         if let Some(next) = next {
             return Ok(next);
         }
+
         let shared = &self.shared;
         let begun = Instant::now();
         tracing::info!(name = shared.name.as_str(), "waiting to join the cluster");
@@ -40,67 +60,98 @@ impl Managed {
             process_status: None.into(),
             caller: None.into(),
         });
-        let same = Arc::clone(&port);
-        let mut answering = JoinSet::new();
-        let process_status: Arc<Answering> = Arc::new(move || same.process_status.lock().clone());
-        // A process on an in-memory network answers without a socket.
-        match shared.local.get() {
-            Some(process) => process.answer(None, &process_status),
-            None => {
-                answering =
-                    transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?
-            }
-        }
+        let process_status: Arc<Answering> = {
+            let port = Arc::clone(&port);
+            Arc::new(move || port.process_status.lock().clone())
+        };
+        let mut answering = if let Some(process) = shared.local.get() {
+            // A process on an in-memory network answers without a socket.
+            process.answer(None, &process_status);
+            JoinSet::new()
+        } else {
+            transport::answer(transport::listen(&config)?, &port).map_err(StartError::System)?
+        };
+
         let log_throttle = LogThrottle::once_in(LOG_PERIOD);
         let next = loop {
             let inputs = Inputs {
                 wanted: shared.list.refreshed().await,
                 now: begun.elapsed(),
-                // Node ids are also member ids in the etcd API, where 0 means "none".
-                fresh_id: NodeId(random()?.max(1)),
+                fresh_id: random_member_id()?,
                 backup: backup.borrow().clone(),
                 expects_cluster: config.start == Start::Join,
             };
-            let asking = inputs.clone();
-            let same = Arc::clone(&port);
-            let questions = self.decide(&config.data_dir, move |it| {
-                let questions = it.questions(&asking);
-                *same.process_status.lock() = it.process_status(&asking.wanted);
-                Ok(questions)
-            });
-            let answers = questioner.ask(questions.await?).await;
-            let (inputs, port) = (
-                Inputs {
-                    // `questions` may have used the first id, and a joiner that withdraws needs a different one.
-                    fresh_id: NodeId(random()?.max(1)),
-                    ..inputs
-                },
-                Arc::clone(&port),
-            );
-            let decided = self.decide(&config.data_dir, move |it| {
-                port.caller
-                    .lock()
-                    .take()
-                    .inspect(|cluster| it.note_call(*cluster));
-                let next = it.decide(&inputs, &answers)?;
-                *port.process_status.lock() = it.process_status(&inputs.wanted);
-                let severity = severity_of(it.blocker(&inputs.wanted), inputs.now);
-                Ok((next, it.waiting(&inputs.wanted).map(|text| (severity, text))))
-            });
-            match decided.await? {
-                (Some(next), _) => break next,
-                (None, Some((severity, text))) => {
-                    log_wait(&log_throttle, severity, &text, begun.elapsed());
-                    *shared.waiting.lock() = Some(text.into());
+            match self
+                .wait_round(&config.data_dir, inputs, &port, questioner)
+                .await?
+            {
+                RoundOutcome::Decided(next) => break next,
+                RoundOutcome::Blocked { severity, message } => {
+                    log_wait(&log_throttle, severity, &message, begun.elapsed());
+                    *shared.waiting.lock() = Some(message.into());
                 }
-                (None, None) => {}
+                RoundOutcome::Undecided => {}
             }
             tokio::time::sleep(ROUND).await;
         };
+
         answering.shutdown().await;
         *shared.waiting.lock() = None;
         Ok(next)
     }
+
+    async fn wait_round(
+        &self,
+        data_dir: &Path,
+        mut inputs: Inputs,
+        port: &Arc<Waiting>,
+        questioner: &Questioner,
+    ) -> Result<RoundOutcome, StartError> {
+        let addresses = self.decide(data_dir, {
+            let inputs = inputs.clone();
+            let port = Arc::clone(port);
+            move |lifecycle| {
+                let addresses = lifecycle.questions(&inputs);
+                *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);
+                Ok(addresses)
+            }
+        });
+        let answers = questioner.ask(addresses.await?).await;
+
+        // `questions` may have used the first ID. A process that withdraws that ID must continue with a different one.
+        inputs.fresh_id = random_member_id()?;
+        let port = Arc::clone(port);
+        self.decide(data_dir, move |lifecycle| {
+            finish_round(lifecycle, &inputs, &answers, &port)
+        })
+        .await
+    }
+}
+
+/// Passes the answers to the lifecycle, and publishes the resulting status.
+fn finish_round(
+    lifecycle: &mut Lifecycle,
+    inputs: &Inputs,
+    answers: &Answers,
+    port: &Waiting,
+) -> Result<RoundOutcome, StorageError> {
+    // A node that dialed this address as a peer proves that a cluster exists, even if that node is not listed. The
+    // lifecycle must know this before it decides, or it could bootstrap a second cluster.
+    if let Some(cluster) = port.caller.lock().take() {
+        lifecycle.note_call(cluster);
+    }
+    let next = lifecycle.decide(inputs, answers)?;
+    *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);
+
+    let severity = severity_of(lifecycle.blocker(&inputs.wanted), inputs.now);
+    let message = lifecycle.waiting(&inputs.wanted);
+    if let Some(next) = next {
+        return Ok(RoundOutcome::Decided(next));
+    }
+    Ok(match message {
+        Some(message) => RoundOutcome::Blocked { severity, message },
+        None => RoundOutcome::Undecided,
+    })
 }
 
 /// Waiting for other members is normal when a member without data starts. Any other blocker is a warning.
@@ -128,7 +179,7 @@ fn log_wait(throttle: &LogThrottle<(Severity, String)>, severity: Severity, text
     }
 }
 
-/// The time for which a wait is not worth a line in the log.
+/// Shorter waits are part of a normal startup, and their reason is not logged.
 const QUIET: Duration = Duration::from_secs(3);
 
 #[cfg(test)]

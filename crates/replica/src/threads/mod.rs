@@ -296,7 +296,7 @@ pub(crate) fn start<M: Machine>(
     let (directory, lock) = lock.unzip();
     let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &mut machine)?;
     let identity = opened.identity;
-    let archiving = Archiving::open(&config, (identity, machine.kind()), &disk, &storage)?;
+    let archiving = Archiving::open(&config, identity, machine.kind(), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
     let node = member.node;
