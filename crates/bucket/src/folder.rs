@@ -1,23 +1,26 @@
-//! Creates objects in a folder, whose file system may have no hard links, and whose users may differ.
+//! Creates backup objects as files under a *root* directory. The file system may lack hard links, and the members that
+//! share it may run as different users.
 //!
-//! - Only the brief test for overwriting creates anything outside a top folder that exists, so no backup
-//!   is written beneath a mount that has gone.
-//! - The objects hold all keys and values. They are open only to those who may write to the root.
+//! - An existing object is never replaced. If two members create the same name, only one succeeds.
+//! - An object is reported as created only after its contents and its directory have been synced.
+//! - [`create`] never creates a top-level directory. If the volume is unmounted, uploads fail instead of writing a
+//!   partial backup to the mount point.
+//! - Objects contain all keys and values, so only users who may write to the root get access to them.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use quorate_archive::{Creation, Object};
 
-/// Creates a folder in one that exists, unless it is there.
+/// Creates a directory if it is missing. Its parent must exist.
 pub(crate) fn create_folder(root: &Path, folder: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => {
-            created?;
+        Err(error) => Err(error),
+        Ok(()) => {
             share(root, &File::open(folder)?, 0o777)?;
             sync_parent(folder)
         }
@@ -25,37 +28,58 @@ pub(crate) fn create_folder(root: &Path, folder: &Path) -> io::Result<()> {
 }
 
 /// Stores an object durably, unless one has this name.
+///
+/// Tries three ways to claim the name, each of which fails if it is taken: a hard link, a rename, and a direct write.
+/// With the first two, a crash leaves the complete object or none, and possibly a temporary file.
 pub(crate) fn create(root: &Path, name: &str, bytes: &[u8]) -> io::Result<Creation> {
+    // Skips the top-level directory, whose absence may mean that the volume is not mounted.
     for (end, _) in name.match_indices('/').skip(1) {
         create_folder(root, &root.join(&name[..end]))?;
     }
     let path = root.join(name);
-    // Listings leave out such names. A file that a crash has left keeps its number taken.
-    let mut temporaries = (1..).map(|number| root.join(format!("{name}#{number}")));
-    let temporary = loop {
-        let temporary = temporaries.next().expect("the numbers do not end");
-        match write_new(root, &temporary, bytes) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            written => break written.map(|()| temporary)?,
-        }
-    };
-    let is_unsupported = |error: &io::Error| error.kind() != ErrorKind::AlreadyExists;
+    let temporary = write_temporary(root, name, bytes)?;
+
     let mut named = fs::hard_link(&temporary, &path);
-    if named.as_ref().is_err_and(is_unsupported) {
+    if needs_fallback(&named) {
         named = rename_no_replace(&temporary, &path);
+        // After a rename, another writer may reuse the temporary name, so it must not be removed below.
         if named.is_ok() {
             return sync_parent(&path).map(|()| Creation::Created);
         }
     }
     fs::remove_file(&temporary)?;
-    if named.as_ref().is_err_and(is_unsupported) {
-        // A crash can leave this cut short, which its checksum shows. Mounted buckets show a file only when it is whole.
+    if needs_fallback(&named) {
+        // A crash can truncate this file, which the object's checksum reveals. Mounted buckets, which need this
+        // fallback, publish a file only when it is complete.
         named = write_new(root, &path, bytes);
     }
+
     match named {
         Ok(()) => sync_parent(&path).map(|()| Creation::Created),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Creation::Exists),
         Err(error) => Err(error),
+    }
+}
+
+/// True if the next way to claim the name should be tried. File systems report unsupported operations with various
+/// errors, so only success and `AlreadyExists` are final.
+fn needs_fallback(attempt: &io::Result<()>) -> bool {
+    attempt
+        .as_ref()
+        .is_err_and(|error| error.kind() != ErrorKind::AlreadyExists)
+}
+
+/// Writes the first unused file of the form `NAME#NUMBER`. `object_store` omits such names from listings.
+fn write_temporary(root: &Path, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
+    let mut number = 1_u64;
+    loop {
+        let path = root.join(format!("{name}#{number}"));
+        match write_new(root, &path, bytes) {
+            Ok(()) => return Ok(path),
+            // The file may be left from a crash, but it may also belong to a concurrent writer.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
+            Err(error) => return Err(error),
+        }
     }
 }
 
@@ -91,8 +115,11 @@ fn write_new(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = share(root, &file, 0o666)
         .and_then(|()| file.write_all(bytes))
         .and_then(|()| file.sync_all());
-    // The first error is the one to report.
-    written.inspect_err(|_| drop(fs::remove_file(path)))
+    if written.is_err() {
+        // `create_new` proves that this call created the file. The write error is the one to report.
+        let _ = fs::remove_file(path);
+    }
+    written
 }
 
 fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
@@ -100,22 +127,21 @@ fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE)?)
 }
 
-/// Opens a new file or folder to the root's group and to all others, if they may write to the root.
+/// Gives the root's group or all users access to a new file or directory, if they may write to the root.
 ///
 /// If that fails, the file stays private and the process logs one warning. Failing the write would leave a cluster whose
 /// members all run as one user without a backup.
 fn share(root: &Path, file: &File, bits: u32) -> io::Result<()> {
     static WARNING: Once = Once::new();
     let folder = fs::metadata(root)?;
-    // In a folder such as /tmp, everyone writes and nobody is trusted.
-    let writers = if folder.mode() & STICKY == 0 {
-        folder.mode()
-    } else {
-        0
-    };
-    let shared = if writers & 0o002 != 0 {
+    // In a sticky directory such as /tmp, write permission does not imply trust.
+    let is_sticky = folder.mode() & STICKY != 0;
+    let is_shared_with_all = !is_sticky && folder.mode() & 0o002 != 0;
+    let is_shared_with_group = !is_sticky && folder.mode() & 0o020 != 0;
+
+    let shared = if is_shared_with_all {
         set_mode(file, bits)
-    } else if writers & 0o020 != 0 {
+    } else if is_shared_with_group {
         set_group(file, folder.gid()).and_then(|()| set_mode(file, 0o770 & bits))
     } else {
         // It was created private.

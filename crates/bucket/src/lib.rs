@@ -1,10 +1,13 @@
-//! A folder, or a bucket of S3, GCS or Azure, as the [`Bucket`] of a continuous backup. The crate `object_store` speaks
-//! their protocols, and finds the credentials in the environment.
+//! Implements the [`Bucket`] of a continuous backup for a directory, S3, GCS and Azure. The `object_store` crate provides
+//! the protocols and reads credentials from the environment. The caller decides what to write and delete; see
+//! docs/internals/design/backup.md.
 //!
-//! - Every call has a deadline that grows with its bytes, and [`Store::close`] ends all calls at once.
-//! - A [retrying](Store::retrying) store repeats each request that fails, alone.
-//! - No error has a secret: the texts of the service and of `object_store` are never passed on (`problem`).
-//! - A store has a runtime of its own, so its calls block the calling thread, as those of `std::fs` do.
+//! - Objects are created only if their name is unused, so a former leader cannot overwrite its successor's objects.
+//! - A missing directory or bucket never yields an empty listing, which would allow bootstrapping an empty cluster.
+//! - After an error, a creation or deletion may still have taken effect. Both are safe to retry.
+//! - Every request has a timeout that grows with its size, and [`Store::close`] fails all calls immediately.
+//! - Errors contain no secrets: request URLs and response bodies are never passed on.
+//! - A store has its own runtime, and its calls block the calling thread like those of `std::fs`.
 //!
 //! This crate is a part of `quorate`, and may change in any release.
 
@@ -81,8 +84,7 @@ impl Store {
         self.is_closed.send_replace(true);
     }
 
-    /// Makes it repeat a request that fails, for a long job that a person waits for. The first request is not repeated,
-    /// because its failure more likely comes from a wrong setting.
+    /// Enables retries of transient failures for up to ten minutes per request, for long jobs such as a restore.
     #[must_use]
     pub fn retrying(mut self) -> Self {
         self.is_retrying = true;
@@ -105,7 +107,19 @@ impl Store {
         }))
     }
 
-    /// Makes a request that moves `bytes`, or shares the link with others that move them.
+    /// Decides whether to retry a request that has been failing for `elapsed`.
+    fn should_retry(&self, error: &BucketError, elapsed: Duration) -> bool {
+        if !self.is_retrying {
+            return false;
+        }
+        // Before the first success, the likely cause is a wrong setting, which the operator should see immediately.
+        if !self.has_answered.load(Ordering::Relaxed) {
+            return false;
+        }
+        !error.is_lasting && elapsed <= RETRY_FOR
+    }
+
+    /// Runs a request with a timeout and retries. `bytes` includes concurrent requests, which share the bandwidth.
     async fn request<T>(
         &self,
         bytes: u64,
@@ -122,8 +136,8 @@ impl Store {
                 }
                 Err(error) => error,
             };
-            let repeats = self.is_retrying && self.has_answered.load(Ordering::Relaxed);
-            if !repeats || error.is_lasting || begun.elapsed() > RETRY_FOR {
+
+            if !self.should_retry(&error, begun.elapsed()) {
                 return Err(error);
             }
             if pause >= LONGEST_PAUSE {
@@ -152,18 +166,19 @@ impl Store {
             Some(client) => Arc::clone(client),
             None => self.in_folder(open_folder).await?,
         };
-        // `object_store` panics at a setting that does not fit into a request, and that must not stop a member.
-        match (
-            AssertUnwindSafe(call(&*client)).catch_unwind().await,
-            &self.location.kind,
-        ) {
-            (Ok(done), _) => done.map_err(|error| problem::of_call(&self.location, &error)),
-            (Err(_), LocationKind::Bucket(cloud, _)) => Err(problem::of_settings(&self.location, *cloud)),
-            (Err(panic), LocationKind::Folder(_)) => std::panic::resume_unwind(panic),
+
+        let outcome = AssertUnwindSafe(call(&*client)).catch_unwind().await;
+        match outcome {
+            Ok(result) => result.map_err(|error| problem::of_call(&self.location, &error)),
+            Err(panic) => match &self.location.kind {
+                // `object_store` panics if a setting is not valid in an HTTP request. That must not stop a member.
+                LocationKind::Bucket(cloud, _) => Err(problem::of_settings(&self.location, *cloud)),
+                LocationKind::Folder(_) => std::panic::resume_unwind(panic),
+            },
         }
     }
 
-    /// Does work in the root of a file system, on a thread that may hang.
+    /// Runs `work` on the backup directory. It gets a blocking thread, so that timeouts apply even if a mount hangs.
     async fn in_folder<T: Send + 'static>(
         &self,
         work: impl FnOnce(&std::path::Path) -> io::Result<T> + Send + 'static,
@@ -190,16 +205,12 @@ impl Store {
             {
                 Ok(_) => Ok(Creation::Created),
                 // `object_store` reports every status 409 in this way, including conflicts that stored nothing.
+                // Reporting those as `Exists` would make the caller rely on an object that is not there.
                 Err(error @ Error::AlreadyExists { .. }) if !problem::has_temporary_code(&error) => {
                     Ok(Creation::Exists)
                 }
                 Err(error) => {
-                    // A bucket with Object Lock demands a checksum, and some imitations of S3 refuse one.
-                    if error.to_string().contains("Object Lock")
-                        && let Ok(Some(client)) = self.location.client(Checksum::With)
-                    {
-                        self.checksumming.get_or_init(|| client);
-                    }
+                    self.enable_checksums_if_required(&error);
                     Err(error)
                 }
             }
@@ -207,7 +218,34 @@ impl Store {
         .await
     }
 
-    /// Reads an object. Its answer must begin, and go on, within the time of a request without bytes.
+    /// A bucket with Object Lock requires checksums. They are off by default, because some S3-compatible services
+    /// reject them.
+    fn enable_checksums_if_required(&self, error: &Error) {
+        if error.to_string().contains("Object Lock")
+            && let Ok(Some(client)) = self.location.client(Checksum::With)
+        {
+            self.checksumming.get_or_init(|| client);
+        }
+    }
+
+    /// Deletes objects in any order. After an error or a crash, any subset of them may remain.
+    fn delete_batch(&self, names: &[String]) -> Result<(), BucketError> {
+        let delete = async |client: &dyn ObjectStore| {
+            let paths = Vec::from_iter(names.iter().map(|name| Ok(self.path(name))));
+            let mut outcomes = client.delete_stream(stream::iter(paths).boxed());
+            while let Some(outcome) = outcomes.next().await {
+                match outcome {
+                    // An earlier attempt may have deleted the object. Failing on that would make every retry fail.
+                    Ok(_) | Err(Error::NotFound { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
+        };
+        self.block_on(self.request(LISTING_BYTES, async || self.call(delete).await))
+    }
+
+    /// Reads an object. Each piece must arrive within [`TIMEOUT`], so a stalled download of any size fails quickly.
     async fn get(&self, name: &str) -> Result<Option<Bytes>, BucketError> {
         let found = self.call(async |client| match client.get(&self.path(name)).await {
             Err(Error::NotFound { .. }) => Ok(None),
@@ -224,6 +262,7 @@ impl Store {
         Ok(Some(bytes.into()))
     }
 
+    /// The full path of an object. The prefix keeps requests away from other data in a shared bucket.
     fn path(&self, name: &str) -> Path {
         self.location
             .prefix
@@ -249,10 +288,13 @@ impl Bucket for Store {
         let had_checksums = self.checksumming.get().is_some();
         let put =
             || self.block_on(self.request(bytes.len() as u64, async || self.put(name, bytes.clone()).await));
-        put().or_else(|error| match self.checksumming.get() {
-            Some(_) if !had_checksums => put(),
-            Some(_) | None => Err(error),
-        })
+        let result = put();
+
+        let needs_checksums = !had_checksums && self.checksumming.get().is_some();
+        if result.is_err() && needs_checksums {
+            return put();
+        }
+        result
     }
 
     fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
@@ -270,6 +312,7 @@ impl Bucket for Store {
                 .await
         };
         let listed = self.block_on(self.request(LISTING_BYTES, list))?;
+
         let object = |found: &object_store::ObjectMeta| {
             let name = self.name(&found.location)?;
             let bytes = found.size;
@@ -278,6 +321,8 @@ impl Bucket for Store {
             Some(Object { name, bytes, version })
         };
         let mut objects = Vec::from_iter(listed.objects.iter().filter_map(object));
+
+        // A file that was replaced with its modification time preserved must get a new version, to be verified again.
         if self.is_file_system() && !objects.is_empty() {
             let read_versions = async || {
                 let objects = objects.clone();
@@ -286,6 +331,7 @@ impl Bucket for Store {
             };
             objects = self.block_on(self.request(LISTING_BYTES, read_versions))?;
         }
+
         Ok(Listing {
             folders: listed
                 .common_prefixes
@@ -297,20 +343,10 @@ impl Bucket for Store {
     }
 
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {
-        names.chunks(DELETE_BATCH).try_for_each(|names| {
-            let delete = async |client: &dyn ObjectStore| {
-                let paths = Vec::from_iter(names.iter().map(|name| Ok(self.path(name))));
-                let mut outcomes = client.delete_stream(stream::iter(paths).boxed());
-                while let Some(outcome) = outcomes.next().await {
-                    match outcome {
-                        Ok(_) | Err(Error::NotFound { .. }) => {}
-                        Err(error) => return Err(error),
-                    }
-                }
-                Ok(())
-            };
-            self.block_on(self.request(LISTING_BYTES, async || self.call(delete).await))
-        })
+        for batch in names.chunks(DELETE_BATCH) {
+            self.delete_batch(batch)?;
+        }
+        Ok(())
     }
 
     fn is_file_system(&self) -> bool {
@@ -346,16 +382,20 @@ impl std::fmt::Debug for Store {
     }
 }
 
-/// The time that a call without bytes may take.
+/// The timeout of a request without a payload. It leaves time for the client's own retries, which take up to 5 s.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A slower transfer counts as hung.
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
+/// Bounds the timeout even if a listing reports an absurd object size.
 const MAX_TRANSFER_TIME: Duration = Duration::from_secs(3600);
 /// The size of a few pages of a listing.
 const LISTING_BYTES: u64 = 1 << 20;
+/// Fits in one batch request to Azure (256 objects) or S3 (1,000).
 const DELETE_BATCH: usize = 250;
+/// The pause between retries doubles from this value up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// Lets a long restore survive a restart of the storage service.
 const RETRY_FOR: Duration = Duration::from_secs(600);
 
 #[cfg(test)]

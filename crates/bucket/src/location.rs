@@ -1,4 +1,7 @@
-//! The URL of a folder or a bucket, and the client for it.
+//! Parses the URL of a backup location, and builds its client from environment variables.
+//!
+//! - A location contains no credentials, and parse errors do not quote the input, so both can be logged.
+//! - A mistyped URL is rejected. Treating it as a relative path would direct the backup to the member's own disk.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -75,11 +78,8 @@ impl FromStr for Location {
             );
         }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        if bucket.is_empty()
-            || !bucket
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-        {
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        if bucket.is_empty() || !bucket.bytes().all(is_name_byte) {
             return Err(ENDPOINT);
         }
         Ok(Self {
@@ -108,7 +108,7 @@ impl Location {
         let LocationKind::Bucket(cloud, bucket) = &self.kind else {
             return Ok(None);
         };
-        // This fails if the program has chosen its own.
+        // This fails harmlessly if the application has installed its own provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -122,7 +122,7 @@ impl Location {
         }
         let options = cloud.options(&settings)?;
         let client = cloud.client(bucket, &settings, &options).or_else(|_| {
-            // A machine without authorities can still reach a service without TLS.
+            // A machine without CA certificates can still reach a service without TLS.
             settings.push((
                 ClientConfigKey::NoSystemCertificates.as_ref().into(),
                 "true".into(),
@@ -145,20 +145,20 @@ impl Cloud {
             Self::Gcs => "GOOGLE_",
             Self::Azure => "AZURE_",
         };
-        let own = variables.filter(|(name, _)| name.starts_with(prefix));
-        own.map(|(name, value)| {
+
+        let mut settings = Vec::new();
+        for (name, value) in variables.filter(|(name, _)| name.starts_with(prefix)) {
             let value = value.trim();
-            let is_address = ENDPOINT_VARIABLES.contains(&name.as_str());
+            let is_endpoint = ENDPOINT_VARIABLES.contains(&name.as_str());
             let is_url = reqwest::Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
-            if is_address && !is_url {
-                Err(problem::permanent(format!(
+            if is_endpoint && !is_url {
+                return Err(problem::permanent(format!(
                     "{name} must be a URL that begins with https:// or http://"
-                )))
-            } else {
-                Ok((name.to_ascii_lowercase(), value.to_owned()))
+                )));
             }
-        })
-        .collect()
+            settings.push((name.to_ascii_lowercase(), value.to_owned()));
+        }
+        Ok(settings)
     }
 
     /// Reads the files that the settings name, as far as `object_store` does not understand them.
@@ -174,18 +174,22 @@ impl Cloud {
         if String::from_utf8_lossy(&account).contains("\"external_account\"") {
             return Err(problem::permanent(EXTERNAL_ACCOUNT.to_owned()));
         }
-        let bundle = file("aws_ca_bundle").map(|pem| {
-            let authorities = pem.ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
-            let wrong = || {
-                problem::permanent(
-                    "AWS_CA_BUNDLE must be the path to a file containing PEM-encoded CA certificates"
-                        .to_owned(),
-                )
-            };
-            authorities.filter(|all| !all.is_empty()).ok_or_else(wrong)
-        });
-        let authorities = bundle.transpose()?.into_iter().flatten();
-        Ok(authorities.fold(ClientOptions::new(), ClientOptions::with_root_certificate))
+
+        let Some(pem) = file("aws_ca_bundle") else {
+            return Ok(ClientOptions::new());
+        };
+        let authorities = pem
+            .ok()
+            .and_then(|pem| Certificate::from_pem_bundle(&pem).ok())
+            .unwrap_or_default();
+        if authorities.is_empty() {
+            return Err(problem::permanent(
+                "AWS_CA_BUNDLE must be the path to a file containing PEM-encoded CA certificates".to_owned(),
+            ));
+        }
+        Ok(authorities
+            .into_iter()
+            .fold(ClientOptions::new(), ClientOptions::with_root_certificate))
     }
 
     fn client(

@@ -1,7 +1,10 @@
-//! Turns the errors of `object_store` into one sentence that says what to do.
+//! Classifies storage errors, and gives each a message that tells the operator what to do.
 //!
-//! Their texts have the URL of the request and the body of the response, and either can hold a token or a signature. So
-//! only the status, the service's code for the error, and the operating system's error are taken from them.
+//! A *permanent* error needs operator action: it aborts a restore, and raises a health warning immediately. A
+//! *transient* error is retried first. `object_store` exposes most HTTP details only as text, so they are parsed here.
+//!
+//! That text includes the request URL and the response body, either of which can contain a token or a signature. Only
+//! the status, the service's error code and the operating system's error are copied from it.
 
 use std::error::Error as _;
 use std::io;
@@ -97,27 +100,17 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
     // For one key of a batch deletion, Azure gives a status in place of a code.
     let status = status_after("status code: ", text).or_else(|| status_after("(code: ", text));
     let code = code_of(text);
-    // Without credentials in the environment, the machine's own identity is asked for, at one of these.
-    if ["169.254.", "metadata.google.internal"]
-        .iter()
-        .any(|host| text.contains(&format!("//{host}")))
-    {
-        if let Some(status) = status.filter(|it| is_temporary_status(*it)) {
-            return transient(format!(
-                "cannot get credentials for {location}: the instance metadata service returned HTTP \
-                 status {status}"
-            ));
-        }
-        // That service may be restarting when a token is renewed in the middle of a restore. Azure's answers 404 or
-        // 410 during an update.
-        let is_temporary = status.is_none_or(|it| matches!(it, 404 | 410));
-        return BucketError {
-            problem: format!("no credentials found for {location}: set {}", cloud.credentials()),
-            is_lasting: !is_temporary,
-        };
+
+    // Without credentials in the environment, the client requests them from the instance metadata service.
+    let is_metadata_request = text.contains("//169.254.") || text.contains("//metadata.google.internal");
+    if is_metadata_request {
+        return of_metadata_service(location, cloud, status);
     }
+
     let has_temporary_status = status.is_some_and(is_temporary_status);
-    if code.is_some_and(is_temporary_code) || has_temporary_status && code.and_then(cause_of).is_none() {
+    // A known cause gets its specific advice below, even if the status is temporary.
+    let is_unexplained_outage = has_temporary_status && code.and_then(cause_of).is_none();
+    if code.is_some_and(is_temporary_code) || is_unexplained_outage {
         let answer = status.map_or("a temporary error".to_owned(), |status| {
             format!("HTTP status {status}")
         });
@@ -126,10 +119,45 @@ fn of_request(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
             "{location} returned {answer}{code_suffix}: check the health of the storage service"
         ));
     }
+
     let mut error = of_failure(location, cloud, text, system);
     // For example, a quota on the request rate comes with status 429.
-    error.is_lasting &= !has_temporary_status;
+    if has_temporary_status {
+        error.is_lasting = false;
+    }
     error
+}
+
+/// Classifies a failed request for credentials.
+fn of_metadata_service(location: &Location, cloud: Cloud, status: Option<u16>) -> BucketError {
+    if let Some(status) = status
+        && is_temporary_status(status)
+    {
+        return transient(format!(
+            "cannot get credentials for {location}: the instance metadata service returned HTTP status {status}"
+        ));
+    }
+
+    // The service may be restarting when a token is renewed in the middle of a restore. On Azure, it returns 404 or
+    // 410 during an update.
+    let is_temporary = matches!(status, None | Some(404 | 410));
+    BucketError {
+        problem: format!("no credentials found for {location}: set {}", cloud.credentials()),
+        is_lasting: !is_temporary,
+    }
+}
+
+/// The error code that identifies the cause, where the service's own code would lead to the wrong advice.
+fn effective_code(text: &str) -> Option<&str> {
+    if text.contains("Request date header too") {
+        // Azure reports clock skew only in the message.
+        Some(SKEWED)
+    } else if text.contains("failed to authenticate") {
+        // Azure's emulator reports a wrong key only in the message.
+        None
+    } else {
+        code_of(text)
+    }
 }
 
 /// Finds the cause of a failure that is not just a busy service.
@@ -139,13 +167,8 @@ fn of_failure(location: &Location, cloud: Cloud, text: &str, system: Option<&io:
     let status = status_after("status code: ", text);
     let code = code_of(text);
     let code_suffix = code.map(|code| format!(" ({code})")).unwrap_or_default();
-    // Azure tells a wrong clock, and its emulator a wrong key, only in words.
-    let effective_code = if text.contains("Request date header too") {
-        Some(SKEWED)
-    } else {
-        code.filter(|_| !text.contains("failed to authenticate"))
-    };
-    if let Some(cause) = effective_code.and_then(cause_of) {
+
+    if let Some(cause) = effective_code(text).and_then(cause_of) {
         return permanent(format!(
             "{location} rejected the request{code_suffix} because {cause}"
         ));
@@ -225,7 +248,7 @@ fn code_of(text: &str) -> Option<&str> {
     code.filter(|code| is_word(code) || CODES.contains(code))
 }
 
-/// Parts of the clouds' codes for errors, each with its cause and its cure.
+/// Parts of the clouds' codes for errors, each with its cause and its remedy.
 const CAUSES: [(&str, &str); 14] = [
     (SKEWED, "the local system clock is skewed: synchronize the clock"),
     (
