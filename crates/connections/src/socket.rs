@@ -26,8 +26,8 @@ pub fn bind(
         prepare(&socket)?;
         socket.bind(&own.into()).map(|()| socket)
     };
-    let is_needed = other.iter().any(|it| it.is_ipv6() && it.port() == address.port());
-    if address.ip() == Ipv4Addr::UNSPECIFIED && !is_needed {
+    let has_ipv6_listener = other.iter().any(|it| it.is_ipv6() && it.port() == address.port());
+    if address.ip() == Ipv4Addr::UNSPECIFIED && !has_ipv6_listener {
         bind_to((Ipv6Addr::UNSPECIFIED, address.port()).into()).or_else(|_| bind_to(address))
     } else {
         bind_to(address)

@@ -340,7 +340,9 @@ impl Config {
 
     /// Prepares a machine for replaying a log outside of any node.
     pub(crate) fn for_replay<M: crate::Machine>(&self, mut machine: M) -> M {
-        if let Some(supervisor) = machine.supervisor().filter(|_| self.reconciles) {
+        if let Some(supervisor) = machine.supervisor()
+            && self.reconciles
+        {
             supervisor.ignore_verdicts();
         }
         machine

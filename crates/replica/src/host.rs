@@ -66,7 +66,7 @@ impl Host {
         }
     }
 
-    /// The address at which clients are served, for the log.
+    /// The name of the client port in log messages.
     pub(crate) fn client_port(self) -> &'static str {
         match self {
             Self::Library => "the client port (`Replica::serve_clients`)",

@@ -94,9 +94,9 @@ impl fmt::Display for Overview {
             "cannot serve writes"
         };
         write!(f, "{} {serves}", NodeId(self.node))?;
-        self.version
-            .iter()
-            .try_for_each(|version| write!(f, "; state machine version {version} is active"))?;
+        if let Some(version) = self.version {
+            write!(f, "; state machine version {version} is active")?;
+        }
         for member in &self.members {
             let id = NodeId(member.id);
             let addresses = member.addresses.join(",");
@@ -107,8 +107,9 @@ impl fmt::Display for Overview {
             let line = format!("{id}  {role:8}  {health:8}  applied {applied}  {addresses}  {name}");
             write!(f, "\n{}", line.trim_end())?;
         }
-        self.findings
-            .iter()
-            .try_for_each(|finding| write!(f, "\n{finding}"))
+        for finding in &self.findings {
+            write!(f, "\n{finding}")?;
+        }
+        Ok(())
     }
 }

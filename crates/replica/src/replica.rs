@@ -492,7 +492,11 @@ impl<M: Machine> Replica<M> {
             () = termination() => self.shutdown().await,
             reason = self.closed() => reason,
         };
-        (reason == Stopped::Shutdown).then_some(()).ok_or(reason)
+        if reason == Stopped::Shutdown {
+            Ok(())
+        } else {
+            Err(reason)
+        }
     }
 
     async fn flush_archive(&self) {

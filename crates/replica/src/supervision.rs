@@ -234,7 +234,9 @@ mod tests {
             step(1, month);
             let has_followed = || span().is_some_and(|span| span.bases > 1 && span.last.time > begun + month);
             while nodes[2].propose(()).await.unwrap() < begun + month || !has_followed() {}
-            (0..2).for_each(|node| step(node, Duration::ZERO));
+            for node in 0..2 {
+                step(node, Duration::ZERO);
+            }
             let is_it = |finding: &Finding| finding.to_string().contains("log that is 30 days ahead");
             while !nodes.iter().all(|node| node.health().findings.iter().any(is_it)) {
                 pause().await;

@@ -26,7 +26,9 @@ fn start(size: u64, limits: SessionLimits) -> Cluster<Sessions<Typed<Journal>>> 
             .unwrap()
     };
     let mut cluster = Cluster::prepare_for(size, size, settings, start);
-    (1..=size).for_each(|node| cluster.start_node(node));
+    for node in 1..=size {
+        cluster.start_node(node);
+    }
     cluster
 }
 
@@ -65,13 +67,12 @@ async fn a_counter_is_exact_while_leaders_are_killed_between_and_during_proposal
         // Some of them are answered, some are on their way.
         requests.join_next().await.unwrap().unwrap().unwrap();
         let leader = cluster.leader().await;
-        match leader == entry {
+        if leader == entry {
             // The client's own node must stay: it loses its leadership only.
-            true => {
-                let other = NodeId(*cluster.nodes.keys().find(|node| **node != entry).unwrap());
-                let _ = cluster.nodes[&entry].transfer_leadership(other).await;
-            }
-            false => cluster.stop_node(leader).await,
+            let other = NodeId(*cluster.nodes.keys().find(|node| **node != entry).unwrap());
+            let _ = cluster.nodes[&entry].transfer_leadership(other).await;
+        } else {
+            cluster.stop_node(leader).await;
         }
         let counts = requests.join_all().await;
         assert!(counts.iter().all(Result::is_ok), "round {round}: {counts:?}");

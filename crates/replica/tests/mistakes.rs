@@ -131,7 +131,9 @@ async fn members_whose_apply_takes_from_a_hash_set_stop_and_one_call_gets_them_b
     for is_killed in [true, false] {
         let mut cluster =
             Cluster::prepare_for(3, 3, |config| config, |config| config.start::<Lottery>().unwrap());
-        (1..=3).for_each(|node| cluster.start_node(node));
+        for node in 1..=3 {
+            cluster.start_node(node);
+        }
         cluster.node(1).wait_for_version(1).await.unwrap();
         // They may stop before it is answered.
         let _ = propose(cluster.node(1), || ()).await;

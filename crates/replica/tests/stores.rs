@@ -154,7 +154,9 @@ async fn write(node: &ReplicaOf<Sql>, names: std::ops::Range<u64>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_member_gets_a_copy_and_one_whose_rows_were_changed_gets_another() {
     let mut cluster = cluster(3, small_snapshots);
-    (1..=2).for_each(|node| cluster.start_node(node));
+    for node in 1..=2 {
+        cluster.start_node(node);
+    }
     assert_eq!(
         cluster.node(1).read(()).await,
         Ok(0),

@@ -98,15 +98,20 @@ impl Store for Redb {
 
     fn clear(&mut self) -> io::Result<()> {
         self.write(|it| {
-            Ok(it
-                .list_tables()?
-                .try_for_each(|table| it.delete_table(table).map(drop))?)
+            for table in it.list_tables()? {
+                it.delete_table(table)?;
+            }
+            Ok(())
         });
         self.check()
     }
 
     fn insert(&mut self, Row { table, bytes }: Row) -> io::Result<()> {
-        let pair = (bytes.split_first_chunk().filter(|_| !table.is_empty()))
+        if table.is_empty() {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let pair = bytes
+            .split_first_chunk()
             .and_then(|(length, rest)| rest.split_at_checked(u64::from_le_bytes(*length).try_into().ok()?));
         let (key, value) = pair.ok_or(io::ErrorKind::InvalidData)?;
         self.put(&table, key, value)

@@ -101,12 +101,10 @@ fn replay<M: Machine>(
             return Err(BackupError::directory(path, refusal));
         }
     }
-    let salvage = None;
-    let notes = Vec::new();
     let mut stopped = Stopped {
         directory,
-        salvage,
-        notes,
+        salvage: None,
+        notes: Vec::new(),
     };
     let replay = stopped.replay(machine, entries).map_err(failed)?;
     // A user's machine may keep a part of a snapshot that it has refused.

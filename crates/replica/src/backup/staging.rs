@@ -67,10 +67,12 @@ impl Staging {
         check: impl FnOnce(&Path) -> Result<(), BackupError>,
     ) -> Result<Staging, BackupError> {
         let target = behind_dangling_links(target);
-        let beside = match target.exists() {
-            true => None,
-            false if target.file_name().is_none() => return Err(at(&target)(io::Error::other(NAMELESS))),
-            false => Some(target.with_added_extension(BESIDE)),
+        let beside = if target.exists() {
+            None
+        } else if target.file_name().is_none() {
+            return Err(at(&target)(io::Error::other(NAMELESS)));
+        } else {
+            Some(target.with_added_extension(BESIDE))
         };
         if let Some(path) = &beside
             && path.exists()
@@ -79,7 +81,10 @@ impl Staging {
             return Err(at(path)(io::Error::other(IN_THE_WAY)));
         }
         let was_interrupted = Self::unfinished(&target).is_some() && !target.join(IDENTITY).exists();
-        beside.iter().try_for_each(|path| create(path))?;
+        if let Some(path) = &beside {
+            create(path)?;
+        }
+
         let staging = Staging {
             _lock: lock(beside.as_ref().unwrap_or(&target))?,
             target,
@@ -151,13 +156,14 @@ impl Staging {
         let disk = OsDisk::open(&self.target)?;
         let present = Contents::of(&disk, Path::new(""))?;
         // Other users may need the foreign files. Only the owner may change a mode, and the data is private either way.
-        if present
+        let has_foreign_files = present
             .other
             .iter()
-            .all(|path| path.ends_with(WITHIN) || path.ends_with("lost+found"))
-        {
+            .any(|path| !path.ends_with(WITHIN) && !path.ends_with("lost+found"));
+        if !has_foreign_files {
             let _ = fs::set_permissions(&self.target, Permissions::from_mode(PRIVATE));
         }
+
         let mut names = names(&data)?;
         let is_taken = |name: &OsString| {
             if is_shared(name) {
@@ -168,6 +174,8 @@ impl Staging {
         if names.iter().any(is_taken) {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
+
+        // The list is durable before the first move, so that the next attempt can tell these files from foreign ones.
         names.retain(|name| name != IDENTITY);
         let mut list = File::create(folder.join(MOVED))?;
         for name in &names {
@@ -175,6 +183,7 @@ impl Staging {
         }
         list.sync_all()?;
         sync(&folder)?;
+
         // The identity waits outside the data until everything else is in place.
         fs::rename(data.join(IDENTITY), folder.join(IDENTITY))?;
         for name in &names {
@@ -186,6 +195,7 @@ impl Staging {
         layout::move_data(&disk, &Path::new(WITHIN).join("data"), Path::new(""))?;
         fs::rename(folder.join(IDENTITY), self.target.join(IDENTITY))?;
         sync(&self.target)?;
+
         // An earlier attempt may have been interrupted before the data directory existed. If its leftovers stay, they
         // only take space.
         for earlier in staging_directories_beside(&self.target) {
@@ -214,7 +224,10 @@ impl Staging {
         if !path.exists() {
             return Ok(());
         }
-        names(&path)?.iter().try_for_each(|name| remove(&path.join(name)))
+        for name in names(&path)? {
+            remove(&path.join(name))?;
+        }
+        Ok(())
     }
 }
 
@@ -273,7 +286,11 @@ fn moved(target: &Path) -> Vec<OsString> {
     let list = fs::read_to_string(target.join(WITHIN).join(MOVED)).unwrap_or_default();
     let mut found = names(target).unwrap_or_default();
     let is_complete = found.iter().any(|name| name == IDENTITY);
-    found.retain(|name| !is_complete && list.lines().any(|line| name == line));
+    // Once the identity is in place, the files belong to a node and must not be removed as leftovers.
+    if is_complete {
+        return Vec::new();
+    }
+    found.retain(|name| list.lines().any(|line| name == line));
     found
 }
 

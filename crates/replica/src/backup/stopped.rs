@@ -97,7 +97,9 @@ impl<M: Machine> Stopped<'_, M> {
             configuration: Arc::new(Configuration::unknown()),
         });
         let segments = machine.segment_options().map(|_| Segments::in_memory());
-        segments.iter().for_each(|it| machine.attach(it.clone()));
+        if let Some(segments) = &segments {
+            machine.attach(segments.clone());
+        }
         Ok(Replay::detached(machine, meta, segments))
     }
 
@@ -113,10 +115,14 @@ impl<M: Machine> Stopped<'_, M> {
             None if listed.is_some() => return Err(StorageError::NeedsSegments { id }.into()),
             options => options.map(|_| listed.unwrap_or_else(Segments::in_memory)),
         };
-        segments.iter().for_each(|it| machine.attach(it.clone()));
+        if let Some(segments) = &segments {
+            machine.attach(segments.clone());
+        }
         if let Err(error) = machine.restore(&mut chunks) {
             segments = self.directory.segments(id)?;
-            segments.iter().for_each(|it| machine.attach(it.clone()));
+            if let Some(segments) = &segments {
+                machine.attach(segments.clone());
+            }
             let mut unchecked = self.directory.snapshot(id)?.1.unchecked().map(Ok);
             let lost = salvage.and_then(|rebuild| rebuild(machine, &mut unchecked));
             let lost = lost.ok_or_else(|| Unreadable::Incomplete(error.to_string()))?;

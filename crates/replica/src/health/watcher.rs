@@ -218,9 +218,11 @@ impl<W> Watcher<W> {
         findings.extend(self.sources.archiving.iter().flat_map(|it| it.findings()));
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
         if let Peers::Sockets(links) = &self.sources.peers {
-            for (old, new) in links.outdated() {
-                let detail =
-                    format!("is connected to a peer at {old}, but that peer's registered address is {new}");
+            for mismatch in links.outdated() {
+                let detail = format!(
+                    "is connected to a peer at {}, but that peer's registered address is {}",
+                    mismatch.connected, mismatch.registered
+                );
                 findings.push(Finding::new(node, Cause::AddressDiffers, Effect::Warning, detail));
             }
         }

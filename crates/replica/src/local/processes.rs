@@ -66,10 +66,11 @@ impl LocalProcess {
             let other = all.get(&address)?;
             let [from, to] = [own, other].map(|it| it.node.unwrap_or(NodeId(0)));
             let is_cut = self.network.links.read().is_cut(from, to);
-            Some((
-                address,
-                other.answering.as_ref().filter(|_| !is_cut)?.upgrade()?()?,
-            ))
+            if is_cut {
+                return None;
+            }
+            let answering = other.answering.as_ref()?.upgrade()?;
+            Some((address, answering()?))
         };
         Answers(addresses.into_iter().filter_map(answer).collect())
     }

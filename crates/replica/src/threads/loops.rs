@@ -52,7 +52,9 @@ impl<M: Machine> ApplyLoop<M> {
     fn serve(&mut self) -> Result<(), ApplyFailure> {
         let mut batch = Vec::new();
         while self.queues.apply.take(&mut batch, self.next_wake()) == Taken::Open {
-            batch.drain(..).try_for_each(|work| self.carry_out(work))?;
+            for work in batch.drain(..) {
+                self.carry_out(work)?;
+            }
             if let Some(supervising) = &mut self.supervising {
                 supervising.after_batch(&mut self.applier, &self.queues.inbox);
                 self.applier.check_store()?;
@@ -165,7 +167,9 @@ impl<M: Machine> ApplyLoop<M> {
         if !self.askers.is_empty() && !self.applier.awaits_turn() {
             let begun = matches!(step, Some(SaveStep::Begin(_))).then(|| self.applier.applied());
             // A caller may have given up.
-            self.askers.drain(..).for_each(|asker| _ = asker.send(begun));
+            for asker in self.askers.drain(..) {
+                let _ = asker.send(begun);
+            }
         }
         let Some(step) = step else { return };
         if let SaveStep::GiveUp(SnapshotError(why)) = &step {

@@ -299,7 +299,6 @@ pub(crate) fn start<M: Machine>(
     let archiving = Archiving::open(&config, identity, machine.kind(), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
-    let node = member.node;
     let storage = member.storage;
     let mut applier = member.applier;
 
@@ -307,7 +306,7 @@ pub(crate) fn start<M: Machine>(
     let mut workers = Workers::new(&queues, lock, archiving);
     let parts = TransportParts {
         identity,
-        members: node.status().configuration,
+        members: member.node.status().configuration,
         snapshots: storage.snapshots(),
         admission: member.admission,
         receiver: member.receiver,
@@ -315,7 +314,7 @@ pub(crate) fn start<M: Machine>(
     };
     let connection = Connection::open(&config, network, parts, queues.clone())?;
     let ports = ThreadPorts::new(connection.post, &queues, config.observer.clone());
-    let driver = Driver::new(node, ports);
+    let driver = Driver::new(member.node, ports);
     let (status_sender, status) = watch::channel(Arc::new(driver.status()));
     let (ended_sender, ended) = watch::channel(false);
 
@@ -344,7 +343,7 @@ pub(crate) fn start<M: Machine>(
         ended,
     };
     workers.supervising = running.supervising(&config);
-    let transport = workers.start(&config, (storage, applier, member.saver), connection.carrier)?;
+    let transport = workers.start(&config, storage, applier, member.saver, connection.carrier)?;
     let main = MainLoop::new(&config, driver, queues, status_sender);
     let sources = running.sources(connection.reports, activity, &main);
     let thread = NodeThread {

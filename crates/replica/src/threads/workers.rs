@@ -76,7 +76,9 @@ impl<M: Machine> Workers<M> {
     pub(super) fn start(
         &mut self,
         config: &Config,
-        (storage, applier, saver): (Storage, Applier<M, Asker<M>>, Saver),
+        storage: Storage,
+        applier: Applier<M, Asker<M>>,
+        saver: Saver,
         carrier: PeerWork,
     ) -> Result<Option<Transport>, StartError> {
         let snapshots = storage.snapshots();

@@ -37,7 +37,11 @@ pub(super) async fn keep_sending(
     for may_fall_back in [false, !shared.is_managed].into_iter().cycle() {
         let roster = shared.roster();
         let has_leader = shared.admission().has_leader();
-        let fallback = roster.fallback(to).filter(|_| may_fall_back && !has_leader);
+        let fallback = if may_fall_back && !has_leader {
+            roster.fallback(to)
+        } else {
+            None
+        };
         contact = fallback
             .or(roster.contacts().get(&to))
             .cloned()

@@ -73,6 +73,12 @@ pub(crate) enum LinkStep {
     Stream,
 }
 
+/// A peer that is connected at an address other than its registered one.
+pub(crate) struct AddressMismatch {
+    pub(crate) connected: String,
+    pub(crate) registered: String,
+}
+
 impl Links {
     pub(super) fn new(roster: watch::Receiver<Arc<Roster>>) -> Self {
         Self {
@@ -109,15 +115,23 @@ impl Links {
         self.starts.borrow().get(&peer).map(StartRecord::name)
     }
 
-    /// The connections to other addresses than the roster's: the address in use, and the roster's. Health warns of
-    /// them.
-    pub(crate) fn outdated(&self) -> Vec<(String, String)> {
+    /// The connections whose address differs from the one in the roster. Health checks warn about them.
+    pub(crate) fn outdated(&self) -> Vec<AddressMismatch> {
         let roster = Arc::clone(&self.roster.borrow());
         let links = self.links.lock();
-        let contacts = roster.contacts().iter();
-        let both =
-            contacts.filter_map(|(peer, it)| Some((links.get(peer)?.address.clone()?, it.address.clone())));
-        both.filter(|(old, new)| old != new).collect()
+        let mut mismatches = Vec::new();
+        for (peer, contact) in roster.contacts() {
+            if let Some(link) = links.get(peer)
+                && let Some(connected) = &link.address
+                && *connected != contact.address
+            {
+                mismatches.push(AddressMismatch {
+                    connected: connected.clone(),
+                    registered: contact.address.clone(),
+                });
+            }
+        }
+        mismatches
     }
 
     pub(super) fn own_report(&self) -> Bytes {

@@ -110,7 +110,10 @@ pub(super) async fn run(shared: Arc<TransportContext>, lanes: Arc<SendQueues>) {
 /// True if a stream is to be kept. `contact` is `None` if its peer was removed.
 fn goes_on(line: &mut PeerStream, contact: Option<&Contact>, end: Instant, now: Instant) -> bool {
     // The member may have been removed and added again.
-    line.ends = contact.is_none().then(|| line.ends.unwrap_or(end));
+    line.ends = match contact {
+        Some(_) => None,
+        None => Some(line.ends.unwrap_or(end)),
+    };
     line.ends.is_none_or(|ends| ends > now)
 }
 

@@ -88,7 +88,9 @@ impl Member {
     }
 
     fn remove(&self, files: &[PathBuf]) {
-        files.iter().for_each(|file| self.disk.remove(file).unwrap());
+        for file in files {
+            self.disk.remove(file).unwrap();
+        }
     }
 
     /// Waits until the newest snapshot has this many sound records.
