@@ -1,4 +1,4 @@
-//! Implements the [`Bucket`] of a continuous backup for a directory, S3, GCS and Azure. The `object_store` crate provides
+//! Implements the [`Bucket`] of a continuous backup for a directory, S3, GCS and Azure. `object_store` provides
 //! the protocols and reads credentials from the environment. The caller decides what to write and delete; see
 //! docs/internals/design/backup.md.
 //!

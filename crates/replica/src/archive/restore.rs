@@ -1,6 +1,6 @@
 //! Prepares the data directory of a new cluster from a continuous backup. See docs/internals/design/backup.md.
 //!
-//! The backup is replayed in a [`Scratch`] directory, and the resulting state is written to a *staging* directory, which
+//! The backup is replayed in a [`Scratch`] directory, and the result is written to a *staging* directory, which
 //! becomes the data directory in the last step. A *lineage* is one uninterrupted cluster history in the backup.
 //!
 //! - The backup is only read, and a data directory that contains node data is refused.

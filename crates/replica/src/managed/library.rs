@@ -1,7 +1,7 @@
-//! The [`Launcher`] of an application that embeds the library: starts the nodes of a managed member, and builds the data
+//! The [`Launcher`] of an application that embeds the library: starts a managed member's nodes, and builds the data
 //! directory of a new cluster during a recovery.
 //!
-//! - IDs and members come from the data directory, or from the [`Assignment`] that a member without data receives. Those
+//! - IDs and members come from the data directory, or from the [`Assignment`] of a member without data. Those
 //!   in the application's `Config` are ignored, because they would be outdated once a member has been replaced.
 //! - A node bootstraps only if its assignment says so.
 //! - A recovery leaves the old data in place, and draws new IDs so that the old cluster's members cannot connect.
