@@ -100,8 +100,8 @@ fn base64(bytes: &[u8]) -> String {
         let mut bits = [0; 4];
         bits[1..=group.len()].copy_from_slice(group);
         let bits = u32::from_be_bytes(bits);
-        for place in 0..=group.len() {
-            let digit = (bits >> (18 - 6 * place)) & 63;
+        for index in 0..=group.len() {
+            let digit = (bits >> (18 - 6 * index)) & 63;
             text.push(char::from(DIGITS[digit as usize]));
         }
     }

@@ -121,7 +121,7 @@ fn is_proper(authority: &[u8]) -> bool {
     Authority::try_from(authority).is_ok()
 }
 
-/// The header blocks, each with its continuations; none in the place of one that is malformed.
+/// The header blocks, each with its continuations; `None` for one that is malformed.
 fn blocks(frames: &[Frame<'_>]) -> Vec<Option<Vec<u8>>> {
     let mut found: Vec<Option<Vec<u8>>> = Vec::new();
     for frame in frames {

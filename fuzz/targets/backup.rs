@@ -78,7 +78,7 @@ fn restore(file: &[u8]) {
     assert!(restored.leases().eq(keyspace.leases()));
 }
 
-/// In memory, where there is such a place.
+/// Returns a temporary directory, on an in-memory file system if there is one.
 fn directory() -> &'static str {
     match std::path::Path::new("/dev/shm").is_dir() {
         true => "/dev/shm",

@@ -14,17 +14,17 @@ use std::sync::LazyLock;
 static GATEWAY: LazyLock<Gateway> = LazyLock::new(Gateway::new);
 
 fuzz_target!(|data: &[u8]| {
-    let [place, action, rest @ ..] = data else { return };
-    let place = usize::from(*place) % GATEWAY.count();
+    let [index, action, rest @ ..] = data else { return };
+    let index = usize::from(*index) % GATEWAY.count();
     match action % 4 {
-        0 | 1 => read(place, rest),
-        2 => write(place, rest),
+        0 | 1 => read(index, rest),
+        2 => write(index, rest),
         _ => body(usize::from(action >> 2), rest),
     }
 });
 
-fn read(place: usize, json: &[u8]) {
-    let Ok(message) = GATEWAY.read(place, json) else {
+fn read(index: usize, json: &[u8]) {
+    let Ok(message) = GATEWAY.read(index, json) else {
         return;
     };
     assert!(
@@ -34,27 +34,27 @@ fn read(place: usize, json: &[u8]) {
         message.len()
     );
     let again = GATEWAY
-        .write(place, message.clone())
+        .write(index, message.clone())
         .expect("what was read is written");
-    let again = GATEWAY.read(place, &again).expect("what was written is read");
-    let descriptor = GATEWAY.descriptor(place);
+    let again = GATEWAY.read(index, &again).expect("what was written is read");
+    let descriptor = GATEWAY.descriptor(index);
     assert_eq!(decoded(&descriptor, again), decoded(&descriptor, message));
 }
 
-fn write(place: usize, message: &[u8]) {
+fn write(index: usize, message: &[u8]) {
     let message = Bytes::copy_from_slice(message);
-    let descriptor = GATEWAY.descriptor(place);
+    let descriptor = GATEWAY.descriptor(index);
     let (decoded_first, json) = match DynamicMessage::decode(descriptor.clone(), message.clone()) {
         Ok(decoded) => (
             decoded,
-            GATEWAY.write(place, message).expect("a message is written"),
+            GATEWAY.write(index, message).expect("a message is written"),
         ),
         Err(_) => {
-            GATEWAY.write(place, message).expect_err("it is no message");
+            GATEWAY.write(index, message).expect_err("it is no message");
             return;
         }
     };
-    match GATEWAY.read(place, &json) {
+    match GATEWAY.read(index, &json) {
         Ok(again) => assert_eq!(decoded(&descriptor, again), known(&decoded_first)),
         // Ours are never so deep.
         Err(error) => assert!(error.message().contains("recursion limit"), "{error}"),

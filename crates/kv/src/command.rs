@@ -116,7 +116,7 @@ impl Command {
     ///
     /// # Errors
     /// Any bytes that are not a command of a known format. Also those of a [`Proposal`] that names its caller,
-    /// because the result has no place for it.
+    /// because the result has no field for it.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let Proposal { caller, command } = wire::decode(bytes)?;
         match caller {

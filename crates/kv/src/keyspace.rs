@@ -433,7 +433,7 @@ pub(crate) struct Effects {
     sessions: Vec<TokenEvent>,
 }
 
-/// The memory in which the storage engine notes the place of one record.
+/// The memory in which the storage engine notes the location of one record.
 const TABLE_BYTES: usize = 4;
 /// The keys of a lease are deleted in one revision, which takes several times their memory and cannot be refused.
 const LEASE_WEIGHT: usize = 5;

@@ -39,9 +39,9 @@ impl Storage {
         }
     }
 
-    fn place(&self, position: Position) -> Result<Place, Error> {
-        let place = self.segments.place(stored(position)).map_err(unreadable)?;
-        place.ok_or_else(|| missing(position))
+    fn handle(&self, position: Position) -> Result<Place, Error> {
+        let handle = self.segments.place(stored(position)).map_err(unreadable)?;
+        handle.ok_or_else(|| missing(position))
     }
 }
 
@@ -170,10 +170,10 @@ impl RevisionLog {
         if let Some(record) = lock(cache).get(position) {
             return Ok(Found::Memory(record));
         }
-        let place = storage.place(position)?;
-        match place.in_memory() {
-            Some(_) => parse(place.position(), place.read()).map(Found::Memory),
-            None => Ok(Found::File(place)),
+        let handle = storage.handle(position)?;
+        match handle.in_memory() {
+            Some(_) => parse(handle.position(), handle.read()).map(Found::Memory),
+            None => Ok(Found::File(handle)),
         }
     }
 
@@ -193,8 +193,8 @@ impl RevisionLog {
         mut each: impl FnMut(Record),
     ) -> Result<(), Error> {
         if let (Backend::Files(storage, _), Caching::Bypass) = (&*self.0, caching) {
-            let places = positions.map(|position| storage.place(position));
-            for (position, block) in read_scattered(&places.collect::<Result<Vec<_>, _>>()?) {
+            let handles = positions.map(|position| storage.handle(position));
+            for (position, block) in read_scattered(&handles.collect::<Result<Vec<_>, _>>()?) {
                 each(parse(position, block)?);
             }
             return Ok(());
@@ -203,16 +203,16 @@ impl RevisionLog {
             .map(|position| self.find(position))
             .collect::<Result<_, _>>()?;
         let in_file = |found: &Found| match found {
-            Found::File(place) => Some(place.clone()),
+            Found::File(handle) => Some(handle.clone()),
             Found::Memory(_) => None,
         };
-        let places = Vec::from_iter(all.iter().filter_map(in_file));
-        let mut blocks = read_scattered(&places);
+        let handles = Vec::from_iter(all.iter().filter_map(in_file));
+        let mut blocks = read_scattered(&handles);
         for found in all {
             each(match found {
                 Found::Memory(record) => record,
                 Found::File(_) => {
-                    let (position, block) = blocks.next().expect("each place has its record");
+                    let (position, block) = blocks.next().expect("each handle has its record");
                     self.keep(parse(position, block)?)
                 }
             });
@@ -230,9 +230,9 @@ impl RevisionLog {
     /// True if the records from this revision on are among the newest, which are in memory.
     pub(crate) fn is_recent(&self, revision: Revision) -> bool {
         self.storage().is_none_or(|storage| {
-            let place = storage.segments.place(stored(Position::start_of(revision)));
+            let handle = storage.segments.place(stored(Position::start_of(revision)));
             // A repaired record is in memory too, and the next one may have to be fetched from another member.
-            matches!(place, Ok(Some(place)) if place.in_memory().is_some())
+            matches!(handle, Ok(Some(handle)) if handle.in_memory().is_some())
                 && storage.segments.usage().damaged_records == 0
         })
     }
@@ -276,7 +276,7 @@ impl Found {
     pub(crate) fn read(&self) -> Result<Record, Error> {
         match self {
             Self::Memory(record) => Ok(record.clone()),
-            Self::File(place) => parse(place.position(), place.read()),
+            Self::File(handle) => parse(handle.position(), handle.read()),
         }
     }
 }
@@ -319,7 +319,7 @@ impl fmt::Debug for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Memory(record) => record.fmt(f),
-            Self::File(place) => write!(f, "the stored record at {}", place.position()),
+            Self::File(handle) => write!(f, "the stored record at {}", handle.position()),
         }
     }
 }

@@ -98,7 +98,7 @@ impl Reader {
     }
 }
 
-/// The place after the prefix up to which the keys of one part agree.
+/// The boundary after the prefix up to which the keys of one part agree.
 #[derive(Clone, Copy)]
 enum Cut {
     AfterSlash,

@@ -5,7 +5,7 @@
 //! | bytes | field | |
 //! |---|---|---|
 //! | 0..8 | main | the revision that wrote it |
-//! | 8..12 | sub | its place among the changes of that revision, from 0 |
+//! | 8..12 | sub | its index among the changes of that revision, from 0 |
 //! | 12..16 | key length | |
 //! | 16..24 | create | the revision that created the key; 0 in a tombstone |
 //! | 24..32 | version | puts since then, from 1; 0 in a tombstone |
@@ -25,7 +25,7 @@ use crate::{KeyValue, LeaseId, Revision};
 /// The number of bytes of a block before its key.
 pub(crate) const HEADER: usize = 40;
 
-/// The bytes that a version counts for besides its block. They stand for its places in the index and the log.
+/// The bytes that a version counts for besides its block. They stand for its entries in the index and the log.
 const OVERHEAD: usize = 72;
 
 /// A position in the history of the keyspace: a revision, and a change within it.

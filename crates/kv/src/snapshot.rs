@@ -38,7 +38,7 @@ pub(crate) const MAGIC: &[u8; 7] = b"QUORKVS";
 
 /// The newest format: a part of the index.
 pub(crate) const FORMAT_OF_CHANGES: u8 = 4;
-/// The index in the place of the records.
+/// The format of a snapshot that contains the index instead of the records.
 pub(crate) const FORMAT_OF_INDEX: u8 = 3;
 /// The format of a whole snapshot.
 pub(crate) const FORMAT: u8 = 2;

@@ -275,7 +275,7 @@ fn what_contradicts_itself_is_refused() {
     import.add_version(&put_at(5, None)).unwrap();
     assert!(
         import.finish(RevisionBump::default()).is_err(),
-        "two versions at one place"
+        "two versions at one position"
     );
 }
 

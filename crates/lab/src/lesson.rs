@@ -84,8 +84,8 @@ impl Lesson {
     /// The guidance for each of the steps; empty if this is not one of [`Self::all`].
     #[must_use]
     pub fn guidance(&self) -> &'static [Guidance] {
-        let place = Self::all().iter().position(|known| std::ptr::eq(known, self));
-        place.map_or(&[], |place| &LIBRARY.1[place])
+        let index = Self::all().iter().position(|known| std::ptr::eq(known, self));
+        index.map_or(&[], |index| &LIBRARY.1[index])
     }
 
     /// True if the lesson uses the state machine in `counter` instead of the key-value commands.

@@ -111,17 +111,17 @@ impl Network {
     }
 
     pub(crate) fn take_arrived(&mut self, now: Millis) -> Option<Packet> {
-        let place = self.packets.iter().position(|packet| packet.arrives <= now)?;
-        Some(self.packets.remove(place))
+        let index = self.packets.iter().position(|packet| packet.arrives <= now)?;
+        Some(self.packets.remove(index))
     }
 
     pub(crate) fn take(&mut self, number: u64) -> Result<Packet, Error> {
-        self.find(number).map(|place| self.packets.remove(place))
+        self.find(number).map(|index| self.packets.remove(index))
     }
 
     pub(crate) fn delay(&mut self, now: Millis, number: u64, by: Millis) -> Result<(), Error> {
-        let place = self.find(number)?;
-        let packet = &mut self.packets[place];
+        let index = self.find(number)?;
+        let packet = &mut self.packets[index];
         (packet.head_start, packet.departs) = (packet.progress(now), now);
         packet.arrives += by;
         Ok(())
@@ -137,7 +137,7 @@ impl Network {
 
     pub(crate) fn find(&self, number: u64) -> Result<usize, Error> {
         match self.packets.iter().position(|packet| packet.number == number) {
-            Some(place) => Ok(place),
+            Some(index) => Ok(index),
             None => refuse!("message {number} is not in flight"),
         }
     }

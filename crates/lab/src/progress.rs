@@ -5,8 +5,8 @@ use crate::{Lesson, Millis, Step, StepKind};
 
 /// A step that has begun.
 pub(crate) struct Visit {
-    /// The place of the step in the lesson; beyond the last if the lesson is over.
-    pub(crate) place: usize,
+    /// The index of the step in the lesson; beyond the last if the lesson is over.
+    pub(crate) step_index: usize,
     pub(crate) time: Millis,
     /// The number of commands before it.
     pub(crate) commands: usize,
@@ -46,24 +46,24 @@ impl Progress {
     }
 
     pub(crate) fn step(&self) -> Option<&'static Step> {
-        self.lesson?.steps.get(self.present().place)
+        self.lesson?.steps.get(self.present().step_index)
     }
 
     pub(crate) fn guidance(&self) -> Option<&'static Guidance> {
-        self.lesson?.guidance().get(self.present().place)
+        self.lesson?.guidance().get(self.present().step_index)
     }
 
     pub(crate) fn ending(&self) -> Option<&'static Ending> {
         self.lesson?
             .guidance()
-            .get(self.previous()?.place)?
+            .get(self.previous()?.step_index)?
             .ending
             .as_ref()
     }
 
-    pub(crate) fn begin(&mut self, place: usize, time: Millis, commands: usize) {
+    pub(crate) fn begin(&mut self, step_index: usize, time: Millis, commands: usize) {
         self.visits.push(Visit {
-            place,
+            step_index,
             time,
             commands,
             remarks: Vec::new(),
@@ -81,7 +81,7 @@ impl Progress {
         }
     }
 
-    /// Looks for the signs of the present step. Returns the place of the next step if this one is done.
+    /// Looks for the signs of the present step. Returns the index of the next step if this one is done.
     pub(crate) fn read(&mut self, is_seen: impl Fn(&str) -> bool) -> Option<usize> {
         let (lesson, guidance) = (self.step().and(self.lesson)?, self.guidance());
         let all = lesson.guidance();
@@ -97,7 +97,7 @@ impl Progress {
         self.awaited.retain(|text| !is_seen(text));
         let next = match guidance.and_then(|guidance| guidance.ending.as_ref()) {
             Some(_) => all.len(),
-            None => self.present().place + 1,
+            None => self.present().step_index + 1,
         };
         (self.awaited.is_empty() && !self.has_strayed).then_some(next)
     }

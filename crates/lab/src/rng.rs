@@ -20,7 +20,7 @@ impl Rng {
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
-        let place = usize::try_from(self.below(items.len() as u64)).ok()?;
-        items.get(place).copied()
+        let index = usize::try_from(self.below(items.len() as u64)).ok()?;
+        items.get(index).copied()
     }
 }

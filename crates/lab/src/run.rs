@@ -267,8 +267,9 @@ impl Run {
                 true => facts.contains(sign),
                 false => lines.contains(sign),
             });
-            if let Some(place) = next {
-                self.progress.begin(place, self.now(), self.script.commands.len());
+            if let Some(step_index) = next {
+                self.progress
+                    .begin(step_index, self.now(), self.script.commands.len());
                 self.set_scene();
             }
         }

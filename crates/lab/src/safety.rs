@@ -172,11 +172,11 @@ impl Safety {
     }
 
     fn at(&mut self, index: Index) -> Option<&mut Committed> {
-        let place = self
+        let position = self
             .committed
             .binary_search_by_key(&index, |entry| entry.id.index)
             .ok()?;
-        self.committed.get_mut(place)
+        self.committed.get_mut(position)
     }
 
     fn lost(&mut self, journal: &mut Journal, index: Index, reason: &str) {

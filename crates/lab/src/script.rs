@@ -58,16 +58,16 @@ impl Script {
     }
 
     fn push(&mut self, item: &str) -> Result<(), Error> {
-        let place = self.commands.len() + 1;
-        let in_place = |error: Error| Error::new(format!("command {place}: {error}"));
+        let ordinal = self.commands.len() + 1;
+        let with_ordinal = |error: Error| Error::new(format!("command {ordinal}: {error}"));
         let item = item.replace('+', " ");
         let item = percent_decode_str(&item).decode_utf8_lossy();
         let Some((time, line)) = item.split_once(':') else {
-            refuse!("command {place} must have the form TIME:COMMAND");
+            refuse!("command {ordinal} must have the form TIME:COMMAND");
         };
         let earliest = self.commands.last().map_or(0, |(time, _)| *time);
-        let time = number(time, earliest..=MAX_TIME).map_err(in_place)?;
-        Command::parse(line).map_err(in_place)?;
+        let time = number(time, earliest..=MAX_TIME).map_err(with_ordinal)?;
+        Command::parse(line).map_err(with_ordinal)?;
         self.commands.push((time, line.to_owned()));
         Ok(())
     }
@@ -101,9 +101,9 @@ impl fmt::Display for Script {
         if let Some(bug) = &self.bug {
             write!(f, "&off={bug}")?;
         }
-        for (place, (time, line)) in self.commands.iter().enumerate() {
+        for (index, (time, line)) in self.commands.iter().enumerate() {
             let line = utf8_percent_encode(line, ESCAPED).to_string().replace("%20", "+");
-            write!(f, "{}{time}:{line}", if place == 0 { "&do=" } else { "," })?;
+            write!(f, "{}{time}:{line}", if index == 0 { "&do=" } else { "," })?;
         }
         self.time.map_or(Ok(()), |time| write!(f, "&t={time}"))
     }

@@ -70,7 +70,7 @@ pub(crate) fn state(run: &Run) -> Value {
         "acknowledged": safety.acknowledged,
         "violations": list(&safety.violations, |broken| json!([broken.invariant.name(), broken.detail])),
         "beginnings": list(&run.progress.visits, |visit| json!([visit.time, visit.commands])),
-        "places": list(&run.progress.visits, |visit| json!(visit.place)),
+        "places": list(&run.progress.visits, |visit| json!(visit.step_index)),
         "remarks": list(&run.progress.visits, |visit| json!(visit.remarks)),
         "strayed": run.progress.has_strayed,
         "calls": list(&cluster.clients.latest, |line| json!([line.node.0, line.request, line.state, line.answer, line.time])),

@@ -517,7 +517,7 @@ impl Core {
         let next = self.log.handed_index().next();
         // `queue_apply` asks again for what is still missing.
         let Some(mut entries) = entries else { return };
-        // A snapshot may have taken the place of some entries since they were asked for.
+        // A snapshot may have replaced some entries since they were asked for.
         let up_to = self.appliable_index();
         entries.retain(|entry| entry.id.index >= next && entry.id.index <= up_to);
         let whole = entries.first().is_some_and(|first| first.id.index == next);

@@ -187,7 +187,7 @@ impl Log {
     }
 
     /// The index of the first entry of `slice`, `prev` included, that differs from the committed entry at its
-    /// place. The sender then lacks a committed entry, which Raft rules out for a leader (§3.6.3).
+    /// index. The sender then lacks a committed entry, which Raft rules out for a leader (§3.6.3).
     pub(crate) fn first_contradiction(&self, slice: &LogSlice) -> Option<Index> {
         let entries = slice.entries().iter().map(|entry| entry.id);
         std::iter::once(slice.prev())

@@ -101,12 +101,12 @@ impl Dice {
     }
 
     /// A random number below `bound`, which must be small and not 0.
-    fn place(&mut self, bound: usize) -> usize {
+    fn usize_below(&mut self, bound: usize) -> usize {
         usize::try_from(self.below(bound as u64)).expect("it is below a usize")
     }
 
     fn one_of<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.place(from.len())]
+        from[self.usize_below(from.len())]
     }
 
     /// A random element; `None` if there is none.
@@ -187,7 +187,7 @@ impl Run {
             return;
         }
         let at = if self.dice.chance(self.mood.reorder) {
-            self.dice.place(waiting)
+            self.dice.usize_below(waiting)
         } else {
             0
         };
@@ -207,7 +207,7 @@ impl Run {
     fn deliver_late_copy(&mut self, envelope: Envelope) {
         self.copies.push(envelope);
         if self.copies.len() > MOST_COPIES {
-            let at = self.dice.place(MOST_COPIES);
+            let at = self.dice.usize_below(MOST_COPIES);
             let old = self.copies.swap_remove(at);
             self.cluster.receive(old);
         }
@@ -233,7 +233,7 @@ impl Run {
         };
         let _ = match self.dice.below(8) {
             0..4 if self.stalled == Some(id) => false,
-            0..4 => self.cluster.persist(id, 1 + self.dice.place(3)),
+            0..4 => self.cluster.persist(id, 1 + self.dice.usize_below(3)),
             4 => {
                 let to = self.cluster.status(id).applied_index.0 + 1 + self.dice.below(4);
                 self.cluster.apply(id, Index(to))
@@ -266,7 +266,7 @@ impl Run {
                 self.cluster.propose(id, &commands);
             }
             12..17 => {
-                let count = 1 + self.dice.place(2);
+                let count = 1 + self.dice.usize_below(2);
                 let consistency = self.dice.one_of(&[Consistency::Linearizable, Consistency::Lease]);
                 self.cluster.read(id, count, consistency);
             }
@@ -322,7 +322,7 @@ impl Run {
 
     fn command(&mut self) -> String {
         self.asked += 1;
-        let padding = "x".repeat(self.dice.place(30));
+        let padding = "x".repeat(self.dice.usize_below(30));
         format!("{}{padding}", self.asked)
     }
 
@@ -332,7 +332,7 @@ impl Run {
             return self.lose_power();
         }
         if self.cluster.is_running(id) {
-            let done = self.dice.place(self.cluster.writes(id) + 1);
+            let done = self.dice.usize_below(self.cluster.writes(id) + 1);
             self.cluster.crash(id, done);
             for other in self.cluster.running() {
                 if self.dice.chance(500) {
@@ -345,7 +345,7 @@ impl Run {
     /// All nodes crash at the same time.
     fn lose_power(&mut self) {
         for id in self.cluster.running() {
-            let done = self.dice.place(self.cluster.writes(id) + 1);
+            let done = self.dice.usize_below(self.cluster.writes(id) + 1);
             self.cluster.crash(id, done);
         }
     }

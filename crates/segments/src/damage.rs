@@ -83,7 +83,7 @@ impl State {
 
     /// True if the bytes of a record in its file are needed: it was neither removed nor repaired.
     pub(crate) fn needs_stored(&self, position: Position) -> bool {
-        !self.repairs.contains_key(&position) && self.place(position).is_some()
+        !self.repairs.contains_key(&position) && self.handle(position).is_some()
     }
 
     /// True if the segments between these positions must not be rewritten, because the disk could not read one of their

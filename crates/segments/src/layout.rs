@@ -5,7 +5,7 @@
 //! ```
 //!
 //! - Numbers are little-endian. Checksums are CRC-32C.
-//! - All headers have magic bytes, the version and their checksum in the same place, and the checksum is verified
+//! - All headers have magic bytes, the version and their checksum at the same offsets, and the checksum is verified
 //!   first. So damage is never taken for a newer version.
 //!
 //! `docs/internals/formats/segments.md` lists the fields byte by byte.

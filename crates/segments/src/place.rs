@@ -1,6 +1,6 @@
-//! The place of one record, and reading it.
+//! [`Place`], the handle for reading one record.
 //!
-//! A place holds what it needs: the record itself, or the open file. So it can be read by any thread, at any time
+//! A handle holds what it needs: the record itself, or the open file. So it can be read by any thread, at any time
 //! after, even if the record was removed or its segment rewritten meanwhile.
 
 use std::path::PathBuf;
@@ -205,12 +205,12 @@ impl Place {
     }
 }
 
-/// Reads records from arbitrary locations and returns them in the order of `places`. Prefetch hints for all records
+/// Reads records from arbitrary locations and returns them in the order of `handles`. Prefetch hints for all records
 /// are issued first, in file order, so that the disk can read them concurrently.
 ///
 /// Records are decompressed lazily as the iterator advances.
-pub fn read_scattered(places: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
-    let reading = Reading::of(places.to_vec());
+pub fn read_scattered(handles: &[Place]) -> impl Iterator<Item = (Position, Result<Bytes, ReadError>)> {
+    let reading = Reading::of(handles.to_vec());
     // A single one is read at once anyway.
     if reading.runs.len() > 1 {
         reading.runs.iter().for_each(Run::will_need);
@@ -220,8 +220,8 @@ pub fn read_scattered(places: &[Place]) -> impl Iterator<Item = (Position, Resul
 
 /// Many records that are being read, in any order. Those that lie side by side are read at once.
 pub(crate) struct Reading {
-    /// The places that are left, each with the number of its run and its offset in that.
-    places: std::vec::IntoIter<(Place, usize, usize)>,
+    /// The handles that are left, each with the number of its run and its offset in that.
+    handles: std::vec::IntoIter<(Place, usize, usize)>,
     runs: Vec<Run>,
 }
 
@@ -234,31 +234,31 @@ struct Run {
 }
 
 impl Reading {
-    pub(crate) fn of(places: Vec<Place>) -> Reading {
+    pub(crate) fn of(handles: Vec<Place>) -> Reading {
         // The order of positions is that of the files.
-        let mut order = Vec::from_iter(0..places.len());
-        order.sort_unstable_by_key(|at| places[*at].position);
-        let mut located = Vec::from_iter(places.into_iter().map(|place| (place, 0, 0)));
+        let mut order = Vec::from_iter(0..handles.len());
+        order.sort_unstable_by_key(|at| handles[*at].position);
+        let mut located = Vec::from_iter(handles.into_iter().map(|handle| (handle, 0, 0)));
         let mut runs: Vec<Run> = Vec::new();
         let mut before: Option<usize> = None;
         for at in order {
-            let place = &located[at].0;
+            let handle = &located[at].0;
             if !before
                 .replace(at)
-                .is_some_and(|before| located[before].0.touches(place))
+                .is_some_and(|before| located[before].0.touches(handle))
             {
                 runs.push(Run {
-                    first: place.clone(),
+                    first: handle.clone(),
                     length: 0,
                     bytes: None,
                 });
             }
-            let (run, length) = (runs.len() - 1, place.stored_length());
+            let (run, length) = (runs.len() - 1, handle.stored_length());
             (located[at].1, located[at].2) = (run, runs[run].length);
             runs[run].length += length;
         }
-        let places = located.into_iter();
-        Reading { places, runs }
+        let handles = located.into_iter();
+        Reading { handles, runs }
     }
 }
 
@@ -266,19 +266,19 @@ impl Iterator for Reading {
     type Item = (Position, Result<Bytes, ReadError>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (place, run, start) = self.places.next()?;
-        let record = match (&place.location, self.runs[run].bytes()) {
+        let (handle, run, start) = self.handles.next()?;
+        let record = match (&handle.location, self.runs[run].bytes()) {
             (Location::File { segment, offset, .. }, Some(bytes)) => segment
                 .unpack(
-                    place.position,
+                    handle.position,
                     *offset,
-                    &bytes[start..start + place.stored_length()],
+                    &bytes[start..start + handle.stored_length()],
                 )
-                .or_else(|_| place.read()),
+                .or_else(|_| handle.read()),
             // Alone, or after an error, which may be that of another record.
-            (Location::File { .. } | Location::Memory(_), _) => place.read(),
+            (Location::File { .. } | Location::Memory(_), _) => handle.read(),
         };
-        Some((place.position, record))
+        Some((handle.position, record))
     }
 }
 

@@ -197,6 +197,6 @@ impl Window<'_> {
 const PIECE: usize = 1 << 20;
 #[expect(clippy::cast_possible_truncation, reason = "it is small")]
 const LEAST_LENGTH: u32 = RECORD_HEADER as u32;
-/// The place of the flags in a frame of zstd, and those that say that it has a dictionary's id (RFC 8878).
+/// The offset of the flags in a frame of zstd, and those that say that it has a dictionary's id (RFC 8878).
 const ZSTD_DESCRIPTOR: usize = 4;
 const ZSTD_ID_FLAG: u8 = 0b11;

@@ -42,8 +42,8 @@ impl Iterator for Records {
             if let Some(record) = self.batch.next() {
                 return Some(record);
             }
-            let (places, next) = self.state.lock().places(self.next?, BATCH);
-            (self.batch, self.next) = (Reading::of(places), next);
+            let (handles, next) = self.state.lock().handles(self.next?, BATCH);
+            (self.batch, self.next) = (Reading::of(handles), next);
         }
     }
 }

@@ -110,9 +110,9 @@ impl Repairer {
     /// Finds a record that a reader could not get from its file.
     pub(crate) fn recover(&self, damage: &Damage) -> Option<Bytes> {
         let (owner, state) = (self.owner()?, self.current()?);
-        // The reader's place may be older than a repair.
-        let place = state.lock().place(damage.position);
-        if let Some(record) = place.and_then(|place| place.read_here().ok()) {
+        // The reader's handle may be older than a repair.
+        let handle = state.lock().handle(damage.position);
+        if let Some(record) = handle.and_then(|handle| handle.read_here().ok()) {
             return Some(record);
         }
         state.lock().note_damage(damage.position);
@@ -272,8 +272,8 @@ impl Segments {
     pub fn copies(&self, positions: &[Position], budget: usize) -> Vec<Bytes> {
         let (mut copies, mut bytes) = (Vec::new(), 0);
         for position in positions.iter().take(MAX_WANTED) {
-            let place = self.state.lock().place_even_if_removed(*position);
-            if let Some(record) = place.and_then(|place| place.read_here().ok()) {
+            let handle = self.state.lock().handle_even_if_removed(*position);
+            if let Some(record) = handle.and_then(|handle| handle.read_here().ok()) {
                 let mut copy = Vec::new();
                 encode_plain(*position, &record, &mut copy);
                 bytes += copy.len();

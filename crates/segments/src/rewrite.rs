@@ -5,7 +5,7 @@
 //!   dictionaries are packed anew.
 //! - If the disk cannot read a living record, the old segments stay: it may be able to later. Only when the memory for
 //!   repaired records is full, they are written without it.
-//! - The new segment takes the place of its whole range at once, under the lock. Lists name either the old ones or the
+//! - The new segment replaces its whole range at once, under the lock. Lists name either the old ones or the
 //!   new one, so no crash shows a record twice.
 
 use std::ops::RangeInclusive;
@@ -60,7 +60,7 @@ struct Source {
 }
 
 impl Background {
-    /// Copies records of about `budget` bytes, or puts the new segment in its place. Returns false if there was
+    /// Copies records of about `budget` bytes, or installs the new segment. Returns false if there was
     /// nothing to do. No rewrite is begun that would leave less than `keep_free` bytes of the disk.
     pub(crate) fn rewrite(
         &mut self,
@@ -99,7 +99,7 @@ impl Background {
         Ok(true)
     }
 
-    /// Gives back the room of an unfinished segment. The old ones are still in their places.
+    /// Gives back the room of an unfinished segment. The old ones are still in use.
     pub(crate) fn abandon(&mut self, rewrite: Rewrite) {
         self.state.lock().rewriting = None;
         if let Some(draft) = rewrite.draft {
@@ -293,7 +293,7 @@ pub(crate) fn near_entries(mut living: impl Iterator<Item = Entry>, budget: usiz
 }
 
 impl State {
-    /// Puts a segment in the place of all that are in a range.
+    /// Replaces all segments in a range with one segment.
     fn replace(&mut self, range: &RangeInclusive<Position>, mut new: Option<Segment>) {
         let died = self
             .rewriting

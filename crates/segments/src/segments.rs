@@ -178,7 +178,7 @@ impl Segments {
     pub fn place(&self, position: Position) -> Result<Option<Place>, SegmentsError> {
         let state = self.state.lock();
         state.check()?;
-        Ok(state.place(position))
+        Ok(state.handle(position))
     }
 
     /// Returns an iterator over the records at or after `position`.
@@ -191,7 +191,7 @@ impl Segments {
     /// approximately `bytes` of stored data or a thousand records, whichever comes first. Returns `None` if no
     /// records follow the batch.
     pub fn position_after(&self, position: Position, bytes: usize) -> Option<Position> {
-        self.state.lock().places(position, bytes).1
+        self.state.lock().handles(position, bytes).1
     }
 
     /// Returns the position of the last record added, even if that record has been removed.

@@ -208,18 +208,18 @@ impl State {
         }
     }
 
-    pub(crate) fn place(&self, position: Position) -> Option<Place> {
+    pub(crate) fn handle(&self, position: Position) -> Option<Place> {
         if position > self.tail.floor() {
             let record = self.tail.get(position)?;
             return Some(Place::of_record(position, record.clone()));
         }
         let segment = &self.segments[self.segment_of(position)?];
-        Some(self.place_of(segment, segment.find(position)?))
+        Some(self.handle_of(segment, segment.find(position)?))
     }
 
-    /// The next places at and after a position, of about `budget` bytes. Returns them with the position to go on from, or
-    /// `None` if there is nothing more. If many records were removed, there may be no place among the next ones.
-    pub(crate) fn places(&self, position: Position, budget: usize) -> (Vec<Place>, Option<Position>) {
+    /// Returns handles for about `budget` bytes of records from `position` on, and the position to continue from, or
+    /// `None` if there is nothing more. If many records were removed, there may be no handle among the next ones.
+    pub(crate) fn handles(&self, position: Position, budget: usize) -> (Vec<Place>, Option<Position>) {
         let floor = self.tail.floor();
         let first = self.segment_of(position).unwrap_or(0);
         // Looking at each removed record of an empty segment would take long under the lock.
@@ -229,26 +229,26 @@ impl State {
         let stored = living.flat_map(|segment| {
             segment.table.from(position).map(|entry| {
                 let alive = !segment.dead.contains(entry.number);
-                (entry.position, alive.then(|| self.place_of(segment, entry)))
+                (entry.position, alive.then(|| self.handle_of(segment, entry)))
             })
         });
         let tail = self.tail.from(position).map(|(position, record)| {
-            let place = record.map(|record| Place::of_record(position, record.clone()));
-            (position, place)
+            let handle = record.map(|record| Place::of_record(position, record.clone()));
+            (position, handle)
         });
-        let (mut bytes, mut places) = (0, Vec::new());
+        let (mut bytes, mut handles) = (0, Vec::new());
         // After the floor, written records are in the tail too, and would come twice.
         let stored = stored.take_while(|(position, _)| *position <= floor);
-        for (looked_at, (position, place)) in (1..).zip(stored.chain(tail)) {
-            if let Some(place) = place {
-                bytes += place.stored_length();
-                places.push(place);
+        for (looked_at, (position, handle)) in (1..).zip(stored.chain(tail)) {
+            if let Some(handle) = handle {
+                bytes += handle.stored_length();
+                handles.push(handle);
             }
             if bytes >= budget || looked_at >= MAX_LOOKED_AT {
-                return (places, position.next());
+                return (handles, position.next());
             }
         }
-        (places, None)
+        (handles, None)
     }
 
     /// Removes a record. Returns false if there was none.
@@ -311,11 +311,11 @@ impl State {
         });
     }
 
-    /// As [`State::place`], and finds a removed record too while its segment has it.
-    pub(crate) fn place_even_if_removed(&self, position: Position) -> Option<Place> {
-        self.place(position).or_else(|| {
+    /// As [`State::handle`], and finds a removed record too while its segment has it.
+    pub(crate) fn handle_even_if_removed(&self, position: Position) -> Option<Place> {
+        self.handle(position).or_else(|| {
             let segment = &self.segments[self.segment_of(position)?];
-            Some(self.place_of(segment, segment.table.find(position)?))
+            Some(self.handle_of(segment, segment.table.find(position)?))
         })
     }
 
@@ -332,7 +332,7 @@ impl State {
             .checked_sub(1)
     }
 
-    fn place_of(&self, segment: &Segment, entry: Entry) -> Place {
+    fn handle_of(&self, segment: &Segment, entry: Entry) -> Place {
         match self.repairs.get(&entry.position) {
             Some(record) => Place::of_record(entry.position, record.clone()),
             None => Place::in_file(Arc::clone(&segment.file), entry),
@@ -369,8 +369,8 @@ mod tests {
             for main in 1..5000 {
                 assert!(segments.remove(Position::new(main, 0)).unwrap());
             }
-            let (places, next) = segments.state.lock().places(Position::START, 1);
-            assert_eq!((places.len(), next), (0, Some(Position::new(1024, 1))));
+            let (handles, next) = segments.state.lock().handles(Position::START, 1);
+            assert_eq!((handles.len(), next), (0, Some(Position::new(1024, 1))));
             assert_eq!(segments.from(Position::START).unwrap().count(), 1);
         }
     }

@@ -22,7 +22,7 @@ pub(crate) struct Table {
     end: Mark,
 }
 
-/// A place between two records: everything that decoding has to know to go on from there.
+/// A boundary between two records: everything that decoding has to know to go on from there.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     /// The position of the record before.

@@ -51,7 +51,7 @@ impl Content {
         }
     }
 
-    /// The memory that it takes. A removed record has its place until [`Tail::trim`].
+    /// The memory that it takes. A removed record has its slot until [`Tail::trim`].
     fn size(&self) -> usize {
         Tail::size_of(self.bytes().map_or(0, Bytes::len))
     }
@@ -186,14 +186,14 @@ impl Tail {
     }
 
     /// The records that wait to be written, up to and including `through`: as many as have `budget` bytes, and at
-    /// least one. Returns them with the number of places that they and removed ones take.
+    /// least one. Returns them with the number of slots that they and removed ones take.
     pub(crate) fn waiting(&self, through: Position, budget: usize) -> (Vec<Waiting>, usize) {
-        let (mut waiting, mut places, mut bytes) = (Vec::new(), 0, 0);
+        let (mut waiting, mut slots, mut bytes) = (Vec::new(), 0, 0);
         for record in self.records.range(self.written..) {
             if record.position > through || bytes >= budget.max(1) {
                 break;
             }
-            places += 1;
+            slots += 1;
             // Removed records count too, so that a long row of them is not walked through under the lock.
             bytes += record.content.size();
             waiting.extend(record.content.bytes().map(|bytes| Waiting {
@@ -201,13 +201,13 @@ impl Tail {
                 record: bytes.clone(),
             }));
         }
-        (waiting, places)
+        (waiting, slots)
     }
 
-    /// Notes that the next `places` are in a segment. Returns those that were removed since [`Tail::waiting`].
-    pub(crate) fn set_written(&mut self, places: usize) -> RemovedMeanwhile {
+    /// Notes that the next `slots` are in a segment. Returns those that were removed since [`Tail::waiting`].
+    pub(crate) fn set_written(&mut self, slots: usize) -> RemovedMeanwhile {
         let mut removed = RemovedMeanwhile::default();
-        for record in self.records.range_mut(self.written..self.written + places) {
+        for record in self.records.range_mut(self.written..self.written + slots) {
             self.waiting_bytes -= record.content.size();
             match &record.content {
                 Content::Alive(_) => {}
@@ -219,7 +219,7 @@ impl Tail {
                 Content::Removed => removed.before_cut.push(record.position),
             }
         }
-        self.written += places;
+        self.written += slots;
         removed
     }
 

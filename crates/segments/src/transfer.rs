@@ -52,7 +52,7 @@ impl Segments {
     /// Returns approximately `budget` bytes of records from the start of `gap`. Call this method on a
     /// [`Store::view`]. Corrupt records are first fetched from other members.
     pub fn packed(&self, gap: Gap, budget: usize) -> Result<Packed, ReadError> {
-        self.pack(gap, budget, &mut |place| place.read().map(Some))
+        self.pack(gap, budget, &mut |handle| handle.read().map(Some))
     }
 
     /// Returns all records in `list` in batches of approximately `budget` bytes, suitable for a [`Receiver`] that
@@ -86,17 +86,17 @@ impl Segments {
         lost: &mut usize,
     ) -> Result<Packed, ReadError> {
         let current = self.directory.repairer.current();
-        self.pack(gap, budget, &mut |place| {
+        self.pack(gap, budget, &mut |handle| {
             let read = if *lost == 0 {
-                place.read()
+                handle.read()
             } else {
-                place.read_here()
+                handle.read_here()
             };
             let Err(error) = read else { return read.map(Some) };
             // If the record has been removed since, a new list is better than a loss.
             let present = current
                 .as_ref()
-                .and_then(|state| state.lock().place(place.position()));
+                .and_then(|state| state.lock().handle(handle.position()));
             let present = present.filter(|_| !matches!(error, ReadError::NotSupported { .. }));
             let record = present.ok_or(error)?.read_here().ok();
             *lost += usize::from(record.is_none());

@@ -20,7 +20,7 @@ impl Background {
     /// Writes waiting records of about `budget` bytes, or finishes a segment. Returns false if there was nothing to
     /// do.
     pub(crate) fn write_tail(&mut self, budget: usize) -> Result<bool, DiskError> {
-        let (waiting, places, listing) = {
+        let (waiting, slots, listing) = {
             let mut state = self.state.lock();
             let through = state.pending_cut().map(|cut| cut.through);
             let waiting_bytes = state.tail.waiting_bytes();
@@ -34,17 +34,17 @@ impl Background {
             if through.is_none() && !due {
                 return Ok(false);
             }
-            let (waiting, places) = state.tail.waiting(through.unwrap_or(Position::LAST), budget);
-            (waiting, places, through.is_some())
+            let (waiting, slots) = state.tail.waiting(through.unwrap_or(Position::LAST), budget);
+            (waiting, slots, through.is_some())
         };
-        if places == 0 {
+        if slots == 0 {
             if listing {
                 // All records of the list are written. Finishing their last segment makes them durable.
                 self.finish_segment()?;
                 let mut state = self.state.lock();
                 let waiting = state.tail.first_waiting();
                 if let Some(cut) = state.pending_cut() {
-                    // A later list may have taken the place of that one meanwhile.
+                    // A later list may have replaced that one meanwhile.
                     cut.complete = waiting.is_none_or(|first| first > cut.through);
                 }
             }
@@ -54,7 +54,7 @@ impl Background {
         if !waiting.is_empty() {
             self.write_records(&waiting)?;
         }
-        self.take_over(&waiting, places);
+        self.take_over(&waiting, slots);
         let size = self.draft.as_ref().map_or(0, |draft| draft.table.end());
         if size >= self.options.segment_bytes {
             self.finish_segment()?;
@@ -84,7 +84,7 @@ impl Background {
     }
 
     /// Shows the written records in their segment instead of the tail.
-    fn take_over(&mut self, waiting: &[Waiting], places: usize) {
+    fn take_over(&mut self, waiting: &[Waiting], slots: usize) {
         // All of this is under one lock, so that a reader finds each record in the tail or in its segment.
         let mut state = self.state.lock();
         if let (Some(draft), Some(first)) = (&self.draft, waiting.first()) {
@@ -105,7 +105,7 @@ impl Background {
                 table.push(entry.position, entry.length);
             }
         }
-        let removed = state.tail.set_written(places);
+        let removed = state.tail.set_written(slots);
         state.remove_meanwhile(&removed);
         let freed = state.tail.trim(self.options.tail_bytes);
         drop(state);

@@ -41,8 +41,8 @@ fn unreadable_records_are_named_and_can_be_repaired() {
     assert!((2..20).contains(&damages.len()), "{damages:?}");
     for damage in damages {
         assert_eq!(damage.file, file);
-        let place = segments.place(damage.position).unwrap().unwrap();
-        assert!(matches!(place.read(), Err(ReadError::Io { .. })));
+        let handle = segments.place(damage.position).unwrap().unwrap();
+        assert!(matches!(handle.read(), Err(ReadError::Io { .. })));
         let right = object(damage.position.main);
         assert!(segments.repair(damage.position, right).unwrap());
     }
@@ -62,14 +62,20 @@ fn scattered_records_come_as_asked_and_an_unreadable_one_fails_alone() {
     let mains = (0..200)
         .map(|number| number * 77 % 200)
         .filter(|main| main % 50 != 0);
-    let places = Vec::from_iter(
+    let handles = Vec::from_iter(
         mains
             .chain([7])
             .map(|main| segments.place(at(main)).unwrap().unwrap()),
     );
     let together =
-        || Vec::from_iter(read_scattered(&places).map(|(position, record)| (position, record.ok())));
-    let alone = || Vec::from_iter(places.iter().map(|place| (place.position(), place.read().ok())));
+        || Vec::from_iter(read_scattered(&handles).map(|(position, record)| (position, record.ok())));
+    let alone = || {
+        Vec::from_iter(
+            handles
+                .iter()
+                .map(|handle| (handle.position(), handle.read().ok())),
+        )
+    };
 
     let before = disk.disk.count(DiskOp::Read);
     let sound = together();

@@ -251,7 +251,7 @@ fn after_a_failure_every_call_says_so() {
     let disk = MemDisk::new();
     let (segments, mut background) = open(&disk, &[]).unwrap();
     push_one(&segments).unwrap();
-    let place = segments.place(at(1)).unwrap().unwrap();
+    let handle = segments.place(at(1)).unwrap().unwrap();
     disk.fail_nth(DiskOp::Sync, 1);
     assert!(matches!(
         background.list(),
@@ -274,7 +274,7 @@ fn after_a_failure_every_call_says_so() {
         };
         assert!(first.contains("cannot sync state/"), "{first}");
     }
-    assert_eq!(place.read().unwrap(), object(1), "what was found stays readable");
+    assert_eq!(handle.read().unwrap(), object(1), "what was found stays readable");
 }
 
 #[test]
@@ -288,10 +288,10 @@ fn a_background_that_panics_stops_the_engine() {
 }
 
 #[test]
-fn places_outlive_their_segments() {
+fn handles_outlive_their_segments() {
     let (disk, list) = stored(300);
     let (segments, mut background) = open(&disk, std::slice::from_ref(&list)).unwrap();
-    let places: Vec<Place> = (1..=300)
+    let handles: Vec<Place> = (1..=300)
         .map(|main| segments.place(at(main)).unwrap().unwrap())
         .collect();
     (1..=290).for_each(|main| assert!(segments.remove(at(main)).unwrap()));
@@ -299,8 +299,8 @@ fn places_outlive_their_segments() {
     background.list().unwrap();
     background.release(list.number()).unwrap();
     work(&mut background);
-    for (main, place) in (1..).zip(places) {
-        assert_eq!(place.read().unwrap(), object(main));
+    for (main, handle) in (1..).zip(handles) {
+        assert_eq!(handle.read().unwrap(), object(main));
     }
     work(&mut background);
     assert!(segments.usage().disk_bytes < 4000, "{:?}", segments.usage());

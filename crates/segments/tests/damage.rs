@@ -169,7 +169,7 @@ fn a_missing_file_is_named_and_nothing_is_removed() {
 }
 
 #[test]
-fn a_sound_file_in_the_place_of_another_is_refused() {
+fn a_sound_file_substituted_for_another_is_refused() {
     let (disk, list) = stored(200);
     let segments = files(&disk, ".segment");
     let other = disk.contents(&segments[1]).unwrap();
@@ -270,8 +270,8 @@ fn damage_is_found_without_reading_and_repaired() {
         panic!("{damages:?}")
     };
     assert_eq!(damage.file, file);
-    let place = segments.place(damage.position).unwrap().unwrap();
-    assert!(matches!(place.read(), Err(ReadError::Damaged(named)) if named == *damage));
+    let handle = segments.place(damage.position).unwrap().unwrap();
+    assert!(matches!(handle.read(), Err(ReadError::Damaged(named)) if named == *damage));
 
     let right = object(damage.position.main);
     assert!(segments.repair(damage.position, right.clone()).unwrap());
@@ -303,8 +303,8 @@ fn a_damaged_record_stays_damaged_when_its_segment_is_rewritten() {
         panic!("it is reported")
     };
     assert!(damage.file != file && damage.position == position, "{damage}");
-    let place = segments.place(position).unwrap().unwrap();
-    assert!(matches!(place.read(), Err(ReadError::Damaged(named)) if named == *damage));
+    let handle = segments.place(position).unwrap().unwrap();
+    assert!(matches!(handle.read(), Err(ReadError::Damaged(named)) if named == *damage));
 }
 
 #[test]

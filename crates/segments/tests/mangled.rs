@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use quorate_segments::{OpenError, Position, ReadError, SegmentList};
 use quorate_wal::MemDisk;
 
-/// A place in a part of the engine, and what is written there.
+/// A location in a part of the engine, and what is written there.
 #[derive(Clone, Debug)]
 struct Change {
     part: Part,

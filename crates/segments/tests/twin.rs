@@ -144,8 +144,8 @@ impl Front {
         let next = next.map(|(position, record)| (position, record.unwrap()));
         assert_eq!(next, self.map.range(from..).next().map(|(p, r)| (*p, r.clone())));
         for (position, record) in self.map.range(from..).take(20) {
-            let place = self.segments.place(*position).unwrap().unwrap();
-            assert_eq!(place.read().unwrap(), record);
+            let handle = self.segments.place(*position).unwrap().unwrap();
+            assert_eq!(handle.read().unwrap(), record);
         }
         assert!(self.segments.damages().is_empty());
     }
@@ -276,8 +276,8 @@ impl Twins {
                 {
                     let mut front = self.front.lock().unwrap();
                     front.seen.push(Rare::Failure);
-                    let place = front.segments.place(front.last);
-                    assert!(matches!(place, Err(SegmentsError::Stopped { .. })));
+                    let handle = front.segments.place(front.last);
+                    assert!(matches!(handle, Err(SegmentsError::Stopped { .. })));
                 }
                 assert!(matches!(
                     self.background.maintain(1),

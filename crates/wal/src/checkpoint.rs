@@ -5,7 +5,7 @@
 //!
 //! - A checkpoint appears under its name complete and durable, or not at all.
 //! - Each chunk has a checksum that covers this file's header and the chunk's number, so a chunk in the wrong
-//!   place is noticed. Another checksum covers all chunks together.
+//!   location is noticed. Another checksum covers all chunks together.
 //! - A file that was cut, lengthened or changed anywhere is reported as [`CheckpointError::Damaged`], at the
 //!   latest by [`CheckpointReader::verify`]. [`CheckpointReader::chunk`] returns only bytes that were written.
 //!
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::checkpoint_layout::{
-    CHUNK_PLACE, ChunkPlace, HEADER, HeaderError, MAX_CHUNKS, TRAILER, Trailer, VERSION, chunk_crc,
+    CHUNK_LOCATION, ChunkLocation, HEADER, HeaderError, MAX_CHUNKS, TRAILER, Trailer, VERSION, chunk_crc,
     decode_header, encode_header,
 };
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_exact_at};
@@ -114,7 +114,7 @@ pub struct CheckpointWriter {
     header_crc: u32,
     /// The offset of the next chunk.
     offset: u64,
-    chunks: Vec<ChunkPlace>,
+    chunks: Vec<ChunkLocation>,
     whole_crc: u32,
     broken: bool,
 }
@@ -164,7 +164,7 @@ impl CheckpointWriter {
         self.write(chunk)?;
         let crc = chunk_crc(self.header_crc, self.chunks(), chunk);
         let length = u32::try_from(chunk.len()).expect("at most MAX_CHUNK");
-        self.chunks.push(ChunkPlace {
+        self.chunks.push(ChunkLocation {
             offset: self.offset,
             length,
             crc,
@@ -241,11 +241,11 @@ impl CheckpointWriter {
     }
 
     fn encode_end(&self) -> Vec<u8> {
-        let mut end = vec![0; self.chunks.len() * CHUNK_PLACE + TRAILER];
-        for (place, buf) in self.chunks.iter().zip(end.chunks_exact_mut(CHUNK_PLACE)) {
-            place.encode(buf);
+        let mut end = vec![0; self.chunks.len() * CHUNK_LOCATION + TRAILER];
+        for (location, buf) in self.chunks.iter().zip(end.chunks_exact_mut(CHUNK_LOCATION)) {
+            location.encode(buf);
         }
-        let index_len = self.chunks.len() * CHUNK_PLACE;
+        let index_len = self.chunks.len() * CHUNK_LOCATION;
         let trailer = Trailer {
             chunks: self.chunks(),
             index_crc: crc32c::crc32c(&end[..index_len]),
@@ -263,7 +263,7 @@ pub struct CheckpointReader {
     file: Arc<dyn DiskFile>,
     meta: Bytes,
     header_crc: u32,
-    chunks: Vec<ChunkPlace>,
+    chunks: Vec<ChunkLocation>,
     whole_crc: u32,
 }
 
@@ -323,23 +323,23 @@ impl CheckpointReader {
 
     /// Reads one chunk and checks it. The first chunk has the number 0.
     pub fn chunk(&self, index: u32) -> Result<Bytes, CheckpointError> {
-        let place = usize::try_from(index).ok().and_then(|at| self.chunks.get(at));
-        let place = place.ok_or(CheckpointError::NoSuchChunk {
+        let location = usize::try_from(index).ok().and_then(|at| self.chunks.get(at));
+        let location = location.ok_or(CheckpointError::NoSuchChunk {
             index,
             chunks: self.chunks(),
         })?;
-        let mut bytes = vec![0; size(u64::from(place.length))];
-        read_exact_at(&*self.file, place.offset, &mut bytes).while_trying(Operation::Read, &self.path)?;
-        if chunk_crc(self.header_crc, index, &bytes) != place.crc {
-            return Err(self.damaged(place.offset, "chunk checksum mismatch"));
+        let mut bytes = vec![0; size(u64::from(location.length))];
+        read_exact_at(&*self.file, location.offset, &mut bytes).while_trying(Operation::Read, &self.path)?;
+        if chunk_crc(self.header_crc, index, &bytes) != location.crc {
+            return Err(self.damaged(location.offset, "chunk checksum mismatch"));
         }
         Ok(Bytes::from(bytes))
     }
 
     /// Reads one chunk as it is, for a caller that has checksums of its own. Bytes that cannot be read are zero.
     pub fn unchecked_chunk(&self, index: u32) -> Option<Bytes> {
-        let place = self.chunks.get(usize::try_from(index).ok()?)?;
-        Some(crate::salvage::readable(&*self.file, place.offset, size(place.length.into())).into())
+        let location = self.chunks.get(usize::try_from(index).ok()?)?;
+        Some(crate::salvage::readable(&*self.file, location.offset, size(location.length.into())).into())
     }
 
     /// Reads and checks every chunk, one at a time, then the checksum of all together.
@@ -477,7 +477,7 @@ impl Parts<'_> {
         let Some(trailer) = Trailer::decode(header_crc, &bytes) else {
             return Err(self.damaged(at, "the file trailer is invalid or belongs to another file"));
         };
-        let index_len = u64::from(trailer.chunks) * CHUNK_PLACE as u64;
+        let index_len = u64::from(trailer.chunks) * CHUNK_LOCATION as u64;
         match at.checked_sub(index_len).filter(|start| *start >= data_start) {
             Some(start) if trailer.file_length == length => Ok((trailer, start)),
             _ => Err(self.damaged(
@@ -492,12 +492,15 @@ impl Parts<'_> {
         trailer: &Trailer,
         data_start: u64,
         at: u64,
-    ) -> Result<Vec<ChunkPlace>, CheckpointError> {
-        let bytes = self.read(at, u64::from(trailer.chunks) * CHUNK_PLACE as u64)?;
+    ) -> Result<Vec<ChunkLocation>, CheckpointError> {
+        let bytes = self.read(at, u64::from(trailer.chunks) * CHUNK_LOCATION as u64)?;
         if crc32c::crc32c(&bytes) != trailer.index_crc {
             return Err(self.damaged(at, "chunk index checksum mismatch"));
         }
-        let chunks: Vec<ChunkPlace> = bytes.chunks_exact(CHUNK_PLACE).map(ChunkPlace::decode).collect();
+        let chunks: Vec<ChunkLocation> = bytes
+            .chunks_exact(CHUNK_LOCATION)
+            .map(ChunkLocation::decode)
+            .collect();
         let mut next = data_start;
         for chunk in &chunks {
             if chunk.offset != next || u64::from(chunk.length) > MAX_CHUNK {

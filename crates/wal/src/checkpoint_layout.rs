@@ -4,21 +4,21 @@
 use crate::numbers::{get_u32, get_u64, put_u32, put_u64};
 
 /// The position and checksum of a chunk.
-pub(crate) struct ChunkPlace {
+pub(crate) struct ChunkLocation {
     pub(crate) offset: u64,
     pub(crate) length: u32,
     pub(crate) crc: u32,
 }
 
-impl ChunkPlace {
+impl ChunkLocation {
     pub(crate) fn encode(&self, buf: &mut [u8]) {
         put_u64(buf, 0, self.offset);
         put_u32(buf, 8, self.length);
         put_u32(buf, 12, self.crc);
     }
 
-    pub(crate) fn decode(buf: &[u8]) -> ChunkPlace {
-        ChunkPlace {
+    pub(crate) fn decode(buf: &[u8]) -> ChunkLocation {
+        ChunkLocation {
             offset: get_u64(buf, 0),
             length: get_u32(buf, 8),
             crc: get_u32(buf, 12),
@@ -118,5 +118,5 @@ const HEADER_MAGIC: &[u8; 8] = b"QUORCKP\n";
 const TRAILER_MAGIC: &[u8; 8] = b"QUOREND\n";
 pub(crate) const HEADER: usize = 32;
 pub(crate) const TRAILER: usize = 32;
-pub(crate) const CHUNK_PLACE: usize = 16;
+pub(crate) const CHUNK_LOCATION: usize = 16;
 pub(crate) const MAX_CHUNKS: u64 = 1 << 24;

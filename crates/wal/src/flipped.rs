@@ -68,7 +68,7 @@ impl Bit {
         bytes[self.byte] ^= self.mask;
     }
 
-    /// The place of the bit, if its bytes are at `offset` in `file`.
+    /// The location of the bit, if its bytes are at `offset` in `file`.
     pub fn in_file(self, file: &Path, offset: u64) -> FlippedBit {
         FlippedBit {
             file: file.to_owned(),

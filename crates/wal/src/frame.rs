@@ -23,7 +23,7 @@ pub(crate) struct Stamp {
 
 /// Builds frames, one after the other, in the same buffer.
 pub(crate) struct FrameBuilder {
-    place: FilePosition,
+    position: FilePosition,
     buf: Vec<u8>,
     runs: Vec<Run>,
     records: u32,
@@ -31,12 +31,12 @@ pub(crate) struct FrameBuilder {
 }
 
 impl FrameBuilder {
-    /// Creates a builder. Its first frame will be at `place`.
-    pub(crate) fn new(place: FilePosition) -> FrameBuilder {
+    /// Creates a builder. Its first frame will be at `position`.
+    pub(crate) fn new(position: FilePosition) -> FrameBuilder {
         // Room for the header, which is filled in last because it depends on the whole frame.
         let buf = vec![0; FRAME_HEADER];
         FrameBuilder {
-            place,
+            position,
             buf,
             runs: Vec::new(),
             records: 0,
@@ -44,9 +44,9 @@ impl FrameBuilder {
         }
     }
 
-    /// Begins a frame that will be at `place`.
-    pub(crate) fn begin(&mut self, place: FilePosition) {
-        self.place = place;
+    /// Begins a frame that will be at `position`.
+    pub(crate) fn begin(&mut self, position: FilePosition) {
+        self.position = position;
         self.buf.truncate(FRAME_HEADER);
         self.buf.shrink_to(KEPT_BUFFER);
         self.runs.clear();
@@ -60,7 +60,7 @@ impl FrameBuilder {
 
     /// The offset in the file at which the next record would be.
     pub(crate) fn next_offset(&self) -> u64 {
-        self.place.offset + self.buf.len() as u64
+        self.position.offset + self.buf.len() as u64
     }
 
     /// The length that the frame would have with one more record, whose body has `body_len` bytes.
@@ -74,7 +74,7 @@ impl FrameBuilder {
     /// Adds a record and returns its header.
     pub(crate) fn push(&mut self, record: &Record) -> RecordHeader {
         let header = RecordHeader::of(record);
-        let bytes = header.encode(self.place.plus(self.buf.len()));
+        let bytes = header.encode(self.position.plus(self.buf.len()));
         self.buf.extend_from_slice(&bytes);
         self.buf.extend_from_slice(body(record));
         self.digest = digest_with(self.digest, &bytes);
@@ -114,7 +114,7 @@ impl FrameBuilder {
             chain,
             crc: 0,
         };
-        header.encode(self.place, &mut self.buf);
+        header.encode(self.position, &mut self.buf);
         (&self.buf, chain_after(&header, self.digest))
     }
 
@@ -129,7 +129,7 @@ impl FrameBuilder {
             run.encode(buf);
         }
         footer.runs_crc = crc32c::crc32c(&self.buf[runs_start..end]);
-        footer.encode(self.place.plus(end), &mut self.buf[end..]);
+        footer.encode(self.position.plus(end), &mut self.buf[end..]);
     }
 }
 
@@ -191,12 +191,12 @@ pub(crate) enum Cause {
 
 /// Decodes a frame whose header is valid. `frame` is as long as the header says.
 pub(crate) fn decode_frame(
-    place: FilePosition,
+    position: FilePosition,
     header: &FrameHeader,
     frame: &[u8],
 ) -> Result<Contents, Fault> {
     FrameDecoder {
-        place,
+        position,
         header,
         frame,
         written: vec![false; frame.len() / SECTOR],
@@ -215,7 +215,7 @@ struct Walk {
 }
 
 struct FrameDecoder<'a> {
-    place: FilePosition,
+    position: FilePosition,
     header: &'a FrameHeader,
     frame: &'a [u8],
     /// True for each sector that contains all of a valid header or footer. Disks write a sector as a whole or not
@@ -228,7 +228,7 @@ impl FrameDecoder<'_> {
         self.mark_written(0, FRAME_HEADER);
         let footer_at = self.frame.len() - FOOTER;
         // Before the records: a valid footer proves that its sector was written, so a fault there is damage.
-        let footer = Footer::decode(self.place.plus(footer_at), &self.frame[footer_at..]);
+        let footer = Footer::decode(self.position.plus(footer_at), &self.frame[footer_at..]);
         if footer.is_some() {
             self.mark_written(footer_at, FOOTER);
         }
@@ -273,7 +273,7 @@ impl FrameDecoder<'_> {
             return Err(self.contradiction("the record count exceeds the WAL frame's capacity", at));
         }
         let bytes = &self.frame[at..at + RECORD_HEADER];
-        let Some(header) = RecordHeader::decode(self.place.plus(at), bytes) else {
+        let Some(header) = RecordHeader::decode(self.position.plus(at), bytes) else {
             return Err(self.unreadable("invalid WAL record header", at..at + RECORD_HEADER));
         };
         self.mark_written(at, RECORD_HEADER);

@@ -50,9 +50,9 @@ fn check_files(index: &Index, number: u64, group: &Group) {
             "group {number} needs {segment:?}, which was freed"
         );
     }
-    let places = group.entries.iter().map(|entry| (entry.segment, entry.offset));
+    let locations = group.entries.iter().map(|entry| (entry.segment, entry.offset));
     assert!(
-        places.is_sorted_by(|a, b| a < b),
+        locations.is_sorted_by(|a, b| a < b),
         "the entries of group {number} are out of order"
     );
 }

@@ -11,7 +11,7 @@
 //!
 //! - Numbers are little-endian. Checksums are CRC-32C.
 //! - The checksum of every header and footer also covers the log's random id, the segment's number and the offset
-//!   in the file. So the same bytes are invalid in any other place, in another log, or in a later use of a
+//!   in the file. So the same bytes are invalid at any other position, in another log, or in a later use of a
 //!   recycled file.
 //! - The identity of each record is stored twice: in its own header, and in the runs at the end of the frame.
 //!
@@ -76,13 +76,13 @@ impl FilePosition {
     /// `bytes` are a header or a footer, and so at most [`FRAME_HEADER`].
     fn header_crc(self, bytes: &[u8]) -> u32 {
         // One buffer, because starting a checksum costs more than a header's bytes.
-        let mut place = [0; 32 + FRAME_HEADER];
-        place[..16].copy_from_slice(&self.wal_id.to_le_bytes());
-        put_u64(&mut place, 16, u64::from(self.segment.0));
-        put_u64(&mut place, 24, self.offset);
+        let mut input = [0; 32 + FRAME_HEADER];
+        input[..16].copy_from_slice(&self.wal_id.to_le_bytes());
+        put_u64(&mut input, 16, u64::from(self.segment.0));
+        put_u64(&mut input, 24, self.offset);
         let end = 32 + bytes.len();
-        place[32..end].copy_from_slice(bytes);
-        crc32c::crc32c(&place[..end])
+        input[32..end].copy_from_slice(bytes);
+        crc32c::crc32c(&input[..end])
     }
 }
 
@@ -180,25 +180,25 @@ pub(crate) struct FrameHeader {
 
 impl FrameHeader {
     /// Encodes the header, and fills in its checksum.
-    pub(crate) fn encode(&mut self, place: FilePosition, buf: &mut [u8]) {
+    pub(crate) fn encode(&mut self, position: FilePosition, buf: &mut [u8]) {
         buf[..4].copy_from_slice(FRAME_MAGIC);
         put_u32(buf, 4, self.length);
-        put_u64(buf, 8, u64::from(place.segment.0));
-        put_u64(buf, 16, place.offset);
+        put_u64(buf, 8, u64::from(position.segment.0));
+        put_u64(buf, 16, position.offset);
         put_u64(buf, 24, self.frame);
         put_u64(buf, 32, self.synced);
         put_u64(buf, 40, u64::from(self.floor.0));
         put_u32(buf, 48, self.records);
         put_u32(buf, 52, self.chain);
         put_u32(buf, 56, 0);
-        self.crc = place.header_crc(&buf[..FRAME_HEADER - 4]);
+        self.crc = position.header_crc(&buf[..FRAME_HEADER - 4]);
         put_u32(buf, FRAME_HEADER - 4, self.crc);
     }
 
     /// Decodes a header. Returns `None` if the bytes are not a frame header of this log, segment and offset.
-    pub(crate) fn decode(place: FilePosition, buf: &[u8]) -> Option<FrameHeader> {
+    pub(crate) fn decode(position: FilePosition, buf: &[u8]) -> Option<FrameHeader> {
         let crc = get_u32(buf, FRAME_HEADER - 4);
-        if &buf[..4] != FRAME_MAGIC || place.header_crc(&buf[..FRAME_HEADER - 4]) != crc {
+        if &buf[..4] != FRAME_MAGIC || position.header_crc(&buf[..FRAME_HEADER - 4]) != crc {
             return None;
         }
         Some(FrameHeader {
@@ -263,7 +263,7 @@ impl RecordHeader {
         }
     }
 
-    pub(crate) fn encode(&self, place: FilePosition) -> [u8; RECORD_HEADER] {
+    pub(crate) fn encode(&self, position: FilePosition) -> [u8; RECORD_HEADER] {
         let mut buf = [0; RECORD_HEADER];
         buf[..3].copy_from_slice(RECORD_MAGIC);
         buf[3] = self.kind as u8;
@@ -272,15 +272,15 @@ impl RecordHeader {
         put_u64(&mut buf, 16, self.index);
         put_u64(&mut buf, 24, self.term);
         put_u32(&mut buf, 32, self.body_crc);
-        let crc = place.header_crc(&buf[..RECORD_HEADER - 4]);
+        let crc = position.header_crc(&buf[..RECORD_HEADER - 4]);
         put_u32(&mut buf, RECORD_HEADER - 4, crc);
         buf
     }
 
     /// Decodes a header. Returns `None` if the bytes are not a record header of this log, segment and offset.
-    pub(crate) fn decode(place: FilePosition, buf: &[u8]) -> Option<RecordHeader> {
+    pub(crate) fn decode(position: FilePosition, buf: &[u8]) -> Option<RecordHeader> {
         let crc = get_u32(buf, RECORD_HEADER - 4);
-        if &buf[..3] != RECORD_MAGIC || place.header_crc(&buf[..RECORD_HEADER - 4]) != crc {
+        if &buf[..3] != RECORD_MAGIC || position.header_crc(&buf[..RECORD_HEADER - 4]) != crc {
             return None;
         }
         Some(RecordHeader {
@@ -368,7 +368,7 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    pub(crate) fn encode(&self, place: FilePosition, buf: &mut [u8]) {
+    pub(crate) fn encode(&self, position: FilePosition, buf: &mut [u8]) {
         buf[..4].copy_from_slice(FOOTER_MAGIC);
         put_u32(buf, 4, self.length);
         put_u64(buf, 8, self.frame);
@@ -378,14 +378,14 @@ impl Footer {
         put_u32(buf, 32, self.digest);
         put_u32(buf, 36, self.runs_crc);
         put_u32(buf, 40, 0);
-        let crc = place.header_crc(&buf[..FOOTER - 4]);
+        let crc = position.header_crc(&buf[..FOOTER - 4]);
         put_u32(buf, FOOTER - 4, crc);
     }
 
     /// Decodes a footer. Returns `None` if the bytes are not a footer of this log, segment and offset.
-    pub(crate) fn decode(place: FilePosition, buf: &[u8]) -> Option<Footer> {
+    pub(crate) fn decode(position: FilePosition, buf: &[u8]) -> Option<Footer> {
         let crc = get_u32(buf, FOOTER - 4);
-        if &buf[..4] != FOOTER_MAGIC || place.header_crc(&buf[..FOOTER - 4]) != crc {
+        if &buf[..4] != FOOTER_MAGIC || position.header_crc(&buf[..FOOTER - 4]) != crc {
             return None;
         }
         Some(Footer {

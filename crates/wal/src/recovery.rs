@@ -124,7 +124,7 @@ pub(crate) fn read(dir: &SegmentDir, listing: &Listing) -> Result<Option<Recover
 
 /// Reads the log up to the first damage. This saves as much as possible of a log without another copy.
 ///
-/// The entries of a group may then begin later than right after its base, if the damage comes before the place
+/// The entries of a group may then begin later than right after its base, if the damage comes before the position
 /// where the base was written again.
 pub(crate) fn read_until_damage(dir: &SegmentDir, listing: &Listing) -> Recovery {
     let (_, needed) = listing.split_at_gap();
@@ -229,7 +229,7 @@ impl Replay<'_> {
                 NextFrame::Broken(broken) => break broken,
             }
         };
-        let traces = TailScan::find(self.place(segment, end), &mut window)
+        let traces = TailScan::find(self.position(segment, end), &mut window)
             .while_trying(Operation::Read, &segment.path)?;
         let cut = self.classify_tail(segment, end, &broken, &traces)?;
         let rewrite_from = self.unsynced.front().map_or(end, |(_, offset)| *offset);
@@ -292,15 +292,15 @@ impl Replay<'_> {
         window: &mut Window,
         offset: u64,
     ) -> Result<NextFrame, OpenError> {
-        let place = self.place(segment, offset);
+        let position = self.position(segment, offset);
         let Some(sector) = window
             .get(offset, SECTOR)
             .while_trying(Operation::Read, &segment.path)?
         else {
             return Ok(NextFrame::Broken(Broken::torn("a WAL frame is missing", offset)));
         };
-        let Some(header) = FrameHeader::decode(place, sector) else {
-            return Ok(NextFrame::Broken(without_header(place, sector)));
+        let Some(header) = FrameHeader::decode(position, sector) else {
+            return Ok(NextFrame::Broken(without_header(position, sector)));
         };
         // Before the frame is read, because its length decides how much memory that takes.
         if let Err(broken) = self.check_header(segment, offset, &header) {
@@ -316,7 +316,7 @@ impl Replay<'_> {
                 offset,
             )));
         };
-        match decode_frame(place, &header, frame) {
+        match decode_frame(position, &header, frame) {
             Err(fault) => {
                 let offset = offset + fault.at as u64;
                 Ok(NextFrame::Broken(Broken {
@@ -333,7 +333,7 @@ impl Replay<'_> {
         }
     }
 
-    fn place(&self, segment: &OpenSegment, offset: u64) -> FilePosition {
+    fn position(&self, segment: &OpenSegment, offset: u64) -> FilePosition {
         FilePosition {
             wal_id: self.wal_id,
             segment: segment.id,
@@ -397,12 +397,12 @@ impl Replay<'_> {
 
 /// Builds the fault for a sector that should begin with a frame header but does not. If the sector ends with a
 /// valid footer of a frame of one sector, it was written as a whole, so the header was damaged later.
-fn without_header(place: FilePosition, sector: &[u8]) -> Broken {
+fn without_header(position: FilePosition, sector: &[u8]) -> Broken {
     let same_sector = |footer: &Footer| size(u64::from(footer.length)) == SECTOR;
-    if footer_of(place, sector).as_ref().is_some_and(same_sector) {
-        return Broken::rotten("invalid WAL frame header", place.offset);
+    if footer_of(position, sector).as_ref().is_some_and(same_sector) {
+        return Broken::rotten("invalid WAL frame header", position.offset);
     }
-    Broken::torn("missing or invalid WAL frame header", place.offset)
+    Broken::torn("missing or invalid WAL frame header", position.offset)
 }
 
 impl Broken {

@@ -55,15 +55,15 @@ fn suspect(dir: &SegmentDir, path: &Path, offset: u64, largest: usize) -> Option
     let Some(header) = segment_header(&bytes) else {
         return Some(Bit::by_trial(&bytes, |bytes| segment_header(bytes).is_some())?.in_file(path, 0));
     };
-    let place = |offset| FilePosition {
+    let position_at = |offset| FilePosition {
         wal_id: header.wal_id,
         segment: header.segment,
         offset,
     };
-    let here = place(offset);
+    let here = position_at(offset);
     let in_body = || {
         let start = offset.checked_sub(RECORD_HEADER as u64)?;
-        let record = RecordHeader::decode(place(start), &read(start, RECORD_HEADER)?)?;
+        let record = RecordHeader::decode(position_at(start), &read(start, RECORD_HEADER)?)?;
         let length = Some(record.length as usize).filter(|length| *length <= largest)?;
         Bit::of(&read(offset, length)?, record.body_crc)
     };
@@ -128,27 +128,33 @@ pub fn salvage_log(disk: Arc<dyn Disk>, dir: &Path, wal_id: u128) -> Result<Stor
     })
 }
 
-/// Finds records by their headers alone, which are valid in one place only.
-fn take_records(file: &dyn DiskFile, mut place: FilePosition, index: &mut Index) {
+/// Finds records by their headers alone, which are valid at one position only.
+fn take_records(file: &dyn DiskFile, mut position: FilePosition, index: &mut Index) {
     let end = file.len().unwrap_or(0).min(crate::layout::MAX_SEGMENT);
-    while place.offset < end {
-        let piece = readable(file, place.offset, PIECE + RECORD_HEADER);
+    while position.offset < end {
+        let piece = readable(file, position.offset, PIECE + RECORD_HEADER);
         let mut at = 0;
         while at < PIECE {
-            match RecordHeader::decode(place.plus(at), &piece[at..]) {
-                Some(header) if place.offset + at as u64 + u64::from(header.length) < end => {
-                    take_record(file, place.plus(at), &header, index);
+            match RecordHeader::decode(position.plus(at), &piece[at..]) {
+                Some(header) if position.offset + at as u64 + u64::from(header.length) < end => {
+                    take_record(file, position.plus(at), &header, index);
                     at += RECORD_HEADER + header.length as usize;
                 }
                 Some(_) | None => at += 1,
             }
         }
-        place = place.plus(at);
+        position = position.plus(at);
     }
 }
 
-fn take_record(file: &dyn DiskFile, place: FilePosition, header: &RecordHeader, index: &mut Index) {
-    let body = || readable(file, place.offset + RECORD_HEADER as u64, header.length as usize);
+fn take_record(file: &dyn DiskFile, position: FilePosition, header: &RecordHeader, index: &mut Index) {
+    let body = || {
+        readable(
+            file,
+            position.offset + RECORD_HEADER as u64,
+            header.length as usize,
+        )
+    };
     let state = (header.kind == Kind::State).then(body);
     if state
         .as_ref()
@@ -156,7 +162,7 @@ fn take_record(file: &dyn DiskFile, place: FilePosition, header: &RecordHeader, 
     {
         return;
     }
-    let update = IndexUpdate::new(header, place.segment, place.offset, state.map(Bytes::from));
+    let update = IndexUpdate::new(header, position.segment, position.offset, state.map(Bytes::from));
     let Err(gap) = index.apply(update.clone()) else {
         return;
     };

@@ -24,25 +24,25 @@ impl TailScan {
             synced: 0,
             blank: true,
         };
-        let mut place = from;
-        while let Some(sector) = window.get(place.offset, SECTOR)? {
-            traces.look_at(place, sector);
-            place = place.plus(SECTOR);
+        let mut position = from;
+        while let Some(sector) = window.get(position.offset, SECTOR)? {
+            traces.look_at(position, sector);
+            position = position.plus(SECTOR);
         }
         Ok(traces)
     }
 
-    fn look_at(&mut self, place: FilePosition, sector: &[u8]) {
+    fn look_at(&mut self, position: FilePosition, sector: &[u8]) {
         if sector == BLANK {
             return;
         }
         // Old frames of a recycled file are not blank either, although their headers are invalid here.
         self.blank = false;
-        let header = FrameHeader::decode(place, sector).map(|header| header.synced);
-        let footer = footer_of(place, sector).map(|footer| footer.synced);
+        let header = FrameHeader::decode(position, sector).map(|header| header.synced);
+        let footer = footer_of(position, sector).map(|footer| footer.synced);
         // `None` is less than any number, so one of the two is enough.
         if let Some(synced) = header.max(footer) {
-            self.end = place.plus(SECTOR).offset;
+            self.end = position.plus(SECTOR).offset;
             self.synced = self.synced.max(synced);
         }
     }
@@ -50,8 +50,8 @@ impl TailScan {
 
 const BLANK: &[u8] = &[0; SECTOR];
 
-/// Returns the footer at the end of the sector at `place`, if there is one.
-pub(crate) fn footer_of(place: FilePosition, sector: &[u8]) -> Option<Footer> {
+/// Returns the footer at the end of the sector at `position`, if there is one.
+pub(crate) fn footer_of(position: FilePosition, sector: &[u8]) -> Option<Footer> {
     let at = SECTOR - FOOTER;
-    Footer::decode(place.plus(at), &sector[at..])
+    Footer::decode(position.plus(at), &sector[at..])
 }

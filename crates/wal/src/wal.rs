@@ -193,7 +193,7 @@ impl Wal {
 
     fn start(mut dir: SegmentDir, options: Options, mut recovery: Recovery) -> Result<Wal, DiskError> {
         let active = recovery.make_durable(&mut dir, options.segment_bytes)?;
-        let place = FilePosition {
+        let position = FilePosition {
             wal_id: recovery.wal_id,
             segment: active.segment,
             offset: active.offset,
@@ -215,7 +215,7 @@ impl Wal {
             chain: recovery.chain,
             // `make_durable` has synced everything that was read.
             synced: recovery.next_frame - 1,
-            builder: FrameBuilder::new(place),
+            builder: FrameBuilder::new(position),
             effects: Vec::new(),
             // A crash may have come before segments were freed.
             compacted: true,
@@ -257,7 +257,7 @@ impl Wal {
     fn write(&mut self, records: &[Record]) -> Result<(), DiskError> {
         for record in records {
             self.make_room(body(record).len())?;
-            self.place(record);
+            self.add_to_frame(record);
         }
         if self.builder.is_empty() {
             Ok(())
@@ -286,7 +286,7 @@ impl Wal {
         self.active.offset + self.builder.len_with(body_len) as u64 <= self.active.length
     }
 
-    fn place(&mut self, record: &Record) {
+    fn add_to_frame(&mut self, record: &Record) {
         let offset = self.builder.next_offset();
         let header = self.builder.push(record);
         // A state stays in memory, because it is written again before its segment is freed.

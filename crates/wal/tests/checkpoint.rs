@@ -119,7 +119,7 @@ fn every_flipped_byte_and_every_cut_is_noticed() {
 }
 
 #[test]
-fn chunks_that_changed_places_are_noticed() {
+fn swapped_chunks_are_noticed() {
     let disk = MemDisk::new();
     let mut writer = writer(&disk, "a");
     writer.write_chunk(&[1; 64]).unwrap();

@@ -177,15 +177,15 @@ mod table {
     }
 
     #[test]
-    fn row_4_a_frame_that_stands_in_the_place_of_another_is_damage() {
+    fn row_4_a_frame_substituted_for_another_is_damage() {
         // The second frame of a log that differs in its first one. Everything in it is right except its chain
         // value.
         let mut changed = batches();
         changed[0][0] = state("term X");
         let other = synced(&changed).contents(Path::new(FIRST)).unwrap();
         let disk = synced(&batches());
-        let place = usize::try_from(FRAMES[1]).unwrap();
-        write(&disk, FIRST, FRAMES[1], &other[place..place + 512]);
+        let offset = usize::try_from(FRAMES[1]).unwrap();
+        write(&disk, FIRST, FRAMES[1], &other[offset..offset + 512]);
         assert_eq!(damaged_at(&disk), (FIRST.into(), FRAMES[1]));
         // The end of one frame after the beginning of another, which no interrupted write can cause.
         let disk = synced(&batches());
@@ -290,7 +290,7 @@ fn a_missing_segment_is_damage_wherever_it_was() {
 }
 
 #[test]
-fn segments_that_changed_places_are_damage() {
+fn swapped_segments_are_damage() {
     let (disk, files) = long_log();
     let aside = Path::new(DIR).join("aside");
     disk.rename(&files[0], &aside).unwrap();

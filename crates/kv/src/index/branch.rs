@@ -5,7 +5,7 @@
 //!
 //! - The first keys of all blocks begin with `prefix`.
 //! - `hints` has the [`hint`] of the rest of each first key, so it is in ascending order.
-//! - `kept` has one place for each block. A change of a block empties it, and those of both neighbours.
+//! - `kept` has one slot for each block. A change of a block empties it, and those of both neighbours.
 
 use std::ops::Range;
 

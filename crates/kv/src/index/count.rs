@@ -27,10 +27,10 @@ pub(super) struct KeptSum(AtomicU64);
 impl KeyIndex {
     /// The number of keys of a range that exist after the changes up to and including a position.
     pub(crate) fn count(&self, keys: &KeyRange, until: Position) -> usize {
-        let (start, start_offset) = self.place_after(keys.start(), Position::FIRST);
+        let (start, start_offset) = self.location_after(keys.start(), Position::FIRST);
         let (end, end_offset) = match keys.bounds().1 {
-            Bound::Excluded(key) => self.place_after(key, Position::FIRST),
-            Bound::Included(key) => self.place_after(key, Position::end_of(Revision::NEWEST)),
+            Bound::Excluded(key) => self.location_after(key, Position::FIRST),
+            Bound::Included(key) => self.location_after(key, Position::end_of(Revision::NEWEST)),
             Bound::Unbounded => (Address::first_of(self.branches.len()), 0),
         };
         if (end, end_offset) <= (start, start_offset) {
@@ -46,7 +46,7 @@ impl KeyIndex {
     }
 
     /// The block and the offset in it at which the versions after this one begin.
-    fn place_after(&self, key: &[u8], position: Position) -> (Address, usize) {
+    fn location_after(&self, key: &[u8], position: Position) -> (Address, usize) {
         let address = self.locate(key, position);
         let gap = self.block(address).map(|block| block.search(key, position));
         (address, gap.map_or(0, |gap| gap.offset))

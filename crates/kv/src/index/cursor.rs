@@ -15,7 +15,7 @@ pub(crate) struct Bookmark {
 }
 
 impl Bookmark {
-    /// The place before all versions.
+    /// The position before all versions.
     pub(crate) const START: Self = Self {
         key: Vec::new(),
         position: Position::FIRST,

@@ -37,7 +37,7 @@ pub(crate) struct KeyIndex {
     memory: usize,
 }
 
-/// The place of a block in the tree.
+/// The location of a block in the tree.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Address {
     branch: usize,

@@ -94,8 +94,11 @@ impl WatchHub {
             }
         }
         let mut events = Events::new(&batch.changes, &self.memory);
-        for (serial, places) in match_watchers(&index, &batch.changes) {
-            let events = places.into_iter().map(|place| events.get(place)).collect();
+        for (serial, change_indexes) in match_watchers(&index, &batch.changes) {
+            let events = change_indexes
+                .into_iter()
+                .map(|change_index| events.get(change_index))
+                .collect();
             self.deliver_events(serial, events, batch.through);
         }
         for serial in watchers {

@@ -15,8 +15,11 @@ impl WatchHub {
     pub fn publish(&mut self, changes: &[Change], revision: Revision) {
         self.revision = self.revision.max(revision);
         let mut events = Events::new(changes, &self.memory);
-        for (serial, places) in match_watchers(&self.synced, changes) {
-            let events = places.into_iter().map(|place| events.get(place)).collect();
+        for (serial, change_indexes) in match_watchers(&self.synced, changes) {
+            let events = change_indexes
+                .into_iter()
+                .map(|change_index| events.get(change_index))
+                .collect();
             self.deliver_events(serial, events, revision);
         }
         if !self.progress_waiting.is_empty() {
@@ -79,19 +82,20 @@ fn first_above(events: &[SharedEvent], limit: usize) -> Option<Revision> {
 /// Finds the watchers of each change. Returns, for each watcher, the indexes of its changes in order.
 pub(super) fn match_watchers(index: &WatchIndex, changes: &[Change]) -> Vec<(WatcherKey, Vec<usize>)> {
     let mut pairs = Vec::new();
-    for (place, change) in changes.iter().enumerate() {
+    for (change_index, change) in changes.iter().enumerate() {
         pairs.extend(
             index
                 .matching(change.key())
                 .into_iter()
-                .map(|serial| (serial, place)),
+                .map(|serial| (serial, change_index)),
         );
     }
     pairs.sort_unstable();
-    let places = |group: &[(WatcherKey, usize)]| group.iter().map(|(_, place)| *place).collect();
+    let change_indexes =
+        |group: &[(WatcherKey, usize)]| group.iter().map(|(_, change_index)| *change_index).collect();
     pairs
         .chunk_by(|a, b| a.0 == b.0)
-        .map(|group| (group[0].0, places(group)))
+        .map(|group| (group[0].0, change_indexes(group)))
         .collect()
 }
 
@@ -111,9 +115,9 @@ impl<'a> Events<'a> {
         }
     }
 
-    pub(super) fn get(&mut self, place: usize) -> SharedEvent {
-        let change = &self.changes[place];
-        self.made[place]
+    pub(super) fn get(&mut self, change_index: usize) -> SharedEvent {
+        let change = &self.changes[change_index];
+        self.made[change_index]
             .get_or_insert_with(|| SharedEvent::of(change, &self.memory))
             .clone()
     }

@@ -68,8 +68,8 @@ impl Cluster {
         if how == Stop::Kill {
             // The followers take turns that are shorter than a trip on these slow links. If all learned of the end
             // at once, they would split their votes each time.
-            for (place, peer) in (0..).zip(self.running()) {
-                self.send_late(id, peer, Content::Closed, place * CLOSING_GAP);
+            for (index, peer) in (0..).zip(self.running()) {
+                self.send_late(id, peer, Content::Closed, index * CLOSING_GAP);
             }
         }
     }

@@ -110,9 +110,9 @@ impl Cluster {
             self.stop_if_failed(to, delivered);
             self.settle();
         }
-        for place in 0..self.servers.len() {
-            let done = self.sync_and_tick(place);
-            self.stop_if_failed(self.servers[place].id, done);
+        for index in 0..self.servers.len() {
+            let done = self.sync_and_tick(index);
+            self.stop_if_failed(self.servers[index].id, done);
         }
         self.settle();
         self.retire_removed();
@@ -159,8 +159,8 @@ impl Cluster {
         }
     }
 
-    fn sync_and_tick(&mut self, place: usize) -> Result<(), Error> {
-        let (now, server) = (self.now(), &mut self.servers[place]);
+    fn sync_and_tick(&mut self, index: usize) -> Result<(), Error> {
+        let (now, server) = (self.now(), &mut self.servers[index]);
         let (sync_ends, tick_time) = (server.sync_ends(), server.tick_time());
         let Some(process) = &mut server.process else {
             return Ok(());

@@ -116,14 +116,14 @@ pub(crate) fn turn_ticks(core: &Core) -> u32 {
 /// The number of possible successors of `gone` whose turn comes before this node's: by priority, then by id.
 fn rank(core: &Core, gone: NodeId) -> u32 {
     let configuration = core.configuration();
-    let place = |node: NodeId| (Reverse(configuration.priority(node)), node);
+    let sort_key = |node: NodeId| (Reverse(configuration.priority(node)), node);
     let may_lead = |node: NodeId| {
         node != gone && configuration.is_voter(node) && configuration.kind(node) == MemberKind::Full
     };
     let members = configuration.members();
     let before = members
         .into_iter()
-        .filter(|node| may_lead(*node) && place(*node) < place(core.id()));
+        .filter(|node| may_lead(*node) && sort_key(*node) < sort_key(core.id()));
     u32::try_from(before.count()).unwrap_or(u32::MAX)
 }
 

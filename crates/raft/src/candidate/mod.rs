@@ -32,7 +32,7 @@ pub(crate) struct PreCandidate {
     pub(crate) fetch: Option<Fetch>,
 }
 
-/// The place of a pre-campaign in a series without a leader in between.
+/// The position of a pre-campaign in a series without a leader in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Attempt {
     repeated: bool,

@@ -158,7 +158,7 @@ impl Progress {
     /// An append was sent: entries up to `last`, with `bytes` in total.
     pub(crate) fn on_sent(&mut self, last: Index, bytes: u64) {
         match &mut self.mode {
-            // `next_index` stays: if this append is lost, the logs are compared at the same place again.
+            // `next_index` stays: if this append is lost, the logs are compared at the same index again.
             Mode::Probe { waiting, sent, .. } => {
                 *waiting = true;
                 sent.get_or_insert((last, bytes));

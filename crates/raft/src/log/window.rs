@@ -1,6 +1,6 @@
 //! The newest entries of a log, in memory.
 //!
-//! - The entries have no gap, so an index gives the place of its entry.
+//! - The entries have no gap, so an index gives the position of its entry.
 //! - A running sum of weights is kept beside them. So each entry is weighed once, however often it is read.
 
 use std::collections::VecDeque;
@@ -167,8 +167,8 @@ impl Window {
         count.min(self.entries.len())
     }
 
-    fn offset(&self, place: usize) -> u64 {
-        self.offsets.get(place).copied().unwrap_or(self.end)
+    fn offset(&self, position: usize) -> u64 {
+        self.offsets.get(position).copied().unwrap_or(self.end)
     }
 }
 

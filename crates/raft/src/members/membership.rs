@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_in_one_place() {
+    fn a_member_is_either_a_voter_or_a_learner() {
         let target = Target::new([(NodeId(1), MemberInfo::default())], []).unwrap();
         let learns = target
             .clone()

@@ -38,7 +38,7 @@ pub(crate) struct Forward {
     pub(crate) term: Term,
     /// The commands in the order in which the leader appends them; `None` once the outcome is known.
     commands: Vec<Option<(Ticket, Bytes)>>,
-    /// The place of the next expected command. Commands before it may be committed, but their outcome is not
+    /// The position of the next expected command. Commands before it may be committed, but their outcome is not
     /// certain.
     next: usize,
     bytes: u64,
@@ -47,11 +47,11 @@ pub(crate) struct Forward {
 
 impl Forward {
     /// The waiting tickets, each with the id that its entry has if the first command is at `first`.
-    pub(crate) fn places(self, first: Index) -> impl Iterator<Item = (Ticket, EntryId)> {
+    pub(crate) fn entry_ids(self, first: Index) -> impl Iterator<Item = (Ticket, EntryId)> {
         let term = self.term;
-        let places = (0..).map(move |after| EntryId::new(Index(first.0.saturating_add(after)), term));
-        let waiting = |(command, place): (Option<(Ticket, Bytes)>, EntryId)| Some((command?.0, place));
-        self.commands.into_iter().zip(places).filter_map(waiting)
+        let ids = (0..).map(move |after| EntryId::new(Index(first.0.saturating_add(after)), term));
+        let waiting = |(command, id): (Option<(Ticket, Bytes)>, EntryId)| Some((command?.0, id));
+        self.commands.into_iter().zip(ids).filter_map(waiting)
     }
 
     /// The waiting tickets.
@@ -66,12 +66,12 @@ impl Forward {
 
     /// The outcomes of the remaining commands, now that no more of them can be committed.
     fn outcomes(self) -> impl Iterator<Item = Resolved> {
-        let outcome = move |place| match place < self.next {
+        let outcome = move |position| match position < self.next {
             true => Outcome::Unknown,
             false => Outcome::Rejected(Rejection::NotLeader { leader: None }),
         };
-        let resolved = move |(place, command): (usize, Option<(Ticket, Bytes)>)| {
-            let (ticket, outcome) = (command?.0, outcome(place));
+        let resolved = move |(position, command): (usize, Option<(Ticket, Bytes)>)| {
+            let (ticket, outcome) = (command?.0, outcome(position));
             Some(Resolved { ticket, outcome })
         };
         self.commands.into_iter().enumerate().filter_map(resolved)

@@ -1,6 +1,6 @@
 //! Resolves the tickets of clients' requests.
 //!
-//! - Each ticket is in one place at a time, and leaves it by being resolved, exactly once.
+//! - Each ticket is in one collection at a time, and leaves it by being resolved, exactly once.
 //! - A command in the log is known by the id of its entry. When the entry at that index is committed, it is
 //!   either this command, or the command has no effect. It also has none once an entry of a later term is
 //!   committed before it.
@@ -109,16 +109,16 @@ impl Requests {
     /// The commands of `tickets` are in the log as consecutive entries from `first` on.
     pub(crate) fn all_appended(&mut self, tickets: impl Iterator<Item = Ticket>, first: EntryId) {
         let id = move |n: usize| EntryId::new(Index(first.index.0 + n as u64), first.term);
-        let places = tickets.enumerate().map(move |(n, ticket)| (id(n), ticket));
+        let assigned = tickets.enumerate().map(move |(n, ticket)| (id(n), ticket));
         if self
             .appended
             .back()
             .is_none_or(|(last, _)| last.index < first.index)
         {
-            self.appended.extend(places);
+            self.appended.extend(assigned);
         } else {
             // Commands of an earlier term still wait for the same indexes.
-            places.for_each(|(id, ticket)| self.appended(ticket, id));
+            assigned.for_each(|(id, ticket)| self.appended(ticket, id));
         }
     }
 
@@ -151,7 +151,7 @@ impl Requests {
         }
     }
 
-    /// The usual case: only commands with a known place wait. `entries` end at `last`.
+    /// The usual case: only commands with a known log index wait. `entries` end at `last`.
     fn resolve_appended(&mut self, entries: &[Entry], last: Index) {
         let count = self.appended.partition_point(|(id, _)| id.index <= last);
         let mut at = 0;
@@ -305,7 +305,7 @@ impl Requests {
             Forwarded::Appended { first } => {
                 self.forwards.pass(seq, forward.term, first);
                 self.forwards.end_passed(handed, &mut self.resolved);
-                for (ticket, id) in forward.places(first) {
+                for (ticket, id) in forward.entry_ids(first) {
                     if id.index <= handed {
                         // The entry was handed out before this answer came, and was not recognized by its
                         // bytes.
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn one_place_is_not_given_to_two_commands() {
+    fn one_index_is_not_given_to_two_commands() {
         let requests = forwarded(&[1, 2], 5);
         requests.check(Index(4));
         let committed = Outcome::Committed(EntryId::new(Index(5), Term(1)));
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_without_a_command_answers_no_command() {
+    fn an_index_without_a_command_answers_no_command() {
         assert_eq!(
             outcomes(forwarded(&[1], 5), Payload::Noop),
             [(1, Outcome::Unknown)]
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_at_the_end_of_all_numbers_does_not_overflow() {
+    fn the_largest_index_does_not_overflow() {
         let requests = forwarded(&[1, 2], u64::MAX);
         requests.check(Index(4));
     }

@@ -122,7 +122,7 @@ impl PendingChanges {
                 }
                 State::Forwarded { .. } => return None,
                 State::Appended(first) if id.index < first.index => return None,
-                // Another entry has taken the place of the one that was to begin the change.
+                // Another entry has replaced the one that was to begin the change.
                 State::Appended(first) if id != first => return Some(NEVER_BEGUN),
                 State::Appended(_) | State::UnderWay => asked.state = State::UnderWay,
             }

@@ -42,7 +42,7 @@ impl Disk {
                 "{} is written before the log",
                 first.id
             );
-            let keep = self.place(first.id.index);
+            let keep = self.position(first.id.index);
             assert!(
                 keep <= self.entries.len(),
                 "{} is written after a gap: the log ends at {}",
@@ -64,7 +64,7 @@ impl Disk {
             Some(base.term),
             "{base} is compacted and is not in the log"
         );
-        let drop = self.place(base.index.next());
+        let drop = self.position(base.index.next());
         self.entries.drain(..drop);
         self.base = base;
     }
@@ -74,7 +74,7 @@ impl Disk {
             return Err(LogReadError::Gone);
         }
         let mut entries = Vec::new();
-        for entry in &self.entries[self.place(request.from)..] {
+        for entry in &self.entries[self.position(request.from)..] {
             let full = !entries.is_empty() && weight_of(&entries) + entry.weight() > request.max_bytes;
             if entry.id.index > request.to || full {
                 break;
@@ -129,7 +129,7 @@ impl Disk {
         if index <= self.base.index {
             return None;
         }
-        self.entries.get(self.place(index))
+        self.entries.get(self.position(index))
     }
 
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
@@ -144,7 +144,7 @@ impl Disk {
         id.index <= self.snapshot.id.index || self.term_at(id.index) == Some(id.term)
     }
 
-    fn place(&self, index: Index) -> usize {
+    fn position(&self, index: Index) -> usize {
         usize::try_from(index.0 - self.base.index.0 - 1).expect("a log of a test is short")
     }
 }

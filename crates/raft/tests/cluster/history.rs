@@ -126,15 +126,15 @@ impl History {
 
     /// Checks that no rejected command was committed, and none twice. All commands must differ.
     pub(crate) fn check_tickets(&self) {
-        let mut places: BTreeMap<&[u8], Vec<Index>> = BTreeMap::new();
+        let mut indexes: BTreeMap<&[u8], Vec<Index>> = BTreeMap::new();
         for (index, committed) in &self.committed {
             if let Payload::Command(bytes) = &committed.entry.payload {
-                places.entry(bytes).or_default().push(*index);
+                indexes.entry(bytes).or_default().push(*index);
             }
         }
         for (ticket, request) in &self.tickets {
             let Some(command) = &request.command else { continue };
-            let at = places.get(command.as_slice()).map_or(&[][..], Vec::as_slice);
+            let at = indexes.get(command.as_slice()).map_or(&[][..], Vec::as_slice);
             assert!(at.len() <= 1, "{ticket} was committed twice: {at:?}");
             if let Some(Answer::Outcome(Outcome::Rejected(rejection))) = request.answer {
                 assert!(

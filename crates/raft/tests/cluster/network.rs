@@ -52,12 +52,12 @@ impl Network {
         self.in_flight.extract_if(.., to_them).collect()
     }
 
-    pub(crate) fn take_at(&mut self, place: usize) -> Envelope {
-        self.in_flight.remove(place)
+    pub(crate) fn take_at(&mut self, position: usize) -> Envelope {
+        self.in_flight.remove(position)
     }
 
-    pub(crate) fn double_at(&mut self, place: usize) {
-        let envelope = self.in_flight[place].clone();
+    pub(crate) fn double_at(&mut self, position: usize) {
+        let envelope = self.in_flight[position].clone();
         self.in_flight.push(envelope);
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{CheckpointReader, Parts, file_of};
-use crate::checkpoint_layout::{CHUNK_PLACE, HEADER, TRAILER, Trailer, chunk_crc, decode_header};
+use crate::checkpoint_layout::{CHUNK_LOCATION, HEADER, TRAILER, Trailer, chunk_crc, decode_header};
 use crate::disk::{Disk, OpenMode};
 use crate::flipped::{Bit, CorrectedDisk, FlippedBit};
 
@@ -39,16 +39,16 @@ impl Parts<'_> {
             let is_whole = |bytes: &[u8]| Trailer::decode(header.crc, bytes).is_some();
             return Some((end, Bit::by_trial(&bytes, is_whole)?));
         };
-        let start = end.checked_sub(u64::from(trailer.chunks) * CHUNK_PLACE as u64)?;
+        let start = end.checked_sub(u64::from(trailer.chunks) * CHUNK_LOCATION as u64)?;
         let Ok(chunks) = self.read_index(&trailer, (HEADER + meta.len()) as u64, start) else {
             let index = self.read(start, end - start).ok()?;
             return Some((start, Bit::of(&index, trailer.index_crc)?));
         };
-        for (number, place) in (0..).zip(chunks) {
-            let chunk = self.read(place.offset, place.length.into()).ok()?;
-            let difference = chunk_crc(header.crc, number, &chunk) ^ place.crc;
+        for (number, location) in (0..).zip(chunks) {
+            let chunk = self.read(location.offset, location.length.into()).ok()?;
+            let difference = chunk_crc(header.crc, number, &chunk) ^ location.crc;
             if difference != 0 {
-                return Some((place.offset, Bit::by_difference(chunk.len(), difference)?));
+                return Some((location.offset, Bit::by_difference(chunk.len(), difference)?));
             }
         }
         None

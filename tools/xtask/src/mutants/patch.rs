@@ -21,7 +21,7 @@ use std::fmt;
 use quorate_mutants::Mutant;
 use similar::{Algorithm, DiffOp, DiffTag, capture_diff_slices};
 
-/// One change in one place.
+/// One contiguous change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hunk {
     /// The item that it changes, such as `fn majority`. Empty before the first item of a file.
@@ -75,7 +75,7 @@ pub(crate) fn apply(source: &str, hunks: &[Hunk]) -> Patched {
     let mut added: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
     let mut misfits = Vec::new();
     for hunk in hunks {
-        let Some(mut at) = hunk.only_place(&lines, &items) else {
+        let Some(mut at) = hunk.unique_match(&lines, &items) else {
             misfits.push(hunk.clone());
             continue;
         };
@@ -115,7 +115,7 @@ pub(crate) fn diff(source: &str, changed: &str) -> Vec<Hunk> {
         }
         let mut start = op.old_range().start;
         let mut hunk = hunk_from(start, &op, &old, &new, &items);
-        while start > 0 && hunk.only_place(&old, &items).is_none() {
+        while start > 0 && hunk.unique_match(&old, &items).is_none() {
             start -= 1;
             hunk = hunk_from(start, &op, &old, &new, &items);
         }
@@ -148,13 +148,13 @@ fn hunk_from(start: usize, op: &DiffOp, old: &[&str], new: &[&str], items: &[Str
 
 impl Hunk {
     /// The line at which it fits, if there is exactly one.
-    fn only_place(&self, source: &[&str], items: &[String]) -> Option<usize> {
+    fn unique_match(&self, source: &[&str], items: &[String]) -> Option<usize> {
         let wanted: Vec<&str> = self.lines.iter().filter_map(Line::old).collect();
-        let mut places = (0..source.len()).filter(|at| {
+        let mut matches = (0..source.len()).filter(|at| {
             let there = source[*at..].iter().take(wanted.len());
             items[*at] == self.item && there.map(|line| line.trim()).eq(wanted.iter().copied())
         });
-        places.next().filter(|_| places.next().is_none())
+        matches.next().filter(|_| matches.next().is_none())
     }
 
     fn added(&self) -> impl Iterator<Item = &str> {
