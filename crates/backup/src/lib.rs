@@ -12,6 +12,7 @@
 //! This crate is a part of `quorate-server`. What that crate does not re-export may change in any release.
 
 mod archived;
+pub mod compat;
 mod etcd_log;
 pub mod export;
 mod file;
@@ -23,5 +24,6 @@ mod replaying;
 
 pub use archived::{Archived, Origin};
 pub use file::{Backup, BackupError, HashCheck, Status};
-pub use offline::{Entries, Losses, OfflineState, OfflineStateError, members};
+pub use offline::{Losses, OfflineState, OfflineStateError, members};
+pub use quorate::backup::Entries;
 pub use remains::Remains;

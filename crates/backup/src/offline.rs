@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate::backup::{Rebuild, Replay, Stopped, Unreadable, copy_records};
+use quorate::backup::{Entries, Rebuild, Replay, Stopped, Unreadable, copy_records};
 use quorate::segments::Segments;
 use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
 use quorate::{Configuration, Entry, EntryId, MemberContext, NodeId, Payload};
@@ -24,17 +24,6 @@ use thiserror::Error;
 
 use crate::export::{Contents, ExportError, measure, write};
 use crate::replaying::Replaying;
-
-/// The part of the log that is applied.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Entries {
-    /// All entries. If the majority is lost, nobody knows which of the last entries were acknowledged. An
-    /// acknowledged entry must not be lost; an unacknowledged one may take effect, as after any timeout.
-    #[default]
-    All,
-    /// Only entries that are known to be committed.
-    Committed,
-}
 
 /// The rule for a directory with missing or damaged files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,9 +110,16 @@ impl From<StorageError> for OfflineStateError {
 impl OfflineState {
     /// Reads the data directory of a stopped member.
     ///
+    /// After quorum loss, pass [`Entries::All`]. The default, [`Entries::Committed`], omits acknowledged writes that
+    /// this member had not yet recorded as committed.
+    ///
     /// # Errors
     /// See [`OfflineStateError`].
-    pub fn read(data_dir: &Path, take: Entries, losses: Losses) -> Result<OfflineState, OfflineStateError> {
+    pub fn load(
+        data_dir: &Path,
+        entries: Entries,
+        losses: Losses,
+    ) -> Result<OfflineState, OfflineStateError> {
         let directory = match losses {
             Losses::Refused => OfflineDirectory::open(data_dir)?,
             Losses::Accepted => OfflineDirectory::salvage(data_dir)?,
@@ -140,13 +136,9 @@ impl OfflineState {
                 .map(|bit| format!("{bit} was corrected in memory while reading"))
                 .collect(),
         };
-        let take = match take {
-            Entries::All => quorate::backup::Entries::All,
-            Entries::Committed => quorate::backup::Entries::Committed,
-        };
         let machine = Replaying::new(None, losses);
         let has_unknown_command = Arc::clone(&machine.has_unknown_command);
-        let replay = stopped.replay(machine, take);
+        let replay = stopped.replay(machine, entries);
         // An unknown command is an error, unless a partial read has already reported it as missing committed entries.
         let is_reported_as_loss = match &replay {
             Ok(replay) => replay.last().index < directory.committed()?,

@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::keyspace::machine::KvMachine;
 
 #[allow(deprecated)]
-pub use {quorate::TlsTerms, quorate_tls::TermsError};
+pub use {quorate::TlsTerms, quorate_backup::compat::Entries, quorate_tls::TermsError};
 
 /// Rewrites the data directory of a stopped member, so that release 0.1.0 can start there. Returns false if it already
 /// could. That release needs memory for all keys, values and history.

@@ -52,7 +52,7 @@ mod usage;
 pub use background::compaction::AutoCompaction;
 use compat::OLDEST_CLUSTER_VERSION;
 #[allow(deprecated)]
-pub use compat::{SaltError, TermsError, TlsTerms, downgrade};
+pub use compat::{Entries, SaltError, TermsError, TlsTerms, downgrade};
 pub use config::{
     ClusterState, ConfigError, Identity, InitialCluster, KeepAlive, LearnerPromotion, Limits, MemberConfig,
     ServerConfig, WarnAfter,
@@ -66,7 +66,7 @@ pub use quorate::archive;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
 pub use quorate_backup::{
-    Archived, Backup, BackupError, Entries, HashCheck, Losses, OfflineState, OfflineStateError, Origin,
+    Archived, Backup, BackupError, HashCheck, Losses, OfflineState, OfflineStateError, Origin,
     Status as BackupStatus,
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};
@@ -74,6 +74,11 @@ pub use remedy::RepairSteps;
 pub use restore::{ArchiveRestore, Bump, CheckedRestore, Restore, RestoreError, Restored};
 pub use server::{Server, StartError, StartOptions};
 pub use url::{Scheme, Url, UrlError};
+
+/// Options for reading a stopped member's data directory with [`OfflineState::load`].
+pub mod offline {
+    pub use quorate::backup::Entries;
+}
 
 /// The version of etcd whose API this server implements, as reported to clients. Some clients refuse old
 /// versions: kubeadm does, and etcd's own client if configured to.

@@ -206,7 +206,7 @@ impl Launcher for Launch<'_> {
                 Ok(())
             }),
             Origin::OldData { from, predecessor } => Box::new(move || {
-                let state = OfflineState::read(&from, Entries::All, Losses::Refused)?;
+                let state = OfflineState::load(&from, Entries::All, Losses::Refused)?;
                 Ok(crate::restore::recover(state, &member, predecessor)?)
             }),
         })

@@ -193,7 +193,7 @@ impl RepairSteps {
 
 impl DataSource {
     fn of(config: &ServerConfig) -> DataSource {
-        let left = OfflineState::read(&config.data_dir, Entries::All, Losses::Accepted).ok();
+        let left = OfflineState::load(&config.data_dir, Entries::All, Losses::Accepted).ok();
         let remains = Remains::read(&config.data_dir);
         let own = quorate::storage::owner(&config.data_dir).ok().flatten();
         let own_urls = own_urls(config);

@@ -6,7 +6,8 @@ use anyhow::Context;
 use clap::Args;
 use quorate_ctl::output;
 use quorate_ctl::{StatusOutput, Table};
-use quorate_server::{BackupStatus, Entries, Losses, OfflineState};
+use quorate_server::offline::Entries;
+use quorate_server::{BackupStatus, Losses, OfflineState};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -39,7 +40,7 @@ impl Flags {
             false => Losses::Refused,
         };
         let path = directory.clone();
-        let reading = tokio::task::spawn_blocking(move || OfflineState::read(&path, entries, losses));
+        let reading = tokio::task::spawn_blocking(move || OfflineState::load(&path, entries, losses));
         let state = reading
             .await
             .context("the data directory scan terminated unexpectedly")??;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use quorate_etcd_api::etcdserverpb::RangeResponse;
-use quorate_server::{Entries, Losses, OfflineState, ServerConfig};
+use quorate_server::offline::Entries;
+use quorate_server::{Losses, OfflineState, ServerConfig};
 
 use crate::backup::again;
 use crate::harness::{Cluster, Scratch, check_says, eventually, put, range};
@@ -74,7 +75,7 @@ fn traces(dir: &Path) -> Vec<(PathBuf, SystemTime, Vec<u8>)> {
 }
 
 fn read(dir: &Path) -> Result<OfflineState, String> {
-    OfflineState::read(dir, Entries::All, Losses::Refused).map_err(|error| error.to_string())
+    OfflineState::load(dir, Entries::All, Losses::Refused).map_err(|error| error.to_string())
 }
 
 fn refusal(dir: &Path) -> String {
@@ -176,7 +177,7 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
     flip(&segment, at);
     let refused = refusal(dir.path());
     check_says(&refused, &["is corrupt at byte", "--partial"]);
-    let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
+    let state = OfflineState::load(dir.path(), Entries::All, Losses::Accepted).unwrap();
     assert_eq!(state.revision(), revision - 1, "only the damaged entry is lost");
     assert_eq!(state.notes().len(), 2, "{:?}", state.notes());
 
@@ -187,14 +188,14 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
     snapshots.iter().for_each(|older| fs::remove_file(older).unwrap());
     let refused = refusal(dir.path());
     check_says(&refused, &["checksum", "--partial"]);
-    let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
+    let state = OfflineState::load(dir.path(), Entries::All, Losses::Accepted).unwrap();
     let whole = read(data_dir(&cluster)).unwrap();
     assert!(saved(&state) == saved(&whole), "{:?}", state.notes());
 
     let dir = copy(data_dir(&cluster));
     fs::remove_dir_all(dir.path().join("wal")).unwrap();
     check_says(refusal(dir.path()), &["the WAL is missing"]);
-    let state = OfflineState::read(dir.path(), Entries::All, Losses::Accepted).unwrap();
+    let state = OfflineState::load(dir.path(), Entries::All, Losses::Accepted).unwrap();
     assert!(state.revision() >= 300, "{}", state.revision());
 }
 
@@ -219,9 +220,26 @@ async fn the_last_survivor_gives_what_may_have_been_acknowledged_or_only_what_wa
     let restored = again(&cluster, &saved(&state), 3).await;
     let mut client = restored.client(1);
     assert_eq!(client.get("a").await.unwrap().value, "acknowledged");
-    let committed = OfflineState::read(&config.data_dir, Entries::Committed, Losses::Refused).unwrap();
+    let committed = OfflineState::load(&config.data_dir, Entries::Committed, Losses::Refused).unwrap();
     assert_eq!(committed.uncommitted(), 0);
     assert!(committed.last_entry() < state.last_entry());
+
+    check_deprecated_read_defaults_to_all_entries(&config.data_dir, &state, &committed);
+}
+
+#[allow(deprecated)]
+fn check_deprecated_read_defaults_to_all_entries(dir: &Path, all: &OfflineState, committed: &OfflineState) {
+    let by_default = OfflineState::read(dir, Default::default(), Losses::Refused).unwrap();
+    assert_eq!(by_default.last_entry(), all.last_entry());
+
+    for (entries, expected) in [
+        (quorate_server::Entries::default(), all),
+        (quorate_server::Entries::All, all),
+        (quorate_server::Entries::Committed, committed),
+    ] {
+        let state = OfflineState::read(dir, entries, Losses::Refused).unwrap();
+        assert_eq!(state.last_entry(), expected.last_entry(), "{entries:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
