@@ -1,12 +1,16 @@
 //! Backups from the data directories of stopped members.
 
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use bytes::Bytes;
+use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
+use quorate::{Config, EntryId, Replica};
 use quorate_etcd_api::etcdserverpb::RangeResponse;
 use quorate_server::offline::Entries;
-use quorate_server::{Losses, OfflineState, ServerConfig};
+use quorate_server::{Losses, OfflineState, OfflineStateError, ServerConfig};
 
 use crate::backup::again;
 use crate::harness::{Cluster, Scratch, check_says, eventually, put, range};
@@ -257,4 +261,69 @@ async fn what_is_no_members_data_is_told_apart() {
     cluster.client(0).put("a", "1").await;
     cluster.stop(2).await;
     check_says(refusal(&cluster.config(2).data_dir), &["witness"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undecodable_committed_command_is_an_error_unless_losses_are_accepted() {
+    let dir = Scratch::new();
+    let undecodable = commit_undecodable_command(dir.path()).await;
+
+    let error = OfflineState::load(dir.path(), Entries::All, Losses::Refused).err();
+    assert!(
+        matches!(&error, Some(OfflineStateError::Unknown { id, .. }) if *id == undecodable),
+        "{error:?}"
+    );
+
+    let state = OfflineState::load(dir.path(), Entries::All, Losses::Accepted).unwrap();
+    let (last_index, _) = state.last_entry();
+    assert_eq!(last_index + 1, undecodable.index.0);
+    let cause = format!("cannot decode Raft log entry {undecodable}");
+    let loss = format!("committed log entries {} to ", undecodable.index);
+    check_says(state.notes().join("\n"), &[cause.as_str(), loss.as_str()]);
+}
+
+/// Creates a data directory with a committed command that the server cannot decode, and returns its entry ID.
+async fn commit_undecodable_command(dir: &Path) -> EntryId {
+    let config = Config::new(1).peers([(1, "127.0.0.1:0")]).data_dir(dir);
+    let replica = Replica::start(config, NewerRelease).unwrap();
+    let command = Bytes::from_static(&[0xff; 4]);
+    let id = replica.propose(command.clone()).await.unwrap();
+
+    // The next write makes the commit index of the first one durable.
+    replica.propose(command).await.unwrap();
+    replica.shutdown().await;
+    id
+}
+
+/// Simulates a server release with additional commands, by accepting any bytes as a command.
+struct NewerRelease;
+
+impl Machine for NewerRelease {
+    type Command = Bytes;
+    type Response = EntryId;
+    type Query = ();
+    type Answer = ();
+    type Snapshot = ();
+
+    fn encode(command: Bytes) -> Result<Bytes, EncodeError> {
+        Ok(command)
+    }
+
+    fn apply(&mut self, id: EntryId, _command: Bytes) -> Result<EntryId, ApplyError> {
+        Ok(id)
+    }
+
+    fn query(&mut self, (): ()) {}
+
+    fn begin_snapshot(&mut self) {}
+
+    fn snapshot_chunk(&mut self, (): &mut (), _max_bytes: usize) -> Result<Option<Bytes>, SnapshotError> {
+        Err(SnapshotError("the commands must stay in the log".to_owned()))
+    }
+
+    fn end_snapshot(&mut self, (): ()) {}
+
+    fn restore(&mut self, _chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> Result<(), RestoreError> {
+        Ok(())
+    }
 }
