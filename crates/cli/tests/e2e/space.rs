@@ -317,13 +317,32 @@ fn a_mount_point_without_a_size_takes_writes_and_its_printed_repairs() {
             ensure!(start_as_told(&mut cluster).await?);
             let found = cluster.client(0).get("a", Consistency::Linearizable).await?;
             ensure!(found.is_some());
-            // The member looks at its room once a second, and says so only if it is short.
-            tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
+            until_disk_space_is_sufficient(&cluster).await?;
             cluster.client(0).put_until_answered("b", "1").await?;
             cluster.terminate(0)?;
         }
         Ok(())
     });
+}
+
+/// Waits until the only member of a cluster has measured its disk and reports no shortage.
+async fn until_disk_space_is_sufficient(cluster: &Cluster) -> anyhow::Result<()> {
+    eventually("a health report with sufficient disk space", async || {
+        let health = health(cluster, 0)?;
+        // A member measures its disk before its first report, and raises a disk alarm only after a finding.
+        let has_report = health["members"][0]["uptime"].is_number();
+        ensure!(has_report, "{health}");
+
+        for finding in health["findings"].as_array().context("no findings")? {
+            let is_shortage = matches!(
+                finding["cause"].as_str(),
+                Some("alarm" | "disk_full" | "disk_low")
+            );
+            ensure!(!is_shortage, "{health}");
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Writes a file until the disk has no room.
