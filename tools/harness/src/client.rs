@@ -2,6 +2,7 @@
 
 use crate::eventually;
 use anyhow::Context;
+use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_etcd_api::etcdserverpb::kv_client::KvClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -100,7 +101,7 @@ impl Client {
     pub async fn put_until_answered(&self, key: &str, value: &str) -> anyhow::Result<i64> {
         eventually("a put that is answered", || async {
             match self.put(key, value).await {
-                Err(error) if error.to_string().contains("etcdserver: request timed out") => Err(error),
+                Err(error) if is_server_timeout(&error) => Err(error),
                 answer => Ok(answer),
             }
         })
@@ -279,6 +280,22 @@ pub(crate) async fn answer<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> anyhow::Result<T> {
     Ok(timeout(deadline, call).await??.into_inner())
+}
+
+/// True if the member reported a timeout, as opposed to the client's deadline expiring.
+fn is_server_timeout(error: &anyhow::Error) -> bool {
+    let Some(status) = error.downcast_ref::<Status>() else {
+        return false;
+    };
+    matches!(
+        EtcdError::from_message(status.message()),
+        Some(
+            EtcdError::Timeout
+                | EtcdError::TimeoutDueToLeaderFail
+                | EtcdError::TimeoutDueToConnectionLost
+                | EtcdError::TimeoutWaitAppliedIndex
+        )
+    )
 }
 
 pub(crate) fn revision(header: Option<&ResponseHeader>) -> anyhow::Result<i64> {

@@ -257,8 +257,10 @@ impl Cluster {
 
     /// Adds to an error the member for whose first start a change waits, if that may be the reason.
     async fn name_unstarted(&self, error: anyhow::Error) -> anyhow::Error {
-        let text = error.to_string();
-        if !text.contains(EtcdError::MemberNotEnoughStarted.message()) {
+        let lacks_started_members = error
+            .downcast_ref::<Rejected>()
+            .is_some_and(|Rejected(status)| is(status, EtcdError::MemberNotEnoughStarted));
+        if !lacks_started_members {
             return error;
         }
         let Ok((members, unstarted)) = self.list().await else {
@@ -271,7 +273,7 @@ impl Cluster {
             None => error,
             Some(member) => anyhow!(
                 "cannot remove a voting member until new member {} has caught up with the leader; start \
-                 the new member, or remove it with `quorate member remove {:016x}` ({text})",
+                 the new member, or remove it with `quorate member remove {:016x}` ({error})",
                 unstarted.describe(member),
                 member.id
             ),
@@ -363,7 +365,7 @@ impl Cluster {
                 Err(status) if is(&status, EtcdError::UserEmpty) => {
                     bail!("{}: {}", login::HINT, said(&status))
                 }
-                Err(status) => bail!("{}", said(&status)),
+                Err(status) => return Err(Rejected(status).into()),
             }
         }
         Err(explained.unwrap_or_else(|| anyhow!("{refusals}")))
@@ -396,6 +398,18 @@ impl UnstartedNames {
         }
     }
 }
+
+/// A failed request that is not retried at another endpoint.
+#[derive(Debug)]
+struct Rejected(Status);
+
+impl fmt::Display for Rejected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&said(&self.0))
+    }
+}
+
+impl Error for Rejected {}
 
 /// The reasons why no endpoint accepted a request.
 #[derive(Default)]
