@@ -9,7 +9,8 @@ use quorate::{Machine, StateMachine, Typed, storage::RESTORED};
 use quorate_node::store::{Copying, Durability, Store, resume};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let (mut machine, folder) = (Typed::<Tables>::default(), tempfile::tempdir().unwrap());
+    let mut machine = Typed::<Tables>::default();
+    let folder = tempfile::tempdir().unwrap();
     let store = machine.embedded_store().unwrap();
     store.open(folder.path()).unwrap();
     if data.starts_with(b"QUORMRK") {

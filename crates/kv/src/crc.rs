@@ -61,7 +61,8 @@ const fn multiply(a: u32, b: u32) -> u32 {
         | ((a0 * b2) ^ (a1 * b1) ^ (a2 * b0) ^ (a3 * b3)) & EVERY_FOURTH << 2
         | ((a0 * b3) ^ (a1 * b2) ^ (a2 * b1) ^ (a3 * b0)) & EVERY_FOURTH << 3;
     let [excess @ .., e, f, g, h] = (product << 1).to_le_bytes();
-    let (mut remainder, mut index) = (u32::from_le_bytes([e, f, g, h]), 0);
+    let mut remainder = u32::from_le_bytes([e, f, g, h]);
+    let mut index = 0;
     while index < 4 {
         remainder ^= REMAINDERS[index][excess[index] as usize];
         index += 1;
@@ -85,14 +86,17 @@ static REMAINDERS: [[u32; 256]; 4] = {
 
 /// `POWERS[index][digit]` is the factor for `digit` times 256 to the power of `index` bytes.
 static POWERS: [[u32; 256]; 8] = {
-    let (mut powers, mut step, mut index) = ([[0; 256]; 8], ONE >> 8, 0);
+    let mut powers = [[0; 256]; 8];
+    let mut step = ONE >> 8;
+    let mut index = 0;
     while index < 8 {
         let (mut power, mut digit) = (ONE, 0);
         while digit < 256 {
             powers[index][digit] = power;
             (power, digit) = (multiply(power, step), digit + 1);
         }
-        (step, index) = (power, index + 1);
+        step = power;
+        index += 1;
     }
     powers
 };

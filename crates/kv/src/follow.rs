@@ -147,13 +147,17 @@ impl Keyspace {
     /// [`Error::StaleFollower`] if the entry was made for another state.
     pub fn admit_follower(&mut self, entry: FollowEntry) -> Result<Vec<Command>, Error> {
         let was_closed = self.is_closed();
-        if entry.epoch != self.pairing().map_or(0, |pairing| pairing.epoch)
-            || entry.after.is_some_and(|after| after != self.revision())
-            || !(was_closed || entry.commands.is_empty())
-        {
+        let is_wrong_epoch = entry.epoch != self.pairing().map_or(0, |pairing| pairing.epoch);
+        let is_wrong_revision = entry.after.is_some_and(|after| after != self.revision());
+        let writes_while_open = !was_closed && !entry.commands.is_empty();
+        if is_wrong_epoch || is_wrong_revision || writes_while_open {
             return Err(Error::StaleFollower);
         }
-        self.pairing = entry.pairing.or(self.pairing.take());
+
+        if let Some(pairing) = entry.pairing {
+            self.pairing = Some(pairing);
+        }
+
         let mut commands = entry.commands;
         if was_closed && !self.is_closed() {
             let ids = self.leases().map(|(id, _)| id).collect();
@@ -163,9 +167,10 @@ impl Keyspace {
     }
 
     pub(crate) fn check_open(&self, command: &Command) -> Result<(), Error> {
-        match self.is_closed() && is_followed(command) {
-            true => Err(Error::Closed),
-            false => Ok(()),
+        if self.is_closed() && is_followed(command) {
+            Err(Error::Closed)
+        } else {
+            Ok(())
         }
     }
 

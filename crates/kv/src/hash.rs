@@ -121,9 +121,9 @@ impl Keyspace {
             add(&alarm.member.0.to_le_bytes());
             add(&alarm_to_wire(alarm.kind).to_le_bytes());
         }
-        self.pairing
-            .iter()
-            .for_each(|pairing| add(&pairing.encode_to_vec()));
+        if let Some(pairing) = &self.pairing {
+            add(&pairing.encode_to_vec());
+        }
         add(&AuthHeadMessage::from(self.auth.status()).encode_to_vec());
         let users = self.auth.all_users();
         users.for_each(|user| add(&UserMessage::from(user).encode_to_vec()));

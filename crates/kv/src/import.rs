@@ -305,7 +305,11 @@ impl Keyspace {
         let revision = Revision(self.revision().0.saturating_add(by));
         Import::default().reach(revision)?;
         self.store.jump(revision, bump.compact.then_some(revision));
-        (self.members, self.features, self.shortages, self.pairing) = Default::default();
+
+        self.members.clear();
+        self.features.clear();
+        self.shortages.clear();
+        self.pairing = None;
         self.alarms
             .retain(|alarm| alarm.kind != crate::AlarmKind::NoSpace);
         Ok(())

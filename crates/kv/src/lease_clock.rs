@@ -155,7 +155,9 @@ impl LeaseClock {
 
     /// Notes the checkpoint that the keyspace has just applied. All earlier events must have been observed.
     pub fn observe_checkpoint(&mut self, keyspace: &Keyspace, now: Duration) {
-        let (before, seen, sum) = (self.checkpoint, self.time.at(now), keyspace.leases.time());
+        let before = self.checkpoint;
+        let seen = self.time.at(now);
+        let sum = keyspace.leases.time();
         let reported = before.lag.saturating_add(sum.saturating_sub(before.sum));
         let lag = reported.saturating_sub(seen.saturating_sub(before.seen));
         self.max_lag = self.max_lag.max(lag);

@@ -189,18 +189,19 @@ impl Change {
 
     pub(crate) fn event_with(&self, previous: Option<&Record>) -> Event {
         let prev = previous.map(Record::to_key_value);
-        match self.record.is_put() {
-            true => Event::Put {
+        if self.record.is_put() {
+            Event::Put {
                 kv: self.record.to_key_value(),
                 // A key that a transaction deletes and puts again counts as created, so it has no previous
                 // version.
                 prev: prev.filter(|_| self.record.create() < self.record.revision()),
-            },
-            false => Event::Delete {
+            }
+        } else {
+            Event::Delete {
                 key: self.record.to_key_value().key,
                 revision: self.revision(),
                 prev,
-            },
+            }
         }
     }
 

@@ -110,7 +110,10 @@ impl Store {
 
     /// Raises the revision of a store that nobody reads, and perhaps the compacted one.
     pub(crate) fn jump(&mut self, revision: Revision, compacted: Option<Revision>) {
-        (self.revision, self.compacted) = (revision, compacted.unwrap_or(self.compacted));
+        self.revision = revision;
+        if let Some(compacted) = compacted {
+            self.compacted = compacted;
+        }
     }
 
     /// A clone that only keeps its versions from being removed. It makes no later change copy the index.

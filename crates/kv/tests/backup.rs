@@ -253,7 +253,8 @@ fn a_key_whose_lease_is_gone_is_kept_without_one() {
 #[test]
 fn what_contradicts_itself_is_refused() {
     let mut import = Import::default();
-    let (mut misfiled, mut created_later) = (put_at(5, None), put_at(5, None));
+    let mut misfiled = put_at(5, None);
+    let mut created_later = put_at(5, None);
     misfiled.revision = Revision(6);
     if let VersionContent::Put(kv) = &mut created_later.content {
         kv.create_revision = Revision(6);

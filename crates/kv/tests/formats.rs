@@ -69,7 +69,8 @@ fn first_format() -> Vec<(&'static str, Command)> {
 
 /// Returns one of every change of users and roles.
 fn auth_commands() -> Vec<(&'static str, AuthCommand)> {
-    let (user, role) = (|| user("alice"), || role("reader"));
+    let user = || user("alice");
+    let role = || role("reader");
     let password = || PasswordHash::new("$2b$10$hash");
     let login = Login {
         user: user(),
@@ -219,7 +220,8 @@ struct OldMember {
 fn an_older_member_reads_an_announcement_as_a_member() {
     assert_eq!(announcements().len(), 4);
     for (_, announcement) in announcements() {
-        let (own, bytes) = (member(), announcement.encode());
+        let own = member();
+        let bytes = announcement.encode();
         let old: OldCommand = prost::Message::decode(&bytes[1..]).unwrap();
         let old = old.publish.unwrap();
         assert_eq!((bytes[0], old.id, old.name), (1, own.id.0, own.name));

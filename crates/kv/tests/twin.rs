@@ -347,9 +347,10 @@ fn within(state: &State, keys: &KeyRange) -> Vec<KeyValue> {
 }
 
 fn without_compacted_prev(event: Event, compacted: Revision) -> Event {
-    match event.revision().prev() < compacted {
-        true => without_prev(event),
-        false => event,
+    if event.revision().prev() < compacted {
+        without_prev(event)
+    } else {
+        event
     }
 }
 

@@ -101,14 +101,14 @@ impl Counter {
     /// The most recent commands with their results, such as "double → 4".
     pub(crate) fn recent(&self) -> Vec<String> {
         let omitted = self.history.len().saturating_sub(SHOWN_COMMANDS);
-        let shown = self.history[omitted..]
-            .iter()
-            .map(|(update, result)| format!("{update} → {result}"));
-        (omitted > 0)
-            .then(|| "…".to_owned())
-            .into_iter()
-            .chain(shown)
-            .collect()
+        let mut lines = Vec::new();
+        if omitted > 0 {
+            lines.push("…".to_owned());
+        }
+        for (update, result) in &self.history[omitted..] {
+            lines.push(format!("{update} → {result}"));
+        }
+        lines
     }
 }
 

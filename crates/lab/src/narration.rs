@@ -19,8 +19,10 @@ use crate::tally::{has_copy, share};
     reason = "the other events explain themselves"
 )]
 pub(crate) fn event(server: &Server, event: &Event) -> Option<(&'static str, String)> {
-    let (id, status) = (server.id, server.status()?);
-    let (leads, ballot) = (status.role == RoleKind::Leader, server.ballot());
+    let id = server.id;
+    let status = server.status()?;
+    let leads = status.role == RoleKind::Leader;
+    let ballot = server.ballot();
     let voted = |voter| ballot.is_some_and(|ballot| ballot.is_granted_by(voter));
     let election = |text| Some(("election", text));
     let log = |text| Some(("log", text));
@@ -127,16 +129,18 @@ pub(crate) fn packet(packet: &Packet) -> (&'static str, String) {
         Message::RequestVote(_) => return ("vote", format!("RequestVote for term {}.", envelope.term)),
         Message::VoteResponse(_) => ("yes", "Vote granted."),
         Message::AppendEntries(append) => {
-            let (EntryId { index, term }, last) = (append.slice.prev(), append.slice.last().index);
-            return match append.slice.is_empty() {
-                true => (
+            let EntryId { index, term } = append.slice.prev();
+            let last = append.slice.last().index;
+            return if append.slice.is_empty() {
+                (
                     "other",
                     format!("Empty AppendEntries: checks for entry {index} from term {term}."),
-                ),
-                false => (
+                )
+            } else {
+                (
                     "append",
                     format!("AppendEntries up to index {last}, following entry {index} from term {term}."),
-                ),
+                )
             };
         }
         Message::AppendEntriesResponse(AppendEntriesResponse::Accepted { match_index }) => {

@@ -209,11 +209,13 @@ impl Run {
     pub fn explanation(&self) -> Vec<String> {
         let step = self.progress.present();
         let has_acted = self.script.commands.len() > step.commands;
-        let failure = explanation::failed_request(&self.cluster, step.time).filter(|_| has_acted);
-        failure
-            .into_iter()
-            .chain(explanation::of(&self.cluster))
-            .collect()
+
+        let mut lines = Vec::new();
+        if has_acted {
+            lines.extend(explanation::failed_request(&self.cluster, step.time));
+        }
+        lines.extend(explanation::of(&self.cluster));
+        lines
     }
 
     /// The number of steps that are done, those of the scene included.

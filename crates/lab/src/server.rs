@@ -17,7 +17,7 @@ use quorate_raft::{
     Config, Configuration, Entry, EntryId, GroupId, Index, Limits, MemberKind, Node, NodeId, Session, Status,
     Term, Write,
 };
-use quorate_wal::MemDisk;
+use quorate_wal::{Disk, MemDisk};
 
 use crate::client::Caller;
 use crate::command::Stop;
@@ -111,7 +111,8 @@ impl Server {
             limits,
         };
         let settings = Settings::new(self.id.to_string(), core);
-        let (snapshot, disk) = (opened.stored.snapshot.id, Arc::new(self.disk.clone()) as _);
+        let snapshot = opened.stored.snapshot.id;
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let store = Store::new(Rng::new(self.seed, !self.id.0));
         let member = Member::start(&disk, (storage, opened), store, settings)?;
         self.process = Some(Box::new(Process {

@@ -187,10 +187,14 @@ impl From<DiskError> for ReadError {
 
 impl From<DiskError> for OpenError {
     fn from(failure: DiskError) -> OpenError {
-        let (is_damage, (action, file, source)) = (failure.is_damage(), failure.into_parts());
+        let is_damage = failure.is_damage();
+        let (action, file, source) = failure.into_parts();
         if is_damage {
-            let (offset, what) = (0, "disk read error");
-            return OpenError::Damaged { file, offset, what };
+            return OpenError::Damaged {
+                file,
+                offset: 0,
+                what: "disk read error",
+            };
         }
         OpenError::Io { action, file, source }
     }

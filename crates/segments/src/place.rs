@@ -253,7 +253,8 @@ impl Reading {
                     bytes: None,
                 });
             }
-            let (run, length) = (runs.len() - 1, handle.stored_length());
+            let run = runs.len() - 1;
+            let length = handle.stored_length();
             (located[at].1, located[at].2) = (run, runs[run].length);
             runs[run].length += length;
         }

@@ -43,7 +43,8 @@ impl Iterator for Records {
                 return Some(record);
             }
             let (handles, next) = self.state.lock().handles(self.next?, BATCH);
-            (self.batch, self.next) = (Reading::of(handles), next);
+            self.batch = Reading::of(handles);
+            self.next = next;
         }
     }
 }

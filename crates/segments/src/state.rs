@@ -236,7 +236,8 @@ impl State {
             let handle = record.map(|record| Place::of_record(position, record.clone()));
             (position, handle)
         });
-        let (mut bytes, mut handles) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut handles = Vec::new();
         // After the floor, written records are in the tail too, and would come twice.
         let stored = stored.take_while(|(position, _)| *position <= floor);
         for (looked_at, (position, handle)) in (1..).zip(stored.chain(tail)) {

@@ -188,7 +188,9 @@ impl Tail {
     /// The records that wait to be written, up to and including `through`: as many as have `budget` bytes, and at
     /// least one. Returns them with the number of slots that they and removed ones take.
     pub(crate) fn waiting(&self, through: Position, budget: usize) -> (Vec<Waiting>, usize) {
-        let (mut waiting, mut slots, mut bytes) = (Vec::new(), 0, 0);
+        let mut waiting = Vec::new();
+        let mut slots = 0;
+        let mut bytes = 0;
         for record in self.records.range(self.written..) {
             if record.position > through || bytes >= budget.max(1) {
                 break;

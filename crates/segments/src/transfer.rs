@@ -62,7 +62,8 @@ impl Segments {
         list: &SegmentList,
         budget: usize,
     ) -> impl Iterator<Item = Result<Packed, ReadError>> + use<> {
-        let (own, mut living) = (self.clone(), list.living());
+        let own = self.clone();
+        let mut living = list.living();
         std::iter::from_fn(move || {
             let gap = Gap {
                 from: living.next()?,

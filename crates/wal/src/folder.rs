@@ -15,7 +15,8 @@ pub struct Folder {
 impl Folder {
     /// The folder `root` of `disk`. It is not created.
     pub fn of(disk: &Arc<dyn Disk>, root: impl Into<PathBuf>) -> Arc<dyn Disk> {
-        let (disk, root) = (Arc::clone(disk), root.into());
+        let disk = Arc::clone(disk);
+        let root = root.into();
         Arc::new(Folder { disk, root })
     }
 }

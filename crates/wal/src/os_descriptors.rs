@@ -191,12 +191,13 @@ impl State {
     fn take_idle(&mut self) -> Option<Arc<File>> {
         let count = self.open.len();
         for step in 0..3 * count {
+            let is_last_pass = step >= 2 * count;
             let Some(handle) = self.open.pop_front()?.upgrade() else {
                 continue;
             };
             if let Ok(mut slot) = handle.slot.try_lock()
                 && !std::mem::take(&mut slot.was_used)
-                && (!slot.is_preferred || step >= 2 * count)
+                && (!slot.is_preferred || is_last_pass)
                 && !slot.is_unsynced
                 && slot.path.is_some()
                 && let Some(file) = slot.file.take_if(|file| Arc::strong_count(file) == 1)

@@ -45,11 +45,15 @@ pub struct OsDisk {
 impl OsDisk {
     /// Opens `root`. If it does not exist, it is created with its parents, durably.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<OsDisk> {
-        let (path, limit) = (root.into(), process_limit());
+        let path = root.into();
+        let limit = process_limit();
         // Before the directories are created, because it looks for those that are missing.
         let parents = parents_to_sync(&path);
         create_private(&path)?;
-        parents.iter().try_for_each(|parent| sync_names(parent, &path))?;
+        for parent in &parents {
+            sync_names(parent, &path)?;
+        }
+
         let root = Arc::new(Root(File::open(&path)?));
         Ok(OsDisk {
             path,
@@ -383,14 +387,18 @@ pub fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     if !fs::exists(from)? {
         return Ok(());
     }
-    fs::read_dir(from)?.try_for_each(|entry| {
+
+    for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        let (from, to) = (from.join(&name), to.join(name));
-        match from.is_dir() {
-            true => copy_folder(&from, &to),
-            false => fs::copy(from, to).map(drop),
+        let source = from.join(&name);
+        let target = to.join(name);
+        if source.is_dir() {
+            copy_folder(&source, &target)?;
+        } else {
+            fs::copy(source, target)?;
         }
-    })
+    }
+    Ok(())
 }
 
 const LEAST_OPEN_FILES: usize = 16;

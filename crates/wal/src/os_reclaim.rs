@@ -91,7 +91,9 @@ pub(crate) fn protect(file: &File, root: &Root, path: &Path) -> io::Result<()> {
 
 fn open_if_large(root: &Root, path: &Path, pace: FreeingPace) -> Option<File> {
     let found = root.stat(path, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-    if !FileType::from_raw_mode(found.st_mode).is_file() || found.st_size.unsigned_abs() <= pace.step_bytes {
+    let is_file = FileType::from_raw_mode(found.st_mode).is_file();
+    let is_large = found.st_size.unsigned_abs() > pace.step_bytes;
+    if !is_file || !is_large {
         return None;
     }
     root.open(path, OFlags::WRONLY).ok()

@@ -17,7 +17,8 @@ pub(crate) struct Root(pub(crate) File);
 
 impl Root {
     pub(crate) fn open(&self, path: &Path, flags: OFlags) -> io::Result<File> {
-        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        let flags = flags | OFlags::CLOEXEC;
+        let mode = Mode::RUSR | Mode::WUSR;
         let file = retry_on_intr(|| openat(&self.0, or_dot(path), flags, mode))?.into();
         // Only an exclusive creation proves that the file is new, and not the target of a link.
         if flags.contains(OFlags::EXCL)
@@ -36,9 +37,13 @@ impl Root {
     pub(crate) fn create_dir(&self, path: &Path) -> io::Result<()> {
         let is_dir = |found: Stat| FileType::from_raw_mode(found.st_mode).is_dir();
         let exists = || self.stat(path, AtFlags::empty()).is_ok_and(is_dir);
-        let Some(parent) = path.parent().filter(|_| !exists()) else {
+        let Some(parent) = path.parent() else {
             return Ok(());
         };
+        if exists() {
+            return Ok(());
+        }
+
         self.create_dir(parent)?;
         let made = retry_on_intr(|| mkdirat(&self.0, path, Mode::RWXU));
         if made.is_ok()
@@ -46,7 +51,13 @@ impl Root {
         {
             owner.take_entry(&self.0, path);
         }
-        made.or_else(|error| exists().then_some(()).ok_or(error.into()))
+        // Another thread or process may have created the directory since the check above.
+        if let Err(error) = made
+            && !exists()
+        {
+            return Err(error.into());
+        }
+        Ok(())
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -59,8 +70,9 @@ impl Root {
 }
 
 fn or_dot(path: &Path) -> &Path {
-    match path.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => path,
+    if path.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        path
     }
 }

@@ -444,7 +444,8 @@ fn two_flipped_bits_or_one_in_a_large_record_are_left_alone() {
 
 #[test]
 fn any_overwritten_byte_costs_a_salvaged_log_one_entry_at_most() {
-    let (whole, model) = (synced(&batches()), model(4));
+    let whole = synced(&batches());
+    let model = model(4);
     for offset in written_bytes(&whole).step_by(11) {
         let disk = whole.fork();
         disk.flip(Path::new(FIRST), offset, 0xff).unwrap();

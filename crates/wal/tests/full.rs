@@ -183,9 +183,10 @@ fn a_start_after_a_crash_needs_no_room() {
 fn without_room_for_names(disk: &MemDisk, has_renamed: Arc<AtomicBool>) -> Hooked {
     Hooked::new(disk.clone(), move |operation, _, _| {
         has_renamed.fetch_or(operation == DiskOp::Rename, Ordering::Relaxed);
-        match operation == DiskOp::SyncDir && has_renamed.load(Ordering::Relaxed) {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Ok(()),
+        if operation == DiskOp::SyncDir && has_renamed.load(Ordering::Relaxed) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
         }
     })
 }

@@ -24,7 +24,8 @@ impl Hooked {
         disk: impl Disk,
         hook: impl Fn(DiskOp, &Path, Range<u64>) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        let (disk, hook) = (Arc::new(disk), Arc::new(hook));
+        let disk = Arc::new(disk);
+        let hook = Arc::new(hook);
         Self { disk, hook }
     }
 }

@@ -202,7 +202,9 @@ fn an_append_overwrites_the_stale_rest_of_its_page() {
 #[test]
 fn a_directory_that_takes_over_the_path_is_not_touched() {
     let (dir, disk) = real_disk();
-    let (data, moved, at) = (dir.path().join("data"), dir.path().join("moved"), Path::new);
+    let data = dir.path().join("data");
+    let moved = dir.path().join("moved");
+    let at = Path::new;
     disk.open(at("old"), OpenMode::CreateNew).unwrap();
     std::fs::rename(&data, &moved).unwrap();
     std::fs::create_dir(&data).unwrap();

@@ -141,7 +141,10 @@ impl Building {
             kind if kind == FrameKind::Leases as u8 => self.add_leases(&frame),
             kind if kind == FrameKind::Member as u8 => self.add_member(&frame),
             kind if kind == FrameKind::Alarm as u8 => self.add_alarm(&frame),
-            kind if kind == FrameKind::Pairing as u8 => frame.message().map(|read| self.pairing = Some(read)),
+            kind if kind == FrameKind::Pairing as u8 => {
+                self.pairing = Some(frame.message()?);
+                Ok(())
+            }
             kind if kind == FrameKind::Records as u8 && self.is_whole() => {
                 frame.each_block(|block| self.add_record(block))
             }

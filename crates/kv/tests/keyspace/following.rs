@@ -36,7 +36,8 @@ fn only_the_current_follower_writes_and_no_lease_expires() {
 #[test]
 fn an_entry_and_a_snapshot_with_every_field_of_the_pairing_keep_their_bytes() {
     let bytes = Bytes::from(golden::unhex(golden::text("entries-v4.txt").trim_end()));
-    let (entry, mut keyspace) = (*FollowEntry::decode(&bytes).unwrap().unwrap(), Keyspace::new());
+    let entry = *FollowEntry::decode(&bytes).unwrap().unwrap();
+    let mut keyspace = Keyspace::new();
     assert_eq!(entry.encode(), bytes);
     keyspace.close();
     assert_eq!(keyspace.admit_follower(entry), Ok(vec![put_command("a", "1")]));

@@ -160,7 +160,8 @@ impl Cluster {
     }
 
     fn sync_and_tick(&mut self, index: usize) -> Result<(), Error> {
-        let (now, server) = (self.now(), &mut self.servers[index]);
+        let now = self.now();
+        let server = &mut self.servers[index];
         let (sync_ends, tick_time) = (server.sync_ends(), server.tick_time());
         let Some(process) = &mut server.process else {
             return Ok(());

@@ -92,9 +92,9 @@ impl Core {
         if self.silence_timeout.is_some() {
             let mut others = self.configuration().voters().clone();
             others.retain(|node| *node != self.id() && *node != informant);
-            others
-                .into_iter()
-                .for_each(|node| self.send(node, Message::StaleTerm));
+            for node in others {
+                self.send(node, Message::StaleTerm);
+            }
         }
     }
 

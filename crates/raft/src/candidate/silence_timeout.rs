@@ -154,7 +154,9 @@ mod tests {
     }
 
     fn heartbeat_after(timeout: &mut SilenceTimeout, ticks: u32, leader: NodeId) {
-        (0..ticks).for_each(|_| timeout.on_tick());
+        for _ in 0..ticks {
+            timeout.on_tick();
+        }
         timeout.on_heartbeat(leader);
     }
 
@@ -171,8 +173,12 @@ mod tests {
     #[test]
     fn only_time_with_heartbeats_shortens_the_timeout() {
         let mut timeout = started();
-        (0..MINUTE).for_each(|_| timeout.on_tick());
-        (0..MINUTE).for_each(|_| timeout.on_heartbeat(LEADER));
+        for _ in 0..MINUTE {
+            timeout.on_tick();
+        }
+        for _ in 0..MINUTE {
+            timeout.on_heartbeat(LEADER);
+        }
         assert_eq!(timeout.ticks(), 20);
         assert_eq!(ticks_until_shortest(&mut timeout), 60);
     }

@@ -191,7 +191,8 @@ impl Leader {
 
     /// A follower has stored more entries. If it is a new voter, it may have caught up.
     pub(crate) fn note_catching_up(&mut self, core: &mut Core, node: NodeId) {
-        let (commit, timeout) = (core.log.commit_index(), core.config.election_ticks);
+        let commit = core.log.commit_index();
+        let timeout = core.config.election_ticks;
         if let Some(progress) = self.progress.get_mut(&node)
             && progress.note_catching_up(commit, timeout)
         {

@@ -66,12 +66,16 @@ impl Forward {
 
     /// The outcomes of the remaining commands, now that no more of them can be committed.
     fn outcomes(self) -> impl Iterator<Item = Resolved> {
-        let outcome = move |position| match position < self.next {
-            true => Outcome::Unknown,
-            false => Outcome::Rejected(Rejection::NotLeader { leader: None }),
+        let outcome = move |position| {
+            if position < self.next {
+                Outcome::Unknown
+            } else {
+                Outcome::Rejected(Rejection::NotLeader { leader: None })
+            }
         };
         let resolved = move |(position, command): (usize, Option<(Ticket, Bytes)>)| {
-            let (ticket, outcome) = (command?.0, outcome(position));
+            let (ticket, _) = command?;
+            let outcome = outcome(position);
             Some(Resolved { ticket, outcome })
         };
         self.commands.into_iter().enumerate().filter_map(resolved)

@@ -118,7 +118,9 @@ impl Requests {
             self.appended.extend(assigned);
         } else {
             // Commands of an earlier term still wait for the same indexes.
-            assigned.for_each(|(id, ticket)| self.appended(ticket, id));
+            for (id, ticket) in assigned {
+                self.appended(ticket, id);
+            }
         }
     }
 
