@@ -13,7 +13,7 @@ use crate::replaying::Replaying;
 pub struct Archived {
     /// The state.
     pub state: OfflineState,
-    /// Its place in the backup.
+    /// Its position in the backup.
     pub origin: Origin,
     /// The id of the cluster that has written it, and the number of its lineage.
     pub source: [u64; 2],

@@ -144,7 +144,7 @@ impl Rest {
             match record.kind {
                 ENTRY_RECORD => self.add(&decode(&record.data)?)?,
                 // A snapshot from the leader takes the place of entries, and becomes the database only later.
-                SNAPSHOT_RECORD => drop(self.place_after(decode::<SnapshotRecord>(&record.data)?.index)?),
+                SNAPSHOT_RECORD => drop(self.position_after(decode::<SnapshotRecord>(&record.data)?.index)?),
                 _ => {}
             }
         }
@@ -153,19 +153,19 @@ impl Rest {
 
     fn add(&mut self, entry: &Entry) -> io::Result<()> {
         // An entry replaces the one that had its index, and all after it.
-        let place = self.place_after(entry.index.saturating_sub(1))?;
-        self.is_write.truncate(place);
+        let position = self.position_after(entry.index.saturating_sub(1))?;
+        self.is_write.truncate(position);
         if entry.index > self.applied {
             self.is_write.push(self.may_write(entry));
         }
         Ok(())
     }
 
-    /// The place in `is_write` of the entry after `index`, unless entries before that are missing.
-    fn place_after(&self, index: u64) -> io::Result<usize> {
-        let place = usize::try_from(index.saturating_sub(self.applied)).ok();
-        let place = place.filter(|place| *place <= self.is_write.len());
-        place.ok_or_else(|| io::Error::other(GAP))
+    /// The position in `is_write` of the entry after `index`, unless entries before that are missing.
+    fn position_after(&self, index: u64) -> io::Result<usize> {
+        let position = usize::try_from(index.saturating_sub(self.applied)).ok();
+        let position = position.filter(|position| *position <= self.is_write.len());
+        position.ok_or_else(|| io::Error::other(GAP))
     }
 
     fn may_write(&self, entry: &Entry) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use std::io::Write;
 use std::time::SystemTime;
 
-/// A key space: each key is a prefix and the number of its place, with leading zeros.
+/// A key space: each key is a prefix and its index, with leading zeros.
 #[derive(Clone)]
 pub struct Keys {
     prefix: String,
@@ -32,9 +32,9 @@ impl Keys {
         self.count
     }
 
-    /// The key at `place`. After the last key comes the first again.
-    pub fn at(&self, place: u64) -> Bytes {
-        let number = (place % self.count).to_string();
+    /// The key at `index`. After the last key comes the first again.
+    pub fn at(&self, index: u64) -> Bytes {
+        let number = (index % self.count).to_string();
         let zeros_end = self.size.saturating_sub(number.len()).max(self.prefix.len());
         let mut key = Vec::with_capacity(zeros_end + number.len());
         key.extend(self.prefix.as_bytes());
@@ -43,12 +43,12 @@ impl Keys {
         key.into()
     }
 
-    /// Maps each place to another one, so that neighbors land far apart and no two on the same.
-    pub(crate) fn scatter(&self, place: u64) -> u64 {
-        // The golden ratio spreads multiples most evenly. A step without a common divisor reaches every place.
+    /// Maps each index to another one, so that neighbors land far apart and no two on the same.
+    pub(crate) fn scatter(&self, index: u64) -> u64 {
+        // The golden ratio spreads multiples most evenly. A step without a common divisor reaches every index.
         let count = u128::from(self.count);
         let step = (count * 618 / 1000..).find(|step| common_divisor(*step, count) == 1);
-        let scattered = u128::from(place) * step.expect("the number after the count has none") % count;
+        let scattered = u128::from(index) * step.expect("the number after the count has none") % count;
         u64::try_from(scattered).expect("it is below the count")
     }
 
@@ -67,8 +67,8 @@ impl Keys {
         Ok(())
     }
 
-    /// The next `width` places of a client's share, which no other client gets. See [`Self::check_shares`].
-    pub fn own_places(&self, turn: Turn, width: u64) -> std::ops::Range<u64> {
+    /// The next `width` indexes of a client's share, which no other client gets. See [`Self::check_shares`].
+    pub fn own_indexes(&self, turn: Turn, width: u64) -> std::ops::Range<u64> {
         let share = (self.count / width - turn.client).div_ceil(self.clients);
         let first = (turn.client + turn.sequence % share * self.clients) * width;
         first..first + width
@@ -76,11 +76,11 @@ impl Keys {
 
     /// Tells the user which keys a run has left in the cluster, and how to delete them.
     pub(crate) fn cleanup_note(&self) -> String {
-        let last_place = self.count - 1;
+        let last_index = self.count - 1;
         let first = String::from_utf8_lossy(&self.at(0)).into_owned();
-        let last = String::from_utf8_lossy(&self.at(last_place)).into_owned();
+        let last = String::from_utf8_lossy(&self.at(last_index)).into_owned();
         let note = format!("The benchmark keys remain in the cluster, in the range {first:?} to {last:?}.");
-        let shared = &last[..last.len() - last_place.to_string().len()];
+        let shared = &last[..last.len() - last_index.to_string().len()];
         // Any other prefix, above all an empty one, is likely to match an application's keys too.
         let is_distinctive = shared.starts_with("_qb/") || shared.ends_with("0000");
         if !is_distinctive {
@@ -135,7 +135,7 @@ pub(crate) fn node_lease(node: u64, size: usize) -> Bytes {
 }
 
 /// A value like an object of Kubernetes: fields that all objects share, with fresh random bytes as every fifth part.
-pub(crate) fn object(_place: u64, size: usize) -> Bytes {
+pub(crate) fn object(_key_index: u64, size: usize) -> Bytes {
     let (mut value, mut random) = (Vec::with_capacity(size), fastrand::Rng::new());
     let mut names = fastrand::Rng::with_seed(0);
     while value.len() < size {
@@ -197,8 +197,8 @@ mod tests {
                     client: index % 3,
                     sequence: index / 3,
                 };
-                for place in keys(8, count).own_places(turn, width) {
-                    assert_eq!(*owners.entry(place).or_insert(turn.client), turn.client);
+                for key_index in keys(8, count).own_indexes(turn, width) {
+                    assert_eq!(*owners.entry(key_index).or_insert(turn.client), turn.client);
                 }
             }
             assert!(owners.into_keys().eq(0..count / width * width));
@@ -209,10 +209,10 @@ mod tests {
     #[test]
     fn scattering_reaches_each_key_once() {
         for count in [1, 2, 13, 1024, 60_000] {
-            let mut places = Vec::from_iter((0..count).map(|place| keys(8, count).scatter(place)));
-            assert!(count < 13 || !places.is_sorted());
-            places.sort_unstable();
-            assert!(places.into_iter().eq(0..count));
+            let mut indexes = Vec::from_iter((0..count).map(|index| keys(8, count).scatter(index)));
+            assert!(count < 13 || !indexes.is_sorted());
+            indexes.sort_unstable();
+            assert!(indexes.into_iter().eq(0..count));
         }
     }
 

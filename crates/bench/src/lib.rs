@@ -11,6 +11,7 @@
 //! The load loop and the report know no protocol: [`measure`] runs any [`Workload`]. There is no warm-up and no
 //! comparison of runs; `benches/compare` does both.
 
+mod compat;
 mod connection;
 mod data;
 mod grpc;

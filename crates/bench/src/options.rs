@@ -215,7 +215,7 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     time.ok_or_else(|| "must be a positive duration such as 10s or 500ms".to_owned())
 }
 
-/// Parses the size of a key. It needs 8 bytes at least for the number of its place in the key space.
+/// Parses the size of a key. It needs 8 bytes at least for its index in the key space.
 fn parse_key_size(text: &str) -> Result<usize, String> {
     size_from(8, text)
 }

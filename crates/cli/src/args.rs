@@ -228,9 +228,9 @@ fn no_text(path: &str, words: &[OsString], lookup: &impl Fn(&str) -> Option<OsSt
     let variables = variables.filter(|name| lookup(name).is_some_and(|value| !is_text(&value)));
     // Only the flag is named, not its value, which may be a password.
     let words = words.iter().enumerate().filter(|(_, word)| !is_text(word));
-    let words = words.map(|(place, word)| match word.to_string_lossy().split_once('=') {
+    let words = words.map(|(position, word)| match word.to_string_lossy().split_once('=') {
         Some((flag, _)) if flag.starts_with('-') => flag.to_owned(),
-        _ => format!("command-line argument {place}"),
+        _ => format!("command-line argument {position}"),
     });
     let found: Vec<String> = words.chain(variables).collect();
     let found = found.join(", ");
@@ -294,11 +294,11 @@ fn read_file(
     let mut ineffective = Vec::new();
     // Each setting is parsed alone first, so that an error can name its line.
     for setting in &settings {
-        let place = || format!("{}: line {}: {}", file.display(), setting.line, setting.key);
+        let location = || format!("{}: line {}: {}", file.display(), setting.line, setting.key);
         let matches = parse(vec![setting.word()]);
-        let matches = matches.map_err(|error| format!("{}: {}", place(), reason(&error)))?;
+        let matches = matches.map_err(|error| format!("{}: {}", location(), reason(&error)))?;
         let found = etcd_flags::ineffective(&matches);
-        ineffective.extend(found.map_err(|error| format!("{}: {error}", place()))?);
+        ineffective.extend(found.map_err(|error| format!("{}: {error}", location()))?);
     }
     let matches = parse(settings.iter().map(config_file::Setting::word).collect());
     let options = matches.and_then(|matches| start::Options::from_arg_matches(&matches));

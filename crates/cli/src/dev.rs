@@ -159,8 +159,8 @@ async fn stop_all(servers: Vec<Server>) {
 /// writes.
 async fn first_failure(servers: &[Server]) -> anyhow::Result<()> {
     let failures = servers.iter().map(|server| Box::pin(server.failed()));
-    let (reason, place, _) = select_all(failures).await;
-    bail!("member {:?}: {reason}", member(place))
+    let (reason, index, _) = select_all(failures).await;
+    bail!("member {:?}: {reason}", member(index))
 }
 
 /// The configurations of all nodes, first to last.
@@ -168,10 +168,10 @@ fn configs(options: &Options) -> anyhow::Result<Vec<ServerConfig>> {
     check_size(&options.data_dir, options.nodes)?;
     let addresses = addresses(options.listen_client, options.nodes)?;
     let mut initial_cluster = InitialCluster::default();
-    for (place, (_, peer)) in addresses.iter().enumerate() {
-        initial_cluster.insert(member(place), Url::from_addr(*peer));
+    for (index, (_, peer)) in addresses.iter().enumerate() {
+        initial_cluster.insert(member(index), Url::from_addr(*peer));
     }
-    let config = |(place, (client, peer)): (usize, &(SocketAddr, SocketAddr))| ServerConfig {
+    let config = |(index, (client, peer)): (usize, &(SocketAddr, SocketAddr))| ServerConfig {
         listen_client_urls: vec![Url::from_addr(*client)],
         advertise_client_urls: vec![Url::from_addr(loopback_if_unspecified(*client))],
         listen_peer_urls: vec![Url::from_addr(*peer)],
@@ -179,7 +179,7 @@ fn configs(options: &Options) -> anyhow::Result<Vec<ServerConfig>> {
         initial_cluster: initial_cluster.clone(),
         initial_cluster_token: "quorate-dev".to_string(),
         web: web(*client),
-        ..ServerConfig::new(member(place), options.data_dir.join(member(place)))
+        ..ServerConfig::new(member(index), options.data_dir.join(member(index)))
     };
     let configs: Vec<ServerConfig> = addresses.iter().enumerate().map(config).collect();
     configs.iter().try_for_each(check_owner)?;
@@ -225,14 +225,14 @@ fn loopback_if_unspecified(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-fn member(place: usize) -> String {
-    format!("node{}", place + 1)
+fn member(index: usize) -> String {
+    format!("node{}", index + 1)
 }
 
 /// Fails if the directory holds a cluster of another size.
 fn check_size(data_dir: &Path, nodes: u16) -> anyhow::Result<()> {
     let found = (0..)
-        .take_while(|place| data_dir.join(member(*place)).exists())
+        .take_while(|index| data_dir.join(member(*index)).exists())
         .count();
     ensure!(
         found == 0 || found == usize::from(nodes),
@@ -256,17 +256,17 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
 /// The addresses of each node: one for clients, and one port above it one for peers.
 fn addresses(first: SocketAddr, nodes: u16) -> anyhow::Result<Vec<(SocketAddr, SocketAddr)>> {
     let spread = |offset: fn(u16) -> u16| -> Option<Vec<_>> {
-        (0..nodes).map(|place| pair(first, offset(place))).collect()
+        (0..nodes).map(|index| pair(first, offset(index))).collect()
     };
     // These are the ports of etcd's own guides for a local cluster: 2379, 22379 and 32379.
-    let wide = spread(|place| {
-        if place == 0 {
+    let wide = spread(|index| {
+        if index == 0 {
             0
         } else {
-            (place + 1).saturating_mul(10_000)
+            (index + 1).saturating_mul(10_000)
         }
     });
-    let found = wide.or_else(|| spread(|place| place * 10));
+    let found = wide.or_else(|| spread(|index| index * 10));
     found.with_context(|| {
         format!(
             "the member ports derived from {first} would exceed 65535; use a lower port in --listen-client"

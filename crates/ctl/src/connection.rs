@@ -84,7 +84,7 @@ impl Credentials {
 #[derive(Default)]
 struct State {
     /// The index of the endpoint in use, or to try next, modulo the number of endpoints.
-    place: usize,
+    index: usize,
     connected: Option<Service>,
     /// The token of the last login, if it is kept.
     token: Option<Token>,
@@ -320,19 +320,19 @@ impl Client {
         loop {
             let (first, connected) = {
                 let state = self.state();
-                (state.place, state.connected.clone())
+                (state.index, state.connected.clone())
             };
             if let Some(service) = connected {
                 return Ok(service);
             }
-            let places = first..first + self.endpoints.len();
-            let mut attempts = staggered(places.map(async |place| (place, self.reach(place).await)));
-            while let Some((place, reached)) = attempts.next().await {
+            let indexes = first..first + self.endpoints.len();
+            let mut attempts = staggered(indexes.map(async |index| (index, self.reach(index).await)));
+            while let Some((index, reached)) = attempts.next().await {
                 let reason = match reached {
                     Ok(channel) => match self.log_in(channel).await? {
                         Ok(service) => {
                             let mut state = self.state();
-                            state.place = place;
+                            state.index = index;
                             state.connected = Some(service.clone());
                             return Ok(service);
                         }
@@ -340,7 +340,7 @@ impl Client {
                     },
                     Err(reason) => reason,
                 };
-                let (text, _) = self.endpoint(place);
+                let (text, _) = self.endpoint(index);
                 self.state().last_error = Some(format!("cannot reach {text}: {reason}"));
             }
             sleep(RETRY_PAUSE).await;
@@ -348,8 +348,8 @@ impl Client {
     }
 
     /// Connects to an endpoint. The error is the reason for the user.
-    async fn reach(&self, place: usize) -> Result<Channel, String> {
-        let (_, target) = self.endpoint(place);
+    async fn reach(&self, index: usize) -> Result<Channel, String> {
+        let (_, target) = self.endpoint(index);
         let answering = async {
             let channel = target.connect().await.map_err(|error| cause(&error))?;
             // A member that is not ready accepts connections, but never answers: another one is used then. If
@@ -361,8 +361,8 @@ impl Client {
         answered.unwrap_or_else(|_| Err("timed out waiting for a response".to_owned()))
     }
 
-    fn endpoint(&self, place: usize) -> &(String, Target) {
-        &self.endpoints[place % self.endpoints.len()]
+    fn endpoint(&self, index: usize) -> &(String, Target) {
+        &self.endpoints[index % self.endpoints.len()]
     }
 
     /// The reason why the last attempt to reach an endpoint failed, if one did.
@@ -373,10 +373,10 @@ impl Client {
     /// Drops the connection because of a failed request, so that the next endpoint is tried.
     pub(super) fn leave(&self, status: &Status) {
         let mut state = self.state();
-        let (text, _) = self.endpoint(state.place);
+        let (text, _) = self.endpoint(state.index);
         state.last_error = Some(format!("{text}: {}", failure::text(status)));
         state.connected = None;
-        state.place += 1;
+        state.index += 1;
     }
 
     /// Logs in, and adds the token to the channel. The inner error says that the server is unavailable:

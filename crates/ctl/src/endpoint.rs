@@ -132,7 +132,7 @@ pub fn target(text: &str, tls: &Tls, change: impl Fn(Endpoint) -> Endpoint) -> a
 
 /// An endpoint with this machine's address if it has a port and no host, such as `:2379`.
 fn with_host(text: &str) -> String {
-    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |place| place + 3));
+    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |offset| offset + 3));
     let is_port = |port: &str| port.trim_end_matches('/').parse::<u16>().is_ok();
     match rest.strip_prefix(':').is_some_and(is_port) {
         true => format!("{scheme}127.0.0.1{rest}"),
@@ -143,7 +143,7 @@ fn with_host(text: &str) -> String {
 /// An endpoint without the user and password that a URL can have. They are not used for a login, and messages
 /// that name the endpoint must not show them.
 pub fn without_user(text: &str) -> String {
-    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |place| place + 3));
+    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |offset| offset + 3));
     let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);
     format!("{scheme}{host}")
 }

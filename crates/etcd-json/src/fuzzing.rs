@@ -30,25 +30,25 @@ impl Gateway {
 
     /// The descriptor of the message type with this index.
     #[must_use]
-    pub fn descriptor(&self, place: usize) -> MessageDescriptor {
-        self.0[place].0.clone()
+    pub fn descriptor(&self, index: usize) -> MessageDescriptor {
+        self.0[index].0.clone()
     }
 
     /// Parses JSON into a message of the type with this index, and encodes it as protobuf.
     ///
     /// # Errors
     /// The status that the client would get.
-    pub fn read(&self, place: usize, json: &[u8]) -> Result<Bytes, Status> {
-        Ok(self.0[place].1.read(json)?)
+    pub fn read(&self, index: usize, json: &[u8]) -> Result<Bytes, Status> {
+        Ok(self.0[index].1.read(json)?)
     }
 
     /// Converts an encoded message of the type with this index to JSON.
     ///
     /// # Errors
     /// The status that the client would get.
-    pub fn write(&self, place: usize, message: Bytes) -> Result<Vec<u8>, Status> {
+    pub fn write(&self, index: usize, message: Bytes) -> Result<Vec<u8>, Status> {
         let mut json = Vec::new();
-        self.0[place].1.write(message, &mut json)?;
+        self.0[index].1.write(message, &mut json)?;
         Ok(json)
     }
 }

@@ -34,9 +34,9 @@ fn a_text_that_was_damaged_is_refused_or_means_something() {
     let damage = || proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4);
     for_each_message_and(damage, |shape, message, damages| {
         let mut text = object(&message, &Dialect::OURS).to_string().into_bytes();
-        for (place, byte) in damages {
-            let place = place.index(text.len());
-            text[place] = byte;
+        for (offset, byte) in damages {
+            let offset = offset.index(text.len());
+            text[offset] = byte;
         }
         if let Ok(read) = shape.read(&text) {
             DynamicMessage::decode(message.descriptor(), read).unwrap();
@@ -180,7 +180,7 @@ impl Base64 {
             let mut bits = [0; 4];
             bits[1..=group.len()].copy_from_slice(group);
             let bits = u32::from_be_bytes(bits);
-            let digit = |place: usize| char::from(self.digits[(bits >> (18 - 6 * place)) as usize & 63]);
+            let digit = |offset: usize| char::from(self.digits[(bits >> (18 - 6 * offset)) as usize & 63]);
             let digits: String = (0..=group.len()).map(digit).collect();
             digits + &self.padding.repeat(3 - group.len())
         });

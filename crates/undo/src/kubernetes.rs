@@ -88,7 +88,7 @@ pub(crate) fn belongs_to(key: &[u8], namespace: &str) -> bool {
 /// The resource and the rest of a key. The resource has two parts for services, and where it begins with an API group.
 fn split(key: &[u8]) -> Option<(&[u8], &[u8])> {
     let path = key.strip_prefix(REGISTRY)?;
-    let mut slashes = (0..path.len()).filter(|place| path[*place] == b'/');
+    let mut slashes = (0..path.len()).filter(|offset| path[*offset] == b'/');
     let Some(first) = slashes.next() else {
         return Some((path, b""));
     };

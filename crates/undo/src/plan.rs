@@ -142,11 +142,11 @@ impl Plan {
     }
 
     fn about_breadth(&self) -> Option<String> {
-        let places: BTreeSet<_> = self
+        let namespaces: BTreeSet<_> = self
             .each_object()
             .map(|(_, object)| namespace_of(object))
             .collect();
-        (places.len() > 1).then(|| {
+        (namespaces.len() > 1).then(|| {
             "This undo spans multiple namespaces or includes cluster-scoped objects, and it reverts the \
              changes of all users and controllers. To recover a single namespace, select only that \
              namespace."

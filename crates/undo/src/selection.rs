@@ -113,7 +113,7 @@ impl Pattern {
         Pattern { parts }
     }
 
-    /// True if the whole key matches. The first place at which a part fits is the best, so nothing is tried twice.
+    /// True if the whole key matches. The first offset at which a part fits is the best, so nothing is tried twice.
     fn matches(&self, key: &[u8]) -> bool {
         let [first, middle @ .., last] = self.parts.as_slice() else {
             return self.parts[0] == key;
@@ -124,8 +124,8 @@ impl Pattern {
         let mut middle = middle.iter().filter(|part| !part.is_empty());
         let rest = rest.and_then(|rest| {
             middle.try_fold(rest, |rest, part| {
-                let place = rest.windows(part.len()).position(|window| window == part)?;
-                Some(&rest[place + part.len()..])
+                let offset = rest.windows(part.len()).position(|window| window == part)?;
+                Some(&rest[offset + part.len()..])
             })
         });
         rest.is_some()

@@ -224,11 +224,11 @@ async fn start(options: &Options) -> Result<([Server; 2], Pair)> {
 
 /// Prints a divergence, after the calls that are needed for it.
 async fn explain(options: &Options, number: u64, calls: Vec<Call>, first: Divergence) -> Result<()> {
-    let place = first.place.min(calls.len().saturating_sub(1));
+    let index = first.index.min(calls.len().saturating_sub(1));
     say(&format!(
-        "DIFFERENT: seed {}, sequence {number}, call {place}: {}",
+        "DIFFERENT: seed {}, sequence {number}, call {index}: {}",
         options.seed,
-        brief(&calls[place])
+        brief(&calls[index])
     ));
     if options.endpoints_a.is_some() {
         say(&sides(&first));
@@ -236,7 +236,7 @@ async fn explain(options: &Options, number: u64, calls: Vec<Call>, first: Diverg
     }
     // The first calls set up users and rights, without which most others compare nothing, so they stay.
     let stage = if options.auth { generate::auth::stage() } else { 0 };
-    let (stage, until) = calls[..=place].split_at(stage.min(place));
+    let (stage, until) = calls[..=index].split_at(stage.min(index));
     let (short, last) = shrink::shrink(until.to_vec(), MAX_ATTEMPTS, async |calls: &[Call]| {
         let report = run(options, &[stage, calls].concat(), &mut String::new()).await;
         report.ok()?.divergence

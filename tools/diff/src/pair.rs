@@ -41,7 +41,7 @@ pub(crate) enum Watches {
 #[derive(Clone, Debug)]
 pub(crate) struct Divergence {
     /// The position of the call in its sequence.
-    pub(crate) place: usize,
+    pub(crate) index: usize,
     pub(crate) etcd: String,
     pub(crate) quorate: String,
 }
@@ -94,25 +94,25 @@ impl Pair {
             Watches::Not => generate::auth::ending(),
         };
         closing.extend([Call::Range(everything()), Call::Leases]);
-        for (place, call) in calls.iter().chain(&closing).enumerate() {
+        for (index, call) in calls.iter().chain(&closing).enumerate() {
             match self.make(call).await {
                 Ok(CallResult::Equal) => report.equal += 1,
                 Ok(CallResult::Known(name)) => report.known.push(name),
                 Ok(CallResult::Different { etcd, quorate }) => {
-                    report.divergence = Some(Divergence { place, etcd, quorate });
+                    report.divergence = Some(Divergence { index, etcd, quorate });
                     return report;
                 }
                 Err(error) => {
-                    report.divergence = Some(failed(place, &error));
+                    report.divergence = Some(failed(index, &error));
                     return report;
                 }
             }
         }
-        let place = calls.len();
+        let index = calls.len();
         match self.settle().await {
             Ok(None) => {}
-            Ok(Some((etcd, quorate))) => report.divergence = Some(Divergence { place, etcd, quorate }),
-            Err(error) => report.divergence = Some(failed(place, &error)),
+            Ok(Some((etcd, quorate))) => report.divergence = Some(Divergence { index, etcd, quorate }),
+            Err(error) => report.divergence = Some(failed(index, &error)),
         }
         report
     }
@@ -169,10 +169,10 @@ impl Pair {
         if let Some((etcd, quorate)) = self.settle().await? {
             return Ok(CallResult::Different { etcd, quorate });
         }
-        let place = watch.stream as usize;
-        self.etcd.reopen(place).await?;
-        self.quorate.reopen(place).await?;
-        self.starts[place].clear();
+        let index = watch.stream as usize;
+        self.etcd.reopen(index).await?;
+        self.quorate.reopen(index).await?;
+        self.starts[index].clear();
         self.watch_barrier(watch.stream, BARRIER, 0).await?;
         Ok(CallResult::Equal)
     }
@@ -365,9 +365,9 @@ enum CallResult {
     Different { etcd: String, quorate: String },
 }
 
-fn failed(place: usize, error: &anyhow::Error) -> Divergence {
+fn failed(index: usize, error: &anyhow::Error) -> Divergence {
     Divergence {
-        place,
+        index,
         etcd: String::new(),
         quorate: format!("{error:#}"),
     }

@@ -26,8 +26,8 @@ impl Rng {
     /// One of `choices`, which are not empty.
     pub(crate) fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         let count = u64::try_from(choices.len()).unwrap_or(u64::MAX);
-        let place = usize::try_from(self.below(count)).unwrap_or(0);
-        choices[place].clone()
+        let index = usize::try_from(self.below(count)).unwrap_or(0);
+        choices[index].clone()
     }
 
     /// `make` applied between `least` and `most` times.

@@ -89,8 +89,8 @@ impl Subject {
     }
 
     /// Closes a watch stream and opens it anew.
-    pub(crate) async fn reopen(&mut self, place: usize) -> Result<()> {
-        self.streams[place] = WatchStream::open(self.channel.clone()).await?;
+    pub(crate) async fn reopen(&mut self, index: usize) -> Result<()> {
+        self.streams[index] = WatchStream::open(self.channel.clone()).await?;
         Ok(())
     }
 

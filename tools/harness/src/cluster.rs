@@ -15,8 +15,6 @@ use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
 pub use super::limits::Limits;
-#[allow(deprecated)]
-pub use super::network::Place;
 pub use super::network::{Cut, Network, loopback_network};
 
 /// A cluster; its processes and its directory go when this is dropped.
@@ -82,16 +80,16 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Gives one more node a place in the network, and returns its index. It is not a member, and does not
+    /// Gives one more node an address in the network, and returns its index. It is not a member, and does not
     /// run.
     ///
     /// # Errors
     ///
     /// If the network cannot be made.
     pub fn add_node(&mut self) -> anyhow::Result<usize> {
-        let place = self.nodes.len();
-        let name = format!("n{}", place + 1);
-        let address = Ipv4Addr::from_bits(self.first.1 + u32::try_from(place)?);
+        let index = self.nodes.len();
+        let name = format!("n{}", index + 1);
+        let address = Ipv4Addr::from_bits(self.first.1 + u32::try_from(index)?);
         if self.network == Network::Namespaces {
             plug_in(&name, address)?;
         }
@@ -112,7 +110,7 @@ impl Cluster {
             group,
             client,
         });
-        Ok(place)
+        Ok(index)
     }
 
     /// Lowers the limit of each control group to [`Limits::memory`].
@@ -402,7 +400,7 @@ impl Cluster {
         let clients = self.clients_of(nodes);
         let leader = eventually("one leader that all follow", || agreed_leader(&clients)).await;
         self.check_running()?;
-        leader.map(|place| nodes[place])
+        leader.map(|index| nodes[index])
     }
 
     /// Like [`Cluster::leader_among`], for all nodes.

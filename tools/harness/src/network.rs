@@ -18,10 +18,6 @@ pub enum Network {
     Namespaces,
 }
 
-/// The earlier name of [`Network`].
-#[deprecated = "use `Network`"]
-pub type Place = Network;
-
 /// The packets of a node that are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {

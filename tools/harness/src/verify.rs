@@ -45,15 +45,15 @@ pub async fn agreement(clients: &[Client]) -> anyhow::Result<State> {
         });
     }
     let first = states.first().context("there are no nodes to ask")?.clone();
-    for (place, state) in states.iter().enumerate() {
+    for (index, state) in states.iter().enumerate() {
         ensure!(
             state.all == first.all,
-            "node {place} differs at revision {revision}: {}",
+            "node {index} differs at revision {revision}: {}",
             difference(state, &first)
         );
         ensure!(
             state.history_hash == first.history_hash,
-            "the history of node {place} differs at {revision}"
+            "the history of node {index} differs at {revision}"
         );
     }
     Ok(first)

@@ -79,8 +79,8 @@ impl Workload {
         for (writer, client) in clients.iter().cycle().take(total).enumerate() {
             tasks.spawn(write(shared.clone(), client.clone(), writer));
         }
-        for (place, client) in clients.iter().enumerate() {
-            tasks.spawn(read(shared.clone(), client.clone(), place));
+        for (index, client) in clients.iter().enumerate() {
+            tasks.spawn(read(shared.clone(), client.clone(), index));
         }
         Ok(Self { shared, tasks })
     }
@@ -129,7 +129,7 @@ impl Shared {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    fn check_read(&self, place: usize, writer: usize, floor: u64, value: Option<&str>) {
+    fn check_read(&self, index: usize, writer: usize, floor: u64, value: Option<&str>) {
         let mut record = lock(&self.record);
         record.reads += 1;
         let ceiling = record.writers[writer].attempted;
@@ -138,7 +138,7 @@ impl Shared {
                 self.floors[writer].fetch_max(value, Ordering::SeqCst);
             }
             found => record.violations.push(format!(
-                "stale or invented read at node {place}: register {writer} is {found:?}, \
+                "stale or invented read at node {index}: register {writer} is {found:?}, \
                  must lie in {floor}..={ceiling}"
             )),
         }
@@ -168,13 +168,13 @@ async fn write(shared: Arc<Shared>, client: Client, writer: usize) {
     }
 }
 
-async fn read(shared: Arc<Shared>, client: Client, place: usize) {
-    let mut turn = place;
+async fn read(shared: Arc<Shared>, client: Client, index: usize) {
+    let mut turn = index;
     while shared.runs() {
         turn = (turn + 1) % shared.floors.len();
         let floor = shared.floors[turn].load(Ordering::SeqCst);
         match client.get(&register(turn), Consistency::Linearizable).await {
-            Ok(value) => shared.check_read(place, turn, floor, value.as_deref()),
+            Ok(value) => shared.check_read(index, turn, floor, value.as_deref()),
             Err(_) => shared.failed().await,
         }
         tokio::time::sleep(PACE).await;

@@ -69,7 +69,7 @@ sample! {
     verdicts_that_ignore_waits_are_found M113;
     clusters_without_silent_members_are_found M114;
     ids_that_return_without_their_data_are_found M117;
-    places_that_are_not_committed_are_found M118;
+    uncommitted_assignments_are_found M118;
     old_data_deleted_too_early_is_found M119;
     twins_that_take_turns_are_found M120;
     agreements_that_never_end_are_found M122;

@@ -43,7 +43,7 @@ struct EtcdWorkload {
     /// True if the keys are not taken in turn. A fill still writes each of them once.
     is_random: bool,
     value_size: usize,
-    /// Makes a value for a place in the key space, of a size.
+    /// Makes a value, given the index of its key and its size.
     value: fn(u64, usize) -> Bytes,
     /// The latest known revision of each key. It is empty if the workload needs none.
     revisions: Arc<[AtomicI64]>,
@@ -189,18 +189,18 @@ impl EtcdWorkload {
         self.keys.count().div_ceil(self.batch_size())
     }
 
-    fn revision(&self, place: u64) -> i64 {
-        self.slot(place).map_or(0, |known| known.load(Relaxed))
+    fn revision(&self, index: u64) -> i64 {
+        self.slot(index).map_or(0, |known| known.load(Relaxed))
     }
 
-    fn remember(&self, place: u64, revision: i64) {
-        if let Some(known) = self.slot(place) {
+    fn remember(&self, index: u64, revision: i64) {
+        if let Some(known) = self.slot(index) {
             known.fetch_max(revision, Relaxed);
         }
     }
 
-    fn slot(&self, place: u64) -> Option<&AtomicI64> {
-        self.revisions.get(usize::try_from(place).ok()?)
+    fn slot(&self, index: u64) -> Option<&AtomicI64> {
+        self.revisions.get(usize::try_from(index).ok()?)
     }
 }
 

@@ -47,25 +47,25 @@ impl EtcdSession {
 
     async fn send(&self, turn: Turn) -> Result<Answer, Status> {
         let keys = &self.workload.keys;
-        let place = match self.workload.is_random {
+        let index = match self.workload.is_random {
             true => fastrand::u64(..keys.count()),
             false => turn.index % keys.count(),
         };
         match self.workload.operation {
-            Operation::Range { .. } => return self.get(place).await,
+            Operation::Range { .. } => return self.get(index).await,
             Operation::List(lists) => return Box::pin(self.list(lists)).await,
-            Operation::Mixed { reads } if fastrand::u8(..100) < reads => return self.get(place).await,
-            Operation::Put | Operation::Mixed { .. } => _ = self.put(place, None).await?,
-            Operation::Txn => _ = self.compare_and_put(keys.own_places(turn, TXN_KEYS)).await?,
-            Operation::Lease => self.use_lease(keys.own_places(turn, 1).start).await?,
+            Operation::Mixed { reads } if fastrand::u8(..100) < reads => return self.get(index).await,
+            Operation::Put | Operation::Mixed { .. } => _ = self.put(index, None).await?,
+            Operation::Txn => _ = self.compare_and_put(keys.own_indexes(turn, TXN_KEYS)).await?,
+            Operation::Lease => self.use_lease(keys.own_indexes(turn, 1).start).await?,
             Operation::Fill => self.fill(turn.index % self.workload.batches()).await?,
             Operation::Watch { .. } | Operation::NodeLeases { .. } => self.watched_write(turn).await?,
         }
         Ok(Answer::Done)
     }
 
-    pub(super) async fn get(&self, place: u64) -> Result<Answer, Status> {
-        let (key, known) = (self.workload.keys.at(place), self.workload.revision(place));
+    pub(super) async fn get(&self, index: u64) -> Result<Answer, Status> {
+        let (key, known) = (self.workload.keys.at(index), self.workload.revision(index));
         let request = encode(&RangeRequest {
             key: key.clone(),
             serializable: matches!(self.workload.operation, Operation::Range { serializable: true }),
@@ -78,28 +78,28 @@ impl EtcdSession {
         )
     }
 
-    async fn put(&self, place: u64, lease: Option<i64>) -> Result<i64, Status> {
-        let known = self.workload.revision(place);
+    async fn put(&self, index: u64, lease: Option<i64>) -> Result<i64, Status> {
+        let known = self.workload.revision(index);
         let request = encode(&PutRequest {
             lease: lease.unwrap_or(0),
-            ..self.put_request(place)
+            ..self.put_request(index)
         });
         let response: PutResponse = decode(self.connection.call(Method::Put, request).await?)?;
         let revision = revision_after(response.header, known)?;
-        self.workload.remember(place, revision);
+        self.workload.remember(index, revision);
         Ok(revision)
     }
 
     /// Kubernetes' update: puts the keys if they have their known revisions, and else reads them.
-    async fn compare_and_put(&self, places: Range<u64>) -> Result<i64, Status> {
+    async fn compare_and_put(&self, indexes: Range<u64>) -> Result<i64, Status> {
         let mut request = TxnRequest::default();
-        for place in places.clone() {
-            let put = self.put_request(place);
+        for index in indexes.clone() {
+            let put = self.put_request(index);
             request.compare.push(Compare {
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Mod.into(),
                 key: put.key.clone(),
-                target_union: Some(TargetUnion::ModRevision(self.workload.revision(place))),
+                target_union: Some(TargetUnion::ModRevision(self.workload.revision(index))),
                 ..Compare::default()
             });
             let get = RangeRequest {
@@ -109,36 +109,36 @@ impl EtcdSession {
             request.failure.push(operation(Request::RequestRange(get)));
             request.success.push(operation(Request::RequestPut(put)));
         }
-        self.txn(&request, places).await
+        self.txn(&request, indexes).await
     }
 
     async fn fill(&self, batch: u64) -> Result<(), Status> {
         let size = self.workload.batch_size();
-        let places = batch * size..((batch + 1) * size).min(self.workload.keys.count());
-        let puts = places
+        let indexes = batch * size..((batch + 1) * size).min(self.workload.keys.count());
+        let puts = indexes
             .clone()
-            .map(|place| match self.workload.is_random {
-                true => self.workload.keys.scatter(place),
-                false => place,
+            .map(|index| match self.workload.is_random {
+                true => self.workload.keys.scatter(index),
+                false => index,
             })
-            .map(|place| operation(Request::RequestPut(self.put_request(place))));
+            .map(|index| operation(Request::RequestPut(self.put_request(index))));
         let request = TxnRequest {
             success: puts.collect(),
             ..TxnRequest::default()
         };
-        self.txn(&request, places).await.map(drop)
+        self.txn(&request, indexes).await.map(drop)
     }
 
-    /// Sends a transaction that has one operation for each of `places`, and returns its revision.
-    async fn txn(&self, request: &TxnRequest, places: Range<u64>) -> Result<i64, Status> {
-        let known = self.workload.revision(places.start);
+    /// Sends a transaction that has one operation for each of `indexes`, and returns its revision.
+    async fn txn(&self, request: &TxnRequest, indexes: Range<u64>) -> Result<i64, Status> {
+        let known = self.workload.revision(indexes.start);
         let response: TxnResponse = decode(self.connection.call(Method::Txn, encode(request)).await?)?;
         if !response.succeeded {
-            for (place, read) in places.zip(response.responses) {
+            for (index, read) in indexes.zip(response.responses) {
                 if let Some(Response::ResponseRange(read)) = read.response
                     && let Some(found) = read.kvs.first()
                 {
-                    self.workload.remember(place, found.mod_revision);
+                    self.workload.remember(index, found.mod_revision);
                 }
             }
             return Err(Status::aborted(
@@ -151,7 +151,7 @@ impl EtcdSession {
             ));
         }
         let revision = revision_after(response.header, known)?;
-        places.for_each(|place| self.workload.remember(place, revision));
+        indexes.for_each(|index| self.workload.remember(index, revision));
         Ok(revision)
     }
 
@@ -160,7 +160,7 @@ impl EtcdSession {
         let watchers = self.workload.watchers.as_ref().expect("`prepare` has added them");
         watchers.write_sent();
         if let Operation::NodeLeases { .. } = self.workload.operation {
-            watchers.write_acknowledged(self.compare_and_put(keys.own_places(turn, 1)).await?);
+            watchers.write_acknowledged(self.compare_and_put(keys.own_indexes(turn, 1)).await?);
             return Ok(());
         }
         let revision = self.put(turn.index % keys.count(), None).await?;
@@ -170,13 +170,13 @@ impl EtcdSession {
             .map_err(Status::data_loss)
     }
 
-    async fn use_lease(&self, place: u64) -> Result<(), Status> {
+    async fn use_lease(&self, index: u64) -> Result<(), Status> {
         let grant = encode(&LeaseGrantRequest {
             ttl: LEASE_SECONDS,
             id: 0,
         });
         let LeaseGrantResponse { id, .. } = decode(self.connection.call(Method::LeaseGrant, grant).await?)?;
-        let attached = self.put(place, Some(id)).await?;
+        let attached = self.put(index, Some(id)).await?;
         let renew = encode(&LeaseKeepAliveRequest { id });
         let renewed: LeaseKeepAliveResponse =
             decode(self.connection.call(Method::LeaseKeepAlive, renew).await?)?;
@@ -189,10 +189,10 @@ impl EtcdSession {
         revision_after(revoked.header, attached).map(drop)
     }
 
-    fn put_request(&self, place: u64) -> PutRequest {
+    fn put_request(&self, index: u64) -> PutRequest {
         PutRequest {
-            key: self.workload.keys.at(place),
-            value: (self.workload.value)(place, self.workload.value_size),
+            key: self.workload.keys.at(index),
+            value: (self.workload.value)(index, self.workload.value_size),
             ..PutRequest::default()
         }
     }

@@ -1,5 +1,5 @@
 //! Property tests: any command line, environment or configuration file is accepted, or refused in one line
-//! that names the place. Nothing panics.
+//! that names the location. Nothing panics.
 
 use super::tests::{said, with_file};
 use super::*;

@@ -203,7 +203,7 @@ fn a_file_takes_the_place_of_flags_and_variables() {
 }
 
 #[test]
-fn what_is_wrong_in_a_file_is_told_with_its_place() {
+fn config_file_errors_include_their_location() {
     for (text, parts) in [
         (
             "name: a\nheartbeat-interval: soon\n",

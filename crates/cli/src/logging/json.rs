@@ -100,7 +100,7 @@ fn level(level: Level) -> &'static str {
     }
 }
 
-/// The place in the code that logs, by the last folder and name of its file: `server/node.rs:42`.
+/// The source location of a log call, with only the last directory of its path: `server/node.rs:42`.
 fn caller(file: Option<&str>, line: Option<u32>) -> String {
     let file = file.unwrap_or_default().replace("/src/", "/");
     let folders = file.rmatch_indices('/').nth(1);

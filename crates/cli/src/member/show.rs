@@ -77,9 +77,9 @@ pub(super) fn start_command(new: &NewMember, members: &[Member]) -> String {
     let named = members
         .iter()
         .filter(|member| member.peer_ur_ls != [new.peer_url.to_string()]);
-    let others = named.enumerate().flat_map(|(place, member)| {
+    let others = named.enumerate().flat_map(|(index, member)| {
         let name = match member.name.as_str() {
-            "" => format!("member{}", place + 1),
+            "" => format!("member{}", index + 1),
             name => name.to_string(),
         };
         let urls = member.peer_ur_ls.iter();

@@ -1,7 +1,7 @@
 //! `quorate snapshot`: backups in etcd's format, taken, looked at and restored.
 //!
 //! - Backups are files that etcd's own tools read, and those of etcd can be restored.
-//! - A file gets its name, and a directory its place, only when it is complete, verified and durable.
+//! - A file or directory gets its final path only when it is complete, verified and durable.
 //! - The state of a member that cannot run any more is read from its data directory.
 
 mod offline;

@@ -86,7 +86,7 @@ fn saved(options: &save::Options, status: &BackupStatus, directory: &Path, state
             let mut value = json!(status);
             value["file"] = json!(file.to_string());
             value["dataDir"] = json!(directory.to_string());
-            add_place(&mut value, state);
+            add_log_position(&mut value, state);
             format!("{value}\n")
         }
     }
@@ -109,7 +109,7 @@ fn uncommitted_note(state: &OfflineState) -> String {
     }
 }
 
-fn add_place(value: &mut Value, state: &OfflineState) {
+fn add_log_position(value: &mut Value, state: &OfflineState) {
     let (index, term) = state.last_entry();
     value["lastIndex"] = json!(index);
     value["lastTerm"] = json!(term);
@@ -155,7 +155,7 @@ fn shown(state: &OfflineState, output: StatusOutput) -> String {
                 |(id, name, urls)| json!({ "id": format!("{id:016x}"), "name": name, "peerURLs": urls }),
             );
             let mut value = json!({ "revision": state.revision(), "members": members.collect::<Vec<_>>() });
-            add_place(&mut value, state);
+            add_log_position(&mut value, state);
             format!("{value}\n")
         }
         StatusOutput::Fields => {

@@ -43,7 +43,7 @@ impl Setting {
 ///
 /// # Errors
 ///
-/// If the file cannot be read, is not YAML, or has an unknown key: one line that names the place.
+/// If the file cannot be read, is not YAML, or has an unknown key: one line that names the location.
 pub(crate) fn read(file: &Path, flags: &[Arg]) -> Result<Vec<Setting>, String> {
     let named = |problem: &dyn fmt::Display| format!("{}: {problem}", file.display());
     let bytes = read_bytes(file).map_err(|error| named(&error))?;
@@ -186,13 +186,13 @@ const NUMBERS: [fn() -> TypeId; 7] = [
 ];
 
 fn unknown<'a>(pair: &Pair, block: &str, known: impl Iterator<Item = &'a str>) -> String {
-    let place = match block {
+    let in_block = match block {
         "" => String::new(),
         block => format!(" in {block}"),
     };
     let nearest = known.min_by_key(|name| distance(name, &pair.key));
     format!(
-        "line {}: unknown setting {:?}{place}; did you mean {:?}?",
+        "line {}: unknown setting {:?}{in_block}; did you mean {:?}?",
         pair.line,
         pair.key,
         nearest.unwrap_or_default()

@@ -86,14 +86,14 @@ fn options() -> Options {
 /// The error for a file that is not YAML, in one line.
 fn problem(error: &serde_saphyr::Error, text: &str) -> String {
     let said = one_line(&error.to_string());
-    let place = error.location().map_or(1, |place| place.line());
-    if let Some(line) = line_with_tab(text, place, &said) {
+    let error_line = error.location().map_or(1, |location| location.line());
+    if let Some(line) = line_with_tab(text, error_line, &said) {
         return format!("line {line}: YAML does not allow tabs for indentation; use spaces");
     }
     // The rest of the message is for programmers.
     let said = said.split(", set ").next().unwrap_or(&said);
     let said = match error.location() {
-        Some(place) => format!("line {}: {said}", place.line()),
+        Some(location) => format!("line {}: {said}", location.line()),
         None => said.to_owned(),
     };
     match text.lines().position(|line| line.contains('\u{a0}')) {
@@ -105,10 +105,10 @@ fn problem(error: &serde_saphyr::Error, text: &str) -> String {
     }
 }
 
-/// The line whose tab at the beginning is the reason for the error `said` at `place`. The parser can name the end of
+/// The line whose tab at the beginning is the reason for the error `said` at `error_line`. The parser can name the end of
 /// what it understood, which is in a line above.
-fn line_with_tab(text: &str, place: u64, said: &str) -> Option<usize> {
-    let before = usize::try_from(place).ok()?.checked_sub(1)?;
+fn line_with_tab(text: &str, error_line: u64, said: &str) -> Option<usize> {
+    let before = usize::try_from(error_line).ok()?.checked_sub(1)?;
     let lines = (1..).zip(text.lines()).skip(before);
     let mut lines = lines.filter(|(_, line)| !line.trim().is_empty()).take(2);
     let (line, _) = lines.find(|(_, line)| is_indented_by_tab(line))?;
@@ -166,11 +166,11 @@ fn kept(parsed: Spanned<Parsed>, text: &str) -> Result<Value, String> {
             Value::List(values.collect::<Result<_, _>>()?)
         }
         Parsed::Block(parsed) => {
-            let (mut pairs, mut places) = (Vec::<Pair>::new(), BTreeMap::new());
+            let (mut pairs, mut indexes) = (Vec::<Pair>::new(), BTreeMap::new());
             for (key, value) in parsed {
                 let (line, key, value) = (key.defined.line(), key.value, kept(value, text)?);
-                let place = *places.entry(key.to_ascii_lowercase()).or_insert(pairs.len());
-                match pairs.get(place) {
+                let index = *indexes.entry(key.to_ascii_lowercase()).or_insert(pairs.len());
+                match pairs.get(index) {
                     None => pairs.push(Pair { key, line, value }),
                     Some(first) if first.value == value => {}
                     Some(first) => {
@@ -186,9 +186,9 @@ fn kept(parsed: Spanned<Parsed>, text: &str) -> Result<Value, String> {
     })
 }
 
-fn characters<'a>(text: &'a str, place: &Location) -> Option<&'a str> {
-    let start = usize::try_from(place.span().byte_offset()?).ok()?;
-    let length = usize::try_from(place.span().byte_len()?).ok()?;
+fn characters<'a>(text: &'a str, location: &Location) -> Option<&'a str> {
+    let start = usize::try_from(location.span().byte_offset()?).ok()?;
+    let length = usize::try_from(location.span().byte_len()?).ok()?;
     text.get(start..start.checked_add(length)?)
 }
 

@@ -1,7 +1,7 @@
 //! Flipped bits and worse damage in the directory of a member that is alone. It serves again, by itself or by the
 //! commands that it prints, and lacks no more than the records that were hit.
 //!
-//! `QUORATE_BAD_BITS=10` flips that many bits in each kind of place, and not one in every fifth kind.
+//! `QUORATE_BAD_BITS=10` flips that many bits in each kind of region, and not one in every fifth kind.
 //! `QUORATE_BAD_BITS_WRITER` names another program, such as an earlier release, to write the directory.
 
 use crate::harness::client::{Client, Consistency};
@@ -208,21 +208,21 @@ fn a_flipped_bit_costs_its_record_at_most() {
         let mut subject = Subject::new().await?;
         let mut files = subject.writer.files(0);
         files.sort();
-        let mut places = Vec::new();
+        let mut regions = Vec::new();
         for file in files {
             let name = file.strip_prefix(&subject.sound)?.to_owned();
-            places.extend(
+            regions.extend(
                 kinds(&file)?
                     .into_iter()
                     .map(|(kind, bytes)| (name.clone(), kind, bytes)),
             );
         }
         ensure!(
-            places.iter().any(|(_, kind, _)| *kind == "dictionary"),
-            "{places:?}"
+            regions.iter().any(|(_, kind, _)| *kind == "dictionary"),
+            "{regions:?}"
         );
         let (mut noise, mut outcomes) = (Noise(1), BTreeMap::new());
-        for (name, kind, bytes) in places.into_iter().step_by(each.map_or(5, |_| 1)) {
+        for (name, kind, bytes) in regions.into_iter().step_by(each.map_or(5, |_| 1)) {
             for _ in 0..each.unwrap_or(1) {
                 let at = bytes.start + (noise.number() >> 32) as usize % bytes.len();
                 let mask = 1 << (noise.number() % 8);
@@ -234,7 +234,7 @@ fn a_flipped_bit_costs_its_record_at_most() {
                 *outcomes.entry((lacking, needed_help)).or_insert(0) += 1;
             }
         }
-        eprintln!("places by (lacking keys, needed help): {outcomes:?}");
+        eprintln!("regions by (lacking keys, needed help): {outcomes:?}");
         Ok(())
     });
 }

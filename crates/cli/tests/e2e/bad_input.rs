@@ -171,9 +171,9 @@ fn a_damaged_log() {
     segments.retain(|file| file.starts_with(node.data_dir(0).join("wal")));
     segments.sort();
     let mut bytes = std::fs::read(&segments[0]).unwrap();
-    let place = position(&bytes, b"key100").unwrap();
+    let offset = position(&bytes, b"key100").unwrap();
     // Two bits, because a start corrects one.
-    bytes[place] ^= 0x11;
+    bytes[offset] ^= 0x11;
     std::fs::write(&segments[0], bytes).unwrap();
     let text = restart_fails_untouched(&node);
     let name = segments[0].file_name().unwrap().to_str().unwrap();

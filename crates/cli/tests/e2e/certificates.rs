@@ -119,7 +119,7 @@ async fn an_endpoint_that_does_not_answer_costs_little_time() -> anyhow::Result<
         eventually("a quick answer", async || {
             let begun = Instant::now();
             let mut command = Command::new(binary());
-            // The last of them finds the endpoint, and then no place for its file.
+            // The last of them finds the endpoint, but cannot create its file.
             let _ = run(command
                 .args(words.split(' '))
                 .env("ETCDCTL_ENDPOINTS", &endpoints));

@@ -55,8 +55,8 @@ fn start(guide: &Guide) -> anyhow::Result<()> {
     };
     write_certificates(directory.path(), address)?;
     symlink(binary(), directory.path().join("etcd"))?;
-    let place = directory.path().display().to_string();
-    let mut words = vec!["env".to_owned(), "-i".to_owned(), "-C".to_owned(), place];
+    let working_dir = directory.path().display().to_string();
+    let mut words = vec!["env".to_owned(), "-i".to_owned(), "-C".to_owned(), working_dir];
     words.extend(guide.environment.lines().map(|line| filled(line.trim())));
     words.push("./etcd".to_owned());
     words.extend(guide.arguments.split_whitespace().map(filled));

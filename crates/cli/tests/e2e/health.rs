@@ -33,7 +33,7 @@ fn frozen_members_are_named_by_the_one_that_is_reached() {
     on_cluster(3, TIMING, async |cluster| {
         let leader = cluster.leader().await?;
         let others = cluster.others(leader);
-        let frozen = |place: usize| format!("member {:?} is unreachable", cluster.name(others[place]));
+        let frozen = |index: usize| format!("member {:?} is unreachable", cluster.name(others[index]));
 
         // Until a starting cluster has been healthy once, absent members are not logged as warnings.
         until("the cluster is healthy", async || {

@@ -158,7 +158,7 @@ fn a_node_that_was_removed_while_it_was_down_ends_and_says_why() {
         // Without a majority, the error names each endpoint that was asked.
         cluster.kill(others[0])?;
         let told = json(cluster, &others, "list").await;
-        let [first, second] = [0, 1].map(|place| cluster.endpoint(others[place]).to_string());
+        let [first, second] = [0, 1].map(|index| cluster.endpoint(others[index]).to_string());
         assert_refused(told, &["quorum", &first, &second]);
         Ok(())
     });

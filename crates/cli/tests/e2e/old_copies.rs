@@ -25,17 +25,17 @@ impl Copies {
     fn of(cluster: &Cluster, nodes: &[usize]) -> anyhow::Result<Self> {
         let copies = Self(tempfile::tempdir()?);
         for node in nodes {
-            copy(&cluster.data_dir(*node), &copies.place(*node))?;
+            copy(&cluster.data_dir(*node), &copies.path_of(*node))?;
         }
         Ok(copies)
     }
 
     fn put_back(&self, cluster: &Cluster, node: usize) -> anyhow::Result<()> {
         fs::remove_dir_all(cluster.data_dir(node))?;
-        copy(&self.place(node), &cluster.data_dir(node))
+        copy(&self.path_of(node), &cluster.data_dir(node))
     }
 
-    fn place(&self, node: usize) -> PathBuf {
+    fn path_of(&self, node: usize) -> PathBuf {
         self.0.path().join(node.to_string())
     }
 }

@@ -181,7 +181,7 @@ pub(crate) fn http(address: impl ToSocketAddrs, head: &str, body: &str) -> anyho
     Ok((status, response))
 }
 
-/// The first place at which `part` is found in `bytes`.
+/// The first offset at which `part` is found in `bytes`.
 pub(crate) fn position(bytes: &[u8], part: &[u8]) -> Option<usize> {
     bytes.windows(part.len()).position(|window| window == part)
 }

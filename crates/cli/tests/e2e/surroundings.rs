@@ -10,13 +10,13 @@ use std::net::Ipv4Addr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 
-/// The command that starts the node at this place of a cluster of `members`, whose first node is at the site's address.
-fn start_line(site: &Site, place: u32, members: u32) -> String {
-    let host = |place| Ipv4Addr::from_bits(site.address.to_bits() + place);
-    let cluster = (0..members).map(|place| format!("n{place}=http://{}:2380", host(place)));
-    let (cluster, data, host) = (Vec::from_iter(cluster).join(","), site.file("data"), host(place));
+/// The command that starts the node at this index of a cluster of `members`, whose first node is at the site's address.
+fn start_line(site: &Site, index: u32, members: u32) -> String {
+    let host = |index| Ipv4Addr::from_bits(site.address.to_bits() + index);
+    let cluster = (0..members).map(|index| format!("n{index}=http://{}:2380", host(index)));
+    let (cluster, data, host) = (Vec::from_iter(cluster).join(","), site.file("data"), host(index));
     format!(
-        "start --name n{place} --data-dir {data}{place} --listen-peer-urls http://{host}:2380 \
+        "start --name n{index} --data-dir {data}{index} --listen-peer-urls http://{host}:2380 \
          --listen-client-urls http://{host}:2379 --initial-cluster {cluster}"
     )
 }

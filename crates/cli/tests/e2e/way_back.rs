@@ -79,8 +79,8 @@ fn harm(directory: &Path, path: &str, damage: Damage) -> anyhow::Result<()> {
         Damage::Deleted => return Ok(fs::remove_file(path)?),
         Damage::Flipped(percent) => bytes[length * percent / 100] ^= 3,
         Damage::EntryFlipped => {
-            let place = bytes.windows(6).rposition(|window| window == b"harmed");
-            bytes[place.context("there is no such key")?] ^= 3;
+            let offset = bytes.windows(6).rposition(|window| window == b"harmed");
+            bytes[offset.context("there is no such key")?] ^= 3;
         }
         Damage::Cut => bytes.truncate(length / 2),
         Damage::Foreign(part, count) => bytes = part.repeat(count),

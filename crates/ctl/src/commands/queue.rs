@@ -21,7 +21,7 @@ use quorate_etcd_api::mvccpb::event::EventType;
 use std::future::Future;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// A lease that keeps a client's places in queues. It is renewed while the client waits or works.
+/// A lease that keeps a client's positions in queues. It is renewed while the client waits or works.
 pub(super) struct Session<'a> {
     client: &'a Client,
     pub(super) lease: i64,

@@ -10,8 +10,8 @@ pub(super) fn request(rng: &mut Rng) -> Request {
         true => &METHODS[..OFTEN],
         false => METHODS,
     };
-    let place = rng.below(u64::try_from(likely.len()).unwrap_or(1));
-    let (path, fields) = &likely[usize::try_from(place).unwrap_or(0)];
+    let index = rng.below(u64::try_from(likely.len()).unwrap_or(1));
+    let (path, fields) = &likely[usize::try_from(index).unwrap_or(0)];
     let body = object(rng, fields);
     let method = match rng.one_in(40) {
         true => rng.pick(&["GET", "PUT", "DELETE", "HEAD", "PATCH", "OPTIONS"]),

@@ -138,7 +138,7 @@ impl Pair {
     /// Sends requests until two answers differ.
     async fn run(&mut self, requests: &[Request], version: &str) -> Result<Report> {
         let mut report = Report::default();
-        for (place, request) in requests.iter().enumerate() {
+        for (index, request) in requests.iter().enumerate() {
             let (etcd, quorate) = if WithheldRequest::may_be(request) {
                 let quorate = self.quorate.ask(request).await.context("quorate")?;
                 if let Some(name) = WithheldRequest::of(request, &quorate, version) {
@@ -158,7 +158,7 @@ impl Pair {
             let known = KNOWN.iter().find(covers).filter(|_| quorate.has_response());
             let Some(known) = known else {
                 let (etcd, quorate) = (etcd.text(), quorate.text());
-                report.divergence = Some(Divergence { place, etcd, quorate });
+                report.divergence = Some(Divergence { index, etcd, quorate });
                 break;
             };
             report.known.push(known.name);

@@ -22,10 +22,10 @@ pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
         totals.add(&report);
         made += report.equal + report.known.len();
         if let Some(divergence) = report.divergence {
-            let place = divergence.place;
-            let head = format!("seed {}, sequence {number}, request {place}", options.seed);
-            say(&format!("DIFFERENT: {head}: {}", brief(&requests[place])));
-            explain(options, &requests[..=place], divergence).await;
+            let index = divergence.index;
+            let head = format!("seed {}, sequence {number}, request {index}", options.seed);
+            say(&format!("DIFFERENT: {head}: {}", brief(&requests[index])));
+            explain(options, &requests[..=index], divergence).await;
         }
         let (passed, failed, seconds) = (totals.passed, totals.failed, started.elapsed().as_secs());
         eprintln!(
@@ -56,7 +56,7 @@ async fn explain(options: &Options, requests: &[Request], first: Divergence) {
         let report = run(options, requests, &mut String::new()).await;
         let found = report.ok()?.divergence?;
         // Without the requests before it, another request may differ. That is not the difference that was found.
-        (requests.get(found.place).map(brief) == wanted).then_some(found)
+        (requests.get(found.index).map(brief) == wanted).then_some(found)
     })
     .await;
     if last.is_none() {

@@ -112,16 +112,16 @@ impl Symbols {
 
     /// Replaces the server's own member, and the leases that it picked, in a text of an answer.
     pub(super) fn replace(&self, text: &mut String) {
-        let place = |lease| self.picked.iter().position(|id| *id == lease);
+        let index = |lease| self.picked.iter().position(|id| *id == lease);
         if text.contains(&self.member) {
             // Texts about alarms contain the id of the member.
             *text = text.replace(&self.member, "$member");
-        } else if let Some(place) = text.parse().ok().and_then(place) {
-            *text = format!("$lease {place}");
+        } else if let Some(index) = text.parse().ok().and_then(index) {
+            *text = format!("$lease {index}");
         } else if let Some((name, lease)) = queued(text)
-            && let Some(place) = place(lease)
+            && let Some(index) = index(lease)
         {
-            *text = format!("{name}/$lease {place}");
+            *text = format!("{name}/$lease {index}");
         }
     }
 }

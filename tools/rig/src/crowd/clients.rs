@@ -96,7 +96,7 @@ impl Crowd {
     pub(crate) fn stop(self) -> Vec<(&'static str, String)> {
         self.runtime.shutdown_background();
         let describe = |(name, clients, rounds): (_, usize, Arc<[AtomicUsize; 2]>)| {
-            let [ended, failed] = [0, 1].map(|place| rounds[place].load(Ordering::Relaxed));
+            let [ended, failed] = [0, 1].map(|index| rounds[index].load(Ordering::Relaxed));
             (
                 name,
                 format!("{clients}: {ended} rounds ended, {failed} were refused or cut"),

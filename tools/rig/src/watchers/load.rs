@@ -98,9 +98,9 @@ async fn write(shared: Arc<Shared>, number: usize) -> Written {
     while !shared.stopping.load(Ordering::Relaxed) {
         let turn = shared.next.fetch_add(1, Ordering::Relaxed);
         sleep_until(shared.started + Duration::from_secs(turn) / shared.rate).await;
-        let place = usize::try_from(turn % shared.load.keys as u64).expect("it is less than a usize");
+        let index = usize::try_from(turn % shared.load.keys as u64).expect("it is less than a usize");
         let client = &shared.load.clients[node % shared.load.clients.len()];
-        match client.put(&key(place), &now()).await {
+        match client.put(&key(index), &now()).await {
             Ok(_) => written.acknowledged += 1,
             Err(_) => {
                 written.unknown += 1;

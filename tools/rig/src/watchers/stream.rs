@@ -171,10 +171,10 @@ impl State {
             response.compact_revision
         );
         self.created += usize::from(response.created);
-        let place = usize::try_from(id - 1).unwrap_or(usize::MAX);
+        let index = usize::try_from(id - 1).unwrap_or(usize::MAX);
         let watcher = self
             .watchers
-            .get_mut(place)
+            .get_mut(index)
             .with_context(|| format!("there is no watcher {id}"))?;
         for event in &response.events {
             watcher.see(event).with_context(|| format!("watcher {id}"))?;

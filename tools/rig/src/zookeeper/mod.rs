@@ -81,7 +81,7 @@ struct ZooKeeperSession {
     args: Arc<Options>,
     keys: Keys,
     connection: Connection,
-    /// The version of each pair of nodes that a transaction has written, by its first place.
+    /// The version of each pair of nodes that a transaction has written, by the index of its first key.
     versions: RefCell<HashMap<u64, i32>>,
 }
 
@@ -102,15 +102,15 @@ impl Session for ZooKeeperSession {
 }
 
 impl ZooKeeperSession {
-    async fn put(&self, place: u64) -> Result<(), String> {
+    async fn put(&self, key_index: u64) -> Result<(), String> {
         self.connection
-            .send(self.set_data(place, ANY_VERSION))
+            .send(self.set_data(key_index, ANY_VERSION))
             .await
             .map(drop)
     }
 
-    async fn get(&self, place: u64) -> Result<(), String> {
-        let path = self.keys.at(place);
+    async fn get(&self, key_index: u64) -> Result<(), String> {
+        let path = self.keys.at(key_index);
         let synced = self.connection.send(Request::sync(&path));
         let data = self.connection.send(Request::get_data(&path)).await?;
         synced.await?;
@@ -121,27 +121,41 @@ impl ZooKeeperSession {
     }
 
     async fn txn(&self, turn: Turn) -> Result<(), String> {
-        let places = self.keys.own_places(turn, 2);
-        let version = self.versions.borrow().get(&places.start).copied().unwrap_or(0);
-        let request = Request::multi(places.clone().map(|place| self.set_data(place, version)));
+        let key_indexes = self.keys.own_indexes(turn, 2);
+        let version = self
+            .versions
+            .borrow()
+            .get(&key_indexes.start)
+            .copied()
+            .unwrap_or(0);
+        let request = Request::multi(
+            key_indexes
+                .clone()
+                .map(|key_index| self.set_data(key_index, version)),
+        );
         wire::check(wire::multi_error(self.connection.send(request).await?)?)?;
-        self.versions.borrow_mut().insert(places.start, version + 1);
+        self.versions.borrow_mut().insert(key_indexes.start, version + 1);
         Ok(())
     }
 
     async fn fill(&self, index: u64) -> Result<(), String> {
         let first = index % self.keys.count().div_ceil(100) * 100;
-        let places = first..(first + 100).min(self.keys.count());
-        let create = |place| Request::create(&self.keys.at(place), &random_value(self.args.val_size.into()));
-        match wire::multi_error(self.connection.send(Request::multi(places.map(create))).await?)? {
+        let key_indexes = first..(first + 100).min(self.keys.count());
+        let create =
+            |key_index| Request::create(&self.keys.at(key_index), &random_value(self.args.val_size.into()));
+        match wire::multi_error(
+            self.connection
+                .send(Request::multi(key_indexes.map(create)))
+                .await?,
+        )? {
             wire::NODE_EXISTS => Ok(()),
             code => wire::check(code),
         }
     }
 
-    fn set_data(&self, place: u64, version: i32) -> Request {
+    fn set_data(&self, key_index: u64, version: i32) -> Request {
         Request::set_data(
-            &self.keys.at(place),
+            &self.keys.at(key_index),
             &random_value(self.args.val_size.into()),
             version,
         )

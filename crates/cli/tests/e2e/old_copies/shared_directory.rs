@@ -104,7 +104,7 @@ fn an_older_copy_restored_over_newer_data_is_refused() {
         cluster.restart(0)?;
         write_and_compact(cluster).await?;
         cluster.terminate(0)?;
-        copy(&copies.place(0).join("."), &cluster.data_dir(0))?;
+        copy(&copies.path_of(0).join("."), &cluster.data_dir(0))?;
         cluster.restart(0)?;
         assert_says(
             cluster.until_ended(0).await?.1,

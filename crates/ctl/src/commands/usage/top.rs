@@ -242,7 +242,7 @@ fn uses(members: &[Value], resource: &str, bound: &str) -> String {
         .find_map(|member| member[resource]["uses"].as_array());
     let labels = labels.into_iter().flatten().enumerate();
     let mut rows =
-        Vec::from_iter(labels.map(|(place, used)| row(&format!("/uses/{place}/bytes"), text(&used["text"]))));
+        Vec::from_iter(labels.map(|(index, used)| row(&format!("/uses/{index}/bytes"), text(&used["text"]))));
     rows.push(row("/usedBytes", "(total)".to_owned()));
     rows.push(row(
         &format!("/{bound}"),
