@@ -284,9 +284,10 @@ impl Backup {
 
 /// Opens a file. What comes from a pipe is copied to a temporary file without a name, because it is not read in order.
 fn open_seekable(path: &Path) -> io::Result<File> {
-    let mut file = match path == Path::new("-") {
-        true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
-        false => File::open(path)?,
+    let mut file = if path == Path::new("-") {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else {
+        File::open(path)?
     };
     if file.stream_position().is_ok_and(|position| position == 0) {
         return Ok(file);

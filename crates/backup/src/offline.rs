@@ -243,24 +243,20 @@ impl OfflineState {
                 .map_err(io::Error::other)
         };
         let all = Range::new(KeyRange::parse(range.key, range.range_end).map_err(io::Error::other)?);
-        let (names, mut keys) = (
-            read(Range {
-                projection: Projection::KeysOnly,
-                ..all
-            })?,
-            Vec::new(),
-        );
+        let names = read(Range {
+            projection: Projection::KeysOnly,
+            ..all
+        })?;
+        let mut keys = Vec::new();
         for name in names.into_iter().filter(|kv| is_wanted(&kv.key)) {
-            keys.extend(
-                read(Range::new(KeyRange::Single(name.key)))?
-                    .into_iter()
-                    .map(|kv| KeyValue {
-                        key: kv.key,
-                        value: kv.value,
-                        lease: kv.lease.map_or(0, |lease| lease.0),
-                        ..KeyValue::default()
-                    }),
-            );
+            for kv in read(Range::new(KeyRange::Single(name.key)))? {
+                keys.push(KeyValue {
+                    key: kv.key,
+                    value: kv.value,
+                    lease: kv.lease.map_or(0, |lease| lease.0),
+                    ..KeyValue::default()
+                });
+            }
         }
         Ok(keys)
     }
@@ -328,7 +324,8 @@ fn first_unknown(directory: &OfflineDirectory, path: &Path) -> Option<OfflineSta
             Some(entry) => entry.err(),
             None => LogEntry::decode(command).err(),
         };
-        let (directory, what) = (path.to_owned(), error?.to_string());
+        let directory = path.to_owned();
+        let what = error?.to_string();
         Some(OfflineStateError::Unknown { directory, id, what })
     })
 }

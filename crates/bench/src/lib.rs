@@ -28,6 +28,7 @@ pub use options::{Load, Options};
 pub use outcome::Answer;
 
 use crate::options::Format;
+use crate::workloads::Prepared;
 use anyhow::Context;
 use quorate_ctl::output;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ use std::sync::Arc;
 /// If an endpoint cannot be parsed or reached, or as in [`measure`].
 pub fn run(options: Options) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async {
-        let (load, workload, note) = workloads::prepare(options.command).await.context(NOT_RUN)?;
+        let Prepared { load, workload, note } = workloads::prepare(options.command).await.context(NOT_RUN)?;
         // With `--progress json`, a program parses standard error.
         let note = note.filter(|_| load.progress == Format::Text);
         measure_with_note(&load, workload, note).await

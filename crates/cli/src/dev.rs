@@ -98,16 +98,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 /// Tries all ports, and then makes the directories of all nodes. So a taken port changes nothing, and a start that ends
 /// between two nodes does not look like a smaller cluster.
 fn prepare(configs: &[ServerConfig], is_new: bool) -> anyhow::Result<()> {
-    let otherwise = match is_new {
-        true => "choose a different address with --listen-client",
-        false => "create a new cluster with a different --listen-client and --data-dir",
+    let otherwise = if is_new {
+        "choose a different address with --listen-client"
+    } else {
+        "create a new cluster with a different --listen-client and --data-dir"
     };
     for config in configs {
         for url in config.listen_client_urls.iter().chain(&config.listen_peer_urls) {
             if let Err(error) = url.resolve().and_then(TcpListener::bind) {
-                let remedy = match error.kind() == ErrorKind::AddrInUse {
-                    true => format!("stop the process that is using the port, or {otherwise}"),
-                    false => otherwise.to_owned(),
+                let remedy = if error.kind() == ErrorKind::AddrInUse {
+                    format!("stop the process that is using the port, or {otherwise}")
+                } else {
+                    otherwise.to_owned()
                 };
                 bail!(
                     "cannot start member {:?}: cannot listen on {url}: {error}; {remedy}",

@@ -92,16 +92,25 @@ async fn set_up(setup: &Setup) -> anyhow::Result<()> {
 }
 
 async fn enable(mut auth: AuthClient<Channel>, password: &str) -> Result<(), Status> {
-    let mut add = pb::AuthUserAddRequest::default();
-    (add.name, add.password) = ("root".into(), password.into());
+    let add = pb::AuthUserAddRequest {
+        name: "root".into(),
+        password: password.into(),
+        ..Default::default()
+    };
     if auth.user_add(add).await.is_err() {
         // The user exists. Any other cause fails this call too.
-        let mut change = pb::AuthUserChangePasswordRequest::default();
-        (change.name, change.password) = ("root".into(), password.into());
+        let change = pb::AuthUserChangePasswordRequest {
+            name: "root".into(),
+            password: password.into(),
+            ..Default::default()
+        };
         auth.user_change_password(change).await?;
     }
-    let (user, role) = ("root".into(), "root".into());
-    let grant = pb::AuthUserGrantRoleRequest { user, role };
+
+    let grant = pb::AuthUserGrantRoleRequest {
+        user: "root".into(),
+        role: "root".into(),
+    };
     auth.user_grant_role(grant).await?;
     auth.auth_enable(pb::AuthEnableRequest {}).await.map(drop)
 }
@@ -137,11 +146,14 @@ async fn call(method: &str, kind: &str, name: &str, body: String) -> anyhow::Res
     let read = |file| {
         fs::read_to_string(account.join(file)).context("cannot read the pod's service account credentials")
     };
-    let (namespace, token) = (read("namespace")?, read("token")?);
-    let (host, port) = (env::var(HOST).context(HOST)?, env::var(PORT).context(PORT)?);
-    let address = match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    let namespace = read("namespace")?;
+    let token = read("token")?;
+    let host = env::var(HOST).context(HOST)?;
+    let port = env::var(PORT).context(PORT)?;
+    let address = if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     };
     let connector = Connector::open(None, &Trust::CertifiedBy(account.join("ca.crt")), &[b"h2"])?;
     let tls = Tls {

@@ -156,14 +156,15 @@ impl Client {
             Ok((without_user(&text), target))
         });
         let endpoints: Vec<(String, Target)> = endpoints.collect::<Result<_, Failure>>()?;
-        match endpoints.is_empty() {
-            true => Err(Failure::arguments("no endpoints specified; set --endpoints")),
-            false => Ok(Self {
+        if endpoints.is_empty() {
+            Err(Failure::arguments("no endpoints specified; set --endpoints"))
+        } else {
+            Ok(Self {
                 endpoints,
                 settings,
                 state: Mutex::default(),
                 keeps_token: false,
-            }),
+            })
         }
     }
 

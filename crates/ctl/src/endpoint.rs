@@ -84,10 +84,7 @@ pub fn targets(
 ) -> anyhow::Result<Vec<Target>> {
     let is_default = flags.has_files() || flags.insecure_skip_tls_verify;
     let is_needed = is_default || texts.iter().any(|text| text.starts_with("https://"));
-    let connector = match is_needed {
-        true => flags.connector(b"h2")?,
-        false => None,
-    };
+    let connector = if is_needed { flags.connector(b"h2")? } else { None };
     let tls = Tls {
         connector,
         is_default,
@@ -240,9 +237,10 @@ impl Target {
                  client certificate that the server trusts"
             ));
         }
-        Some(match error.is_of_unknown_authority() {
-            true => format!("{error}; pass the CA bundle that verifies the server certificate with --cacert"),
-            false => error.to_string(),
+        Some(if error.is_of_unknown_authority() {
+            format!("{error}; pass the CA bundle that verifies the server certificate with --cacert")
+        } else {
+            error.to_string()
         })
     }
 

@@ -193,9 +193,12 @@ impl Global {
     pub(super) fn without_secrets(&self) -> Vec<(&'static str, String)> {
         let has_tls = self.transport().is_tls_default();
         let scheme = if has_tls { "https" } else { "http" };
-        let endpoints = self.endpoints.iter().map(|text| match text.contains("://") {
-            true => without_user(text),
-            false => format!("{scheme}://{}", without_user(text)),
+        let endpoints = self.endpoints.iter().map(|text| {
+            if text.contains("://") {
+                without_user(text)
+            } else {
+                format!("{scheme}://{}", without_user(text))
+            }
         });
         let mut flags = vec![("endpoints", endpoints.collect::<Vec<_>>().join(","))];
         for (flag, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
@@ -267,9 +270,10 @@ impl Global {
             Some((scheme, _)) => scheme == "https",
             None => self.transport().is_tls_default(),
         };
-        match is_secure {
-            true => self.transport().connector(b"http/1.1"),
-            false => Ok(None),
+        if is_secure {
+            self.transport().connector(b"http/1.1")
+        } else {
+            Ok(None)
         }
     }
 
@@ -313,7 +317,8 @@ impl TransportFlags {
     fn connector(&self, protocol: &[u8]) -> Result<Option<Arc<Connector>>, Failure> {
         if self.tls.cert.is_some() != self.tls.key.is_some() {
             let shown = |file: &Option<PathBuf>| file.as_deref().map_or(String::new(), show);
-            let (key, cert) = (shown(&self.tls.key), shown(&self.tls.cert));
+            let key = shown(&self.tls.key);
+            let cert = shown(&self.tls.cert);
             let message = format!("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]");
             return Err(Failure::arguments(message));
         }

@@ -125,13 +125,16 @@ impl LoginFlags {
 /// The password that the user types, or the first line of a pipe. It is read once.
 fn asked_password() -> &'static str {
     static PASSWORD: OnceLock<String> = OnceLock::new();
-    PASSWORD.get_or_init(|| match std::io::stdin().is_terminal() {
-        true => crate::terminal::secret("Password: ").unwrap_or_default(),
-        false => std::io::stdin()
-            .lines()
-            .next()
-            .and_then(Result::ok)
-            .unwrap_or_default(),
+    PASSWORD.get_or_init(|| {
+        if std::io::stdin().is_terminal() {
+            crate::terminal::secret("Password: ").unwrap_or_default()
+        } else {
+            std::io::stdin()
+                .lines()
+                .next()
+                .and_then(Result::ok)
+                .unwrap_or_default()
+        }
     })
 }
 

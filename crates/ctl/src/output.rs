@@ -89,22 +89,25 @@ pub fn size(bytes: u64) -> String {
         return format!("{bytes} B");
     }
     let units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let (mut unit, mut power) = (0, 1u64);
+    let mut unit = 0;
+    let mut power = 1u64;
     while unit + 1 < units.len() && bytes / power >= 1000 {
         unit += 1;
         power *= 1000;
     }
     // In tenths, so that halves are rounded up.
     let tenths = (u128::from(bytes) * 20 + u128::from(power)) / (2 * u128::from(power));
-    match tenths < 100 {
-        true => format!("{}.{} {}", tenths / 10, tenths % 10, units[unit]),
-        false => format!("{} {}", round_half_even(tenths), units[unit]),
+    if tenths < 100 {
+        format!("{}.{} {}", tenths / 10, tenths % 10, units[unit])
+    } else {
+        format!("{} {}", round_half_even(tenths), units[unit])
     }
 }
 
 /// Rounds tenths to a whole number, a half to the even one.
 fn round_half_even(tenths: u128) -> u128 {
-    let (whole, rest) = (tenths / 10, tenths % 10);
+    let whole = tenths / 10;
+    let rest = tenths % 10;
     let is_up = rest > 5 || (rest == 5 && whole % 2 == 1);
     whole + u128::from(is_up)
 }

@@ -129,7 +129,8 @@ impl<'a, S: Store> Changes<'a, S> {
         // Omitting values costs one read per change. That pays off for one revision among all keys, but not for a
         // deleted folder, where every key is a change.
         let is_whole_keyspace = undo.selection == Selection::Prefix(Bytes::new());
-        let keys_only = undo.selection.is_sparse() || (is_whole_keyspace && changed_in.is_some());
+        let filters_whole_keyspace = is_whole_keyspace && changed_in.is_some();
+        let keys_only = undo.selection.is_sparse() || filters_whole_keyspace;
         let at = |revision| RangeRequest {
             revision,
             keys_only,

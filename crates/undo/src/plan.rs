@@ -87,7 +87,8 @@ impl Undo {
         }
         plan.last = batch.finish();
         plan.transactions += usize::from(!plan.last.is_empty());
-        (plan.lease_ended, plan.is_from_backup) = (changes.lease_ended, self.past.is_some());
+        plan.lease_ended = changes.lease_ended;
+        plan.is_from_backup = self.past.is_some();
         Ok(plan)
     }
 }
@@ -100,23 +101,19 @@ impl Plan {
 
     /// The warnings about Kubernetes' objects. Ordinary keys need none.
     pub fn warnings(&self) -> Vec<Warning> {
+        if self.objects.is_empty() {
+            return Vec::new();
+        }
+
         let warnings = [
             (SCOPE_TOPIC, self.about_breadth()),
             ("Deletion", self.about_deletion()),
             (PERMISSIONS_TOPIC, self.about_rights()),
             ("Volumes", self.about_volumes()),
-            (
-                "Compaction",
-                (!self.is_from_backup).then(|| {
-                    format!(
-                        "{} Apply this undo before the target revision is compacted.",
-                        target::KUBERNETES_COMPACTS
-                    )
-                }),
-            ),
+            ("Compaction", self.about_compaction()),
         ];
-        let warnings = warnings.into_iter().filter(|_| !self.objects.is_empty());
         warnings
+            .into_iter()
             .filter_map(|(topic, text)| Some(Warning { topic, text: text? }))
             .collect()
     }
@@ -194,15 +191,25 @@ impl Plan {
         })
     }
 
+    fn about_compaction(&self) -> Option<String> {
+        if self.is_from_backup {
+            return None;
+        }
+        Some(format!(
+            "{} Apply this undo before the target revision is compacted.",
+            target::KUBERNETES_COMPACTS
+        ))
+    }
+
     fn about_volumes(&self) -> Option<String> {
-        let mut objects = self.each_object();
-        objects
-            .any(|(verb, object)| verb == Verb::Restore && object.is_volume_claim())
-            .then(|| {
-                "Undo restores a PersistentVolumeClaim object, but cannot recover the data on a volume that \
+        let restores_claim = self
+            .each_object()
+            .any(|(verb, object)| verb == Verb::Restore && object.is_volume_claim());
+        restores_claim.then(|| {
+            "Undo restores a PersistentVolumeClaim object, but cannot recover the data on a volume that \
                  was deleted with the claim (reclaim policy Delete)."
-                    .to_owned()
-            })
+                .to_owned()
+        })
     }
 }
 

@@ -45,8 +45,10 @@ impl<S: Scan> Cursor<S> {
     }
 
     pub(crate) fn over(keys: &[KeyValue]) -> Self {
-        let (scan, part) = (None, keys.iter().cloned().collect());
-        Cursor { scan, part }
+        Cursor {
+            scan: None,
+            part: keys.iter().cloned().collect(),
+        }
     }
 
     /// The next key, or `None` at the end.

@@ -92,9 +92,10 @@ pub(crate) fn explain(status: Status, undo: &Undo) -> Status {
 }
 
 fn note_on_kubernetes(selection: &Selection) -> String {
-    match selection.range().key.starts_with(REGISTRY) {
-        true => format!("; {KUBERNETES_COMPACTION_HINT}"),
-        false => String::new(),
+    if selection.range().key.starts_with(REGISTRY) {
+        format!("; {KUBERNETES_COMPACTION_HINT}")
+    } else {
+        String::new()
     }
 }
 

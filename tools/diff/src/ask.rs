@@ -62,7 +62,8 @@ impl Subject {
             Call::MemberAdd { urls } => self.add_voter(urls).await,
             &Call::MemberRemove(id) => ask!(self.cluster.member_remove, pb::MemberRemoveRequest { id }),
             Call::MemberUpdate { member, urls } => {
-                let (id, peer_ur_ls) = (env.member(*member), urls.clone());
+                let id = env.member(*member);
+                let peer_ur_ls = urls.clone();
                 let request = pb::MemberUpdateRequest { id, peer_ur_ls };
                 ask!(self.cluster.member_update, request)
             }

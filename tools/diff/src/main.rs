@@ -242,7 +242,8 @@ async fn explain(options: &Options, number: u64, calls: Vec<Call>, first: Diverg
         report.ok()?.divergence
     })
     .await;
-    let (count, first_calls) = (short.len(), stage.len());
+    let count = short.len();
+    let first_calls = stage.len();
     say(&match &last {
         Some(_) if stage.is_empty() => format!("These {count} calls show the difference:"),
         Some(_) => format!("These {count} calls show the difference, after the first {first_calls}:"),

@@ -214,7 +214,8 @@ impl Pair {
             self.catching_up = [true; 2];
         }
         if let Call::Watch(watch) = call {
-            let (start, stream) = (self.etcd.env(before).revision(watch.start), watch.stream as usize);
+            let start = self.etcd.env(before).revision(watch.start);
+            let stream = watch.stream as usize;
             if start != 0 && start <= before.current {
                 self.catching_up[stream] = true;
             } else if start != 0 {

@@ -30,7 +30,8 @@ impl Server {
         quorate_harness::run(Command::new(binary).arg("--version"))?;
         let dir = tempfile::tempdir()?;
         let (address, peers) = free_addresses()?;
-        let (clients, peers) = (format!("http://{address}"), format!("http://{peers}"));
+        let clients = format!("http://{address}");
+        let peers = format!("http://{peers}");
         let mut words = vec![binary.display().to_string()];
         if kind == Kind::Quorate {
             // etcd does not slow down callers whose logins have failed, so Quorate must not either.

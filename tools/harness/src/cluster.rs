@@ -76,7 +76,9 @@ impl Cluster {
             first: (usize::from(size), network.make()?),
         };
         (0..size).try_for_each(|_| cluster.add_node().map(drop))?;
-        (0..cluster.size()).try_for_each(|node| cluster.restart(node))?;
+        for node in 0..cluster.size() {
+            cluster.restart(node)?;
+        }
         Ok(cluster)
     }
 
@@ -323,7 +325,9 @@ impl Cluster {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        (0..self.size()).try_for_each(|node| self.kill(node))?;
+        for node in 0..self.size() {
+            self.kill(node)?;
+        }
         for node in 0..self.size() {
             let address = self.nodes[node].address;
             let listener = TcpListener::bind((address, PEER_PORT)).await?;

@@ -23,7 +23,9 @@ pub struct Outage {
 
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (node, role, millis) = (self.node, self.role, self.until_write.as_millis());
+        let node = self.node;
+        let role = self.role;
+        let millis = self.until_write.as_millis();
         write!(f, "node {node}, {role:?}: writes resumed after {millis} ms")
     }
 }

@@ -150,7 +150,8 @@ async fn write(shared: Arc<Shared>, client: Client, writer: usize) {
     while shared.runs() {
         next += 1;
         lock(&shared.record).writers[writer].attempted = next;
-        let (key, value) = (log_key(writer, next), number(next));
+        let key = log_key(writer, next);
+        let value = number(next);
         match client.put_both_if_greater(&register(writer), &key, &value).await {
             Ok((true, revision)) => {
                 let mut record = lock(&shared.record);

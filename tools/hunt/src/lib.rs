@@ -87,7 +87,11 @@ pub fn hunt_in_model(mutant: Mutant) -> Option<Counterexample> {
 /// time. Returns `None` for all other bugs.
 #[must_use]
 pub fn hunt_in_machine(mutant: Mutant) -> Option<quorate_sim::Counterexample> {
-    let _switch = (mutant == Mutant::M146).then(|| Switch::on(mutant))?;
+    if mutant != Mutant::M146 {
+        return None;
+    }
+
+    let _switch = Switch::on(mutant);
     Simulation::<Idle>::new(|_, _| ()).try_run().err()
 }
 

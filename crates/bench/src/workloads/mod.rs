@@ -51,9 +51,16 @@ struct EtcdWorkload {
     small_reads: Arc<Mutex<Vec<Duration>>>,
 }
 
-/// Reaches the cluster, and writes the keys that the workload expects. Also returns a note for the user if the
-/// workload leaves keys in the cluster.
-pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn Workload>, Option<String>)> {
+/// A workload that is ready to be measured.
+pub(crate) struct Prepared {
+    pub(crate) load: Load,
+    pub(crate) workload: Arc<dyn Workload>,
+    /// A note for the user if the workload leaves keys in the cluster.
+    pub(crate) note: Option<String>,
+}
+
+/// Connects to the cluster, and writes the keys that the workload expects.
+pub(crate) async fn prepare(command: Command) -> anyhow::Result<Prepared> {
     let is_random = matches!(
         command,
         Command::Put { random: true, .. }
@@ -105,7 +112,11 @@ pub(crate) async fn prepare(command: Command) -> anyhow::Result<(Load, Arc<dyn W
         Operation::Range { .. } | Operation::List(_) | Operation::Lease
     );
     let note = leaves_keys.then(|| workload.keys.cleanup_note());
-    Ok((load, Arc::new(workload), note))
+    Ok(Prepared {
+        load,
+        workload: Arc::new(workload),
+        note,
+    })
 }
 
 /// The operation of a command, the folder of its keys, its flags, and the size of its values.

@@ -65,7 +65,8 @@ impl EtcdSession {
     }
 
     pub(super) async fn get(&self, index: u64) -> Result<Answer, Status> {
-        let (key, known) = (self.workload.keys.at(index), self.workload.revision(index));
+        let key = self.workload.keys.at(index);
+        let known = self.workload.revision(index);
         let request = encode(&RangeRequest {
             key: key.clone(),
             serializable: matches!(self.workload.operation, Operation::Range { serializable: true }),
@@ -117,9 +118,12 @@ impl EtcdSession {
         let indexes = batch * size..((batch + 1) * size).min(self.workload.keys.count());
         let puts = indexes
             .clone()
-            .map(|index| match self.workload.is_random {
-                true => self.workload.keys.scatter(index),
-                false => index,
+            .map(|index| {
+                if self.workload.is_random {
+                    self.workload.keys.scatter(index)
+                } else {
+                    index
+                }
             })
             .map(|index| operation(Request::RequestPut(self.put_request(index))));
         let request = TxnRequest {
@@ -151,7 +155,9 @@ impl EtcdSession {
             ));
         }
         let revision = revision_after(response.header, known)?;
-        indexes.for_each(|index| self.workload.remember(index, revision));
+        for index in indexes {
+            self.workload.remember(index, revision);
+        }
         Ok(revision)
     }
 

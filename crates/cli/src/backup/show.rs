@@ -39,13 +39,15 @@ fn text(survey: &Survey) -> String {
         ],
         rows: survey.spans.iter().map(row).collect(),
     };
-    let mut text = match survey.spans.is_empty() {
-        true if survey.objects == 0 => {
-            return "No backup found at this location. Check that the URL matches the cluster's --backup-url.\n"
-                .to_owned();
-        }
-        true => "This backup location contains no restorable revisions.\n".to_owned(),
-        false => table.draw(),
+    if survey.spans.is_empty() && survey.objects == 0 {
+        return "No backup found at this location. Check that the URL matches the cluster's --backup-url.\n"
+            .to_owned();
+    }
+
+    let mut text = if survey.spans.is_empty() {
+        "This backup location contains no restorable revisions.\n".to_owned()
+    } else {
+        table.draw()
     };
     let noun = if survey.objects == 1 { "object" } else { "objects" };
     text += &format!(

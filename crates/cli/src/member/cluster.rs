@@ -459,9 +459,10 @@ impl fmt::Display for EndpointErrors {
                     )?;
                 }
                 f.write_str(&answers)?;
-                match is_all {
-                    true => Ok(()),
-                    false => write!(f, "; no response from {connection_errors}"),
+                if is_all {
+                    Ok(())
+                } else {
+                    write!(f, "; no response from {connection_errors}")
                 }
             }
         }

@@ -63,7 +63,8 @@ pub(super) fn replaced(replaced: &Replaced, witnesses: &Witnesses, output: Outpu
         }
         Output::Json => {
             let (dead, new) = (dead.map(|dead| format!("{dead:016x}")), format!("{new:016x}"));
-            let (seconds, members) = (took.as_secs_f64(), values(members, witnesses));
+            let seconds = took.as_secs_f64();
+            let members = values(members, witnesses);
             format!(
                 "{}\n",
                 json!({ "dead": dead, "new": new, "seconds": seconds, "members": members })

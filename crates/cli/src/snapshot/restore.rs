@@ -105,7 +105,8 @@ pub(crate) struct NewMember {
 ///
 /// If the flags make no sense, the backup cannot be used, or the directory holds data or cannot be made.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    let (output, follows) = (options.output, options.follow);
+    let output = options.output;
+    let follows = options.follow;
     if options.wal_dir.is_some() {
         output::print_error("--wal-dir has no effect: the WAL is always stored in the data directory");
     }

@@ -241,7 +241,8 @@ impl TemporaryFile {
             .mode(0o600);
         let file = options.open(&path).map_err(|error| {
             // These are the words of etcdctl.
-            let (path, reason) = (path.display(), error.to_string().to_lowercase());
+            let path = path.display();
+            let reason = error.to_string().to_lowercase();
             anyhow!(
                 "could not open {path} (open {path}: {})",
                 reason.split(" (os error").next().unwrap_or_default()

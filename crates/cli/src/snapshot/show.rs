@@ -32,7 +32,8 @@ pub(super) fn status(status: &BackupStatus, output: StatusOutput) -> String {
 
 /// The end of the line about a backup that was saved.
 pub(crate) fn verified(status: &BackupStatus) -> String {
-    let (entries, size) = (status.total_key, size(status.total_size));
+    let entries = status.total_key;
+    let size = size(status.total_size);
     let noun = if entries == 1 { "entry" } else { "entries" };
     format!("{entries} {noun}, {size}, SHA-256 verified")
 }

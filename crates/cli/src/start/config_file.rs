@@ -71,11 +71,12 @@ pub(crate) fn read(file: &Path, flags: &[Arg]) -> Result<Vec<Setting>, String> {
 fn read_bytes(file: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let length = File::open(file)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    match length as u64 > MAX_BYTES {
-        true => Err(io::Error::other(format!(
+    if length as u64 > MAX_BYTES {
+        Err(io::Error::other(format!(
             "the configuration file exceeds the limit of {MAX_BYTES} bytes"
-        ))),
-        false => Ok(bytes),
+        )))
+    } else {
+        Ok(bytes)
     }
 }
 

@@ -136,9 +136,10 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
                 let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
                 format!("line {line}: invalid UTF-8; save the file as UTF-8")
             })?;
-            return match text.contains('\0') {
-                true => Err("the file contains NUL bytes and may be UTF-16; save it as UTF-8".to_owned()),
-                false => Ok(text),
+            return if text.contains('\0') {
+                Err("the file contains NUL bytes and may be UTF-16; save it as UTF-8".to_owned())
+            } else {
+                Ok(text)
             };
         }
     };
@@ -166,7 +167,8 @@ fn kept(parsed: Spanned<Parsed>, text: &str) -> Result<Value, String> {
             Value::List(values.collect::<Result<_, _>>()?)
         }
         Parsed::Block(parsed) => {
-            let (mut pairs, mut indexes) = (Vec::<Pair>::new(), BTreeMap::new());
+            let mut pairs = Vec::<Pair>::new();
+            let mut indexes = BTreeMap::new();
             for (key, value) in parsed {
                 let (line, key, value) = (key.defined.line(), key.value, kept(value, text)?);
                 let index = *indexes.entry(key.to_ascii_lowercase()).or_insert(pairs.len());

@@ -160,10 +160,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             server.shutdown().await;
             continue;
         }
-        let outcome = reason.map_or(Ok(()), |reason| match reason.is_removal() {
+        let outcome = match reason {
+            None => Ok(()),
             // A removal is intended. With exit code 0, systemd and others that restart failed processes leave
             // the node stopped.
-            true => {
+            Some(reason) if reason.is_removal() => {
                 match managed {
                     Some(_) => {
                         tracing::warn!("member {name:?} left the cluster: it is not in --members-file")
@@ -172,8 +173,8 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 }
                 Ok(())
             }
-            false => Err(anyhow!("member {name:?}: {reason}")),
-        });
+            Some(reason) => Err(anyhow!("member {name:?}: {reason}")),
+        };
         tracing::info!(%name, "stopping member");
         supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;
         server.shutdown().await;
@@ -217,9 +218,10 @@ fn with_flag(error: StartError) -> anyhow::Error {
 
 /// What a node that has become ready does for clients, as `systemctl status` shows it.
 fn service_status(has_leader: bool, clients: &str) -> String {
-    match has_leader {
-        true => format!("Serving clients at {clients}"),
-        false => format!("Waiting for a leader; serving only serializable reads at {clients}"),
+    if has_leader {
+        format!("Serving clients at {clients}")
+    } else {
+        format!("Waiting for a leader; serving only serializable reads at {clients}")
     }
 }
 

@@ -109,7 +109,8 @@ fn the_largest_numbers_are_no_bad_input() {
 #[test]
 fn a_port_in_use() {
     let site = Site::new();
-    let (address, data) = (site.address, site.path("data"));
+    let address = site.address;
+    let data = site.path("data");
     for port in [2379, 2380] {
         let _taken = TcpListener::bind((address, port)).unwrap();
         let text = start_fails(&site, "");
@@ -186,8 +187,10 @@ fn restart_fails_untouched(node: &Cluster) -> String {
         let read = |file| (std::fs::read(&file).unwrap(), file);
         BTreeSet::from_iter(node.files(0).into_iter().map(read))
     };
-    let (before, data) = (contents(), node.data_dir(0));
-    let (peers, clients) = (node.peer_url(0), node.endpoint(0));
+    let before = contents();
+    let data = node.data_dir(0);
+    let peers = node.peer_url(0);
+    let clients = node.endpoint(0);
     let urls = format!("--listen-peer-urls {peers} --listen-client-urls http://{clients}");
     let text = fails(&format!(
         "start --name n1 --data-dir {} {urls} --log-level error",
@@ -201,7 +204,8 @@ fn restart_fails_untouched(node: &Cluster) -> String {
 fn stopped_node() -> Cluster {
     block_on(async {
         let mut cluster = started(1, "").await?;
-        let (client, value) = (cluster.client(0), "value".repeat(10));
+        let client = cluster.client(0);
+        let value = "value".repeat(10);
         for count in 0..200 {
             client.put_until_answered(&format!("key{count}"), &value).await?;
         }

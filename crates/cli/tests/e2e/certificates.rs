@@ -21,7 +21,8 @@ struct SecuredNode {
 impl SecuredNode {
     async fn start() -> anyhow::Result<Self> {
         let site = Site::new();
-        let (directory, address) = (site.dir.path(), site.address);
+        let directory = site.dir.path();
+        let address = site.address;
         let authority = Authority::new("ca");
         authority.write(directory, "ca");
         authority.issue(directory, "own", &Leaf::for_hosts([address.to_string()]));

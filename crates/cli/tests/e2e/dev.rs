@@ -31,7 +31,8 @@ async fn dev_says_what_to_type_next() -> anyhow::Result<()> {
     let site = Site::new();
     let dev = site.spawn(&site.dev_line())?;
     let text = greeting(&site).await?;
-    let (data, address) = (site.file("data"), site.address);
+    let data = site.file("data");
+    let address = site.address;
     let all = format!("{address}:2379,{address}:22379,{address}:32379");
     assert_says(
         &text,

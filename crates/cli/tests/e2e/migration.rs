@@ -24,7 +24,8 @@ async fn filled_member() -> anyhow::Result<Cluster> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() -> anyhow::Result<()> {
-    let (cluster, dir) = (filled_member().await?, tempfile::tempdir()?);
+    let cluster = filled_member().await?;
+    let dir = tempfile::tempdir()?;
     let call =
         |program: &Path, line: &str| run(Command::new(program).current_dir(&dir).args(line.split(' ')));
     call(
@@ -34,7 +35,8 @@ async fn etcdutl_restores_a_backup_of_etcds_format_behind_a_link() -> anyhow::Re
     // etcd 3.6 ends at its start if the version is higher than its own.
     ensure!(position(&fs::read(dir.path().join("b.db"))?, b"clusterVersion3.5.0").is_some());
 
-    let (etcdutl, volume) = (dir.path().join("etcdutl"), dir.path().join("volume"));
+    let etcdutl = dir.path().join("etcdutl");
+    let volume = dir.path().join("volume");
     symlink(binary(), &etcdutl)?;
     fs::create_dir_all(volume.join("lost+found"))?;
     symlink(&volume, dir.path().join("data"))?;
@@ -63,8 +65,10 @@ fn stalling(server: SocketAddr) -> anyhow::Result<SocketAddr> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_save_leaves_no_file() -> anyhow::Result<()> {
-    let (cluster, site) = (filled_member().await?, Site::new());
-    let (file, part) = (site.path("b.db"), site.path("b.db.part"));
+    let cluster = filled_member().await?;
+    let site = Site::new();
+    let file = site.path("b.db");
+    let part = site.path("b.db.part");
     for (command, signal) in [
         ("snapshot save", Signal::INT),
         ("snapshot save", Signal::HUP),

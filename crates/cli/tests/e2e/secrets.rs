@@ -133,7 +133,8 @@ fn base64(piece: &[u8]) -> String {
 
 /// The flags of a node; without certificates it cannot start.
 fn start(secrets: &Secrets, flags: &[&str]) -> Vec<OsString> {
-    let (address, data) = (secrets.site.address, secrets.site.file("data"));
+    let address = secrets.site.address;
+    let data = secrets.site.file("data");
     let clients = format!("https://{address}:2379");
     let peers = format!("https://{address}:2380");
     let cluster = format!("default={peers}");
@@ -161,7 +162,8 @@ fn text(path: &Path) -> &str {
 #[test]
 fn damaged_keys_are_named_and_not_shown() {
     let secrets = Secrets::new();
-    let (certificate, good) = (secrets.certificate.as_str(), secrets.key_file.as_str());
+    let certificate = secrets.certificate.as_str();
+    let good = secrets.key_file.as_str();
     let own = format!("--cert-file {certificate} --key-file {good} --peer-auto-tls");
     let peer = format!("--auto-tls --peer-cert-file {certificate}");
     let jwt = "--auto-tls --peer-auto-tls --auth-token jwt";
@@ -194,7 +196,8 @@ fn damaged_keys_are_named_and_not_shown() {
 #[test]
 fn clients_name_damaged_keys_and_do_not_show_them() {
     let secrets = Secrets::new();
-    let (certificate, good) = (secrets.certificate.as_str(), secrets.key_file.as_str());
+    let certificate = secrets.certificate.as_str();
+    let good = secrets.key_file.as_str();
     for file in secrets.damaged() {
         let file = text(&file);
         for flags in [
@@ -336,7 +339,8 @@ struct Node<'a> {
 
 impl Node<'_> {
     fn start(secrets: &Secrets) -> Node<'_> {
-        let (address, data) = (secrets.site.address, secrets.site.file("data"));
+        let address = secrets.site.address;
+        let data = secrets.site.file("data");
         let key_file = secrets.write("served.key", secrets.key.as_bytes());
         let words = format!(
             "start --data-dir {data} --bcrypt-cost 4 \

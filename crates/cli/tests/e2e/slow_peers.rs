@@ -27,7 +27,8 @@ struct SlowLink(Arc<Mutex<Instant>>);
 impl SlowLink {
     /// Carries what a dialer and a member send to each other, until one of them ends.
     async fn relay(self, mut dialer: TcpStream, mut member: TcpStream) -> std::io::Result<()> {
-        let ((from_dialer, to_dialer), (from_member, to_member)) = (dialer.split(), member.split());
+        let (from_dialer, to_dialer) = dialer.split();
+        let (from_member, to_member) = member.split();
         tokio::select! {
             ended = self.carry(from_dialer, to_member) => ended,
             ended = self.carry(from_member, to_dialer) => ended,

@@ -11,7 +11,8 @@ use std::fs;
 use std::path::Path;
 
 fn save(cluster: &Cluster, node: usize, file: &Path) -> anyhow::Result<Value> {
-    let (file, endpoint) = (file.display(), cluster.endpoint(node));
+    let file = file.display();
+    let endpoint = cluster.endpoint(node);
     let words = format!("snapshot save {file} --endpoints {endpoint} --output json");
     Ok(serde_json::from_str(&run(&mut quorate(&words))?)?)
 }

@@ -136,8 +136,12 @@ fn full_disks_of_all_nodes_end_none_and_writes_resume_when_keys_are_deleted() {
             cluster.check_running()?;
             holds(&cluster, round, count).await?;
             // A start needs no room either.
-            (0..3).try_for_each(|node| cluster.kill(node))?;
-            (0..3).try_for_each(|node| cluster.restart(node))?;
+            for node in 0..3 {
+                cluster.kill(node)?;
+            }
+            for node in 0..3 {
+                cluster.restart(node)?;
+            }
             cluster.leader().await?;
             holds(&cluster, round, count).await?;
             empty(&cluster)?;
@@ -199,7 +203,8 @@ fn writes_stop_only_while_no_quorum_has_disk_space() {
     where_disks_can_be_mounted(async {
         let mut cluster = cluster_on_small_disks(3, &[0, 1, 2], 200).await?;
         let first = cluster.leader().await?;
-        let (second, healthy) = ((first + 1) % 3, (first + 2) % 3);
+        let second = (first + 1) % 3;
+        let healthy = (first + 2) % 3;
         let [first_file, second_file] =
             [first, second].map(|node| cluster.data_dir(node).join("wal").join("not-of-the-log"));
         let client = cluster.client(healthy);
@@ -358,7 +363,8 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
 async fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() -> anyhow::Result<()> {
     let flags = format!("{TIMING} --snapshot-count 10");
     let mut cluster = started(1, &flags).await?;
-    let (client, process) = (cluster.client(0), cluster.process_id(0)?);
+    let client = cluster.client(0);
+    let process = cluster.process_id(0)?;
     let is_free = |number: &u32| !Path::new(&format!("/proc/{process}/fd/{number}")).is_symlink();
     let lowest_free = (0..).find(is_free).context("all descriptors are in use")?;
     run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;

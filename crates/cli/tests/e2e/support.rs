@@ -96,7 +96,8 @@ impl Site {
 
     /// The command that starts a node here, with its data in `data`.
     pub(crate) fn start_line(&self) -> String {
-        let (data, address) = (self.file("data"), self.address);
+        let data = self.file("data");
+        let address = self.address;
         format!(
             "start --data-dir {data} --listen-peer-urls http://{address}:2380 --listen-client-urls http://{address}:2379"
         )
@@ -104,7 +105,8 @@ impl Site {
 
     /// The command that starts a cluster for development here, with its data in `data`.
     pub(crate) fn dev_line(&self) -> String {
-        let (data, address) = (self.file("data"), self.address);
+        let data = self.file("data");
+        let address = self.address;
         format!("dev --data-dir {data} --listen-client {address}:2379")
     }
 
@@ -172,7 +174,8 @@ pub(crate) fn endpoints(cluster: &Cluster, nodes: impl IntoIterator<Item = usize
 
 /// Sends an HTTP request whose `head` makes the server close the connection. Returns the status and the whole response.
 pub(crate) fn http(address: impl ToSocketAddrs, head: &str, body: &str) -> anyhow::Result<(u16, String)> {
-    let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
+    let mut stream = TcpStream::connect(address)?;
+    let mut response = Vec::new();
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes())?;
     stream.read_to_end(&mut response)?;

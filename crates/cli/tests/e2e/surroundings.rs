@@ -14,7 +14,9 @@ use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 fn start_line(site: &Site, index: u32, members: u32) -> String {
     let host = |index| Ipv4Addr::from_bits(site.address.to_bits() + index);
     let cluster = (0..members).map(|index| format!("n{index}=http://{}:2380", host(index)));
-    let (cluster, data, host) = (Vec::from_iter(cluster).join(","), site.file("data"), host(index));
+    let cluster = Vec::from_iter(cluster).join(",");
+    let data = site.file("data");
+    let host = host(index);
     format!(
         "start --name n{index} --data-dir {data}{index} --listen-peer-urls http://{host}:2380 \
          --listen-client-urls http://{host}:2379 --initial-cluster {cluster}"

@@ -171,7 +171,8 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
             "quorate bench put --total 450 --key-space 70 --endpoints {endpoint}"
         )))?;
         for (path, damage, then) in HARMS {
-            let (node, case) = (2, format!("{path:?} {damage:?}"));
+            let node = 2;
+            let case = format!("{path:?} {damage:?}");
             for key in ["harmed", "a", "b", "c"] {
                 cluster.client(0).put_until_answered(key, &case).await?;
             }

@@ -206,12 +206,11 @@ impl Get {
             ));
         }
         printer.has_no_table()?;
-        let response = match self.stream {
-            false => client.range(request).await?,
-            true => {
-                let get = async |service| in_parts(service, request.clone()).await;
-                client.ask(Idempotency::Idempotent, get).await?
-            }
+        let response = if self.stream {
+            let get = async |service| in_parts(service, request.clone()).await;
+            client.ask(Idempotency::Idempotent, get).await?
+        } else {
+            client.range(request).await?
         };
         printer.print(&Range {
             response: &response,

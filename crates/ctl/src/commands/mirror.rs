@@ -144,7 +144,8 @@ impl Mirror<'_> {
                 request.revision = page.header.map_or(0, |header| header.revision);
             }
             for kv in &page.kvs {
-                let (key, value) = (self.renamed(&kv.key), kv.value.clone());
+                let key = self.renamed(&kv.key);
+                let value = kv.value.clone();
                 // Writing it twice does no harm, so it may be sent again like a read.
                 self.target.put(Idempotency::Idempotent, key, value).await?;
                 self.copied.fetch_add(1, Ordering::Relaxed);

@@ -91,10 +91,8 @@ async fn save_to<P: Program>(words: &[OsString], client: &Client) -> Result<(), 
     // Only the first answer has a time limit: the rest takes as long as the data are large.
     let opened = timeout(client.command_timeout(), open).await;
     let stream = opened.unwrap_or_else(|_| Err(Failure::deadline()));
-    let (stream, file) = (
-        stream.map_err(|it| it.exits_with(code::INTERRUPTED))?,
-        Path::new(file),
-    );
+    let stream = stream.map_err(|it| it.exits_with(code::INTERRUPTED))?;
+    let file = Path::new(file);
     let saved = P::save(stream, file, &endpoints.join(" ")).await;
     if saved.map_err(|error| Failure::with(code::INTERRUPTED, format!("{error:#}")))? {
         output::print(&format!("Snapshot saved at {}\n", file.display()))?;

@@ -95,12 +95,15 @@ impl Relay {
             ))
         });
         let trouble = match &answer {
-            Ok(report) => report["leader"]
-                .is_null()
-                .then(|| Status::unavailable("the member has no leader")),
-            Err(status) => [Code::Unavailable, Code::FailedPrecondition, Code::Unimplemented]
-                .contains(&status.code())
-                .then(|| status.clone()),
+            Ok(report) if report["leader"].is_null() => Some(Status::unavailable("the member has no leader")),
+            Ok(_) => None,
+            Err(status) => {
+                let is_endpoint_unusable = matches!(
+                    status.code(),
+                    Code::Unavailable | Code::FailedPrecondition | Code::Unimplemented
+                );
+                is_endpoint_unusable.then(|| status.clone())
+            }
         };
         // The only endpoint is left too if it does not answer: a load balancer may lead to another member.
         if let Some(trouble) = trouble.filter(|_| answer.is_err() || self.client.endpoints().len() > 1) {

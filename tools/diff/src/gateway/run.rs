@@ -14,7 +14,8 @@ use crate::{MAX_ATTEMPTS, Options, Totals, say, start};
 pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
     let started = Instant::now();
     let length = options.length.clamp(1, options.calls.max(1));
-    let (mut made, mut totals) = (0, Totals::default());
+    let mut made = 0;
+    let mut totals = Totals::default();
     let mut number = options.only.unwrap_or(0);
     while made < options.calls {
         let requests = sequence(options.seed, number, length);
@@ -27,7 +28,9 @@ pub(crate) async fn compare(options: &Options) -> Result<ExitCode> {
             say(&format!("DIFFERENT: {head}: {}", brief(&requests[index])));
             explain(options, &requests[..=index], divergence).await;
         }
-        let (passed, failed, seconds) = (totals.passed, totals.failed, started.elapsed().as_secs());
+        let passed = totals.passed;
+        let failed = totals.failed;
+        let seconds = started.elapsed().as_secs();
         eprintln!(
             "sequence {number}: {passed} of {made} requests equal, {failed} sequences differ, {seconds} s"
         );

@@ -150,12 +150,15 @@ fn op(rng: &mut Rng, depth: u64) -> Op {
 fn wide(rng: &mut Rng) -> Txn {
     let count = rng.pick(&[126, 127, 128, 129]);
     let ops = (0..count)
-        .map(|number: u32| match rng.one_in(3) {
-            true => Op::Put(Put::of(format!("w{number:03}"), value(rng))),
-            false => Op::Range(Range {
-                keys: Keys::single("a"),
-                ..range(rng)
-            }),
+        .map(|number: u32| {
+            if rng.one_in(3) {
+                Op::Put(Put::of(format!("w{number:03}"), value(rng)))
+            } else {
+                Op::Range(Range {
+                    keys: Keys::single("a"),
+                    ..range(rng)
+                })
+            }
         })
         .collect();
     let list = Txn::of(ops);

@@ -71,7 +71,8 @@ struct Jitter {
 
 impl Jitter {
     async fn relay(self, near: TcpStream, far: TcpStream) {
-        let (near, far) = (near.into_split(), far.into_split());
+        let near = near.into_split();
+        let far = far.into_split();
         tokio::join!(self.clone().carry(near.0, far.1), self.carry(far.0, near.1));
     }
 

@@ -32,7 +32,8 @@ pub(crate) async fn measure(members: &mut Members, data: &Data, rounds: u32) -> 
     while warm_up.count() < WARM_UP_PUTS.min(data.count / 4) {
         warm_up.add(&turns.puts(&control_leader, TURN).await?)?;
     }
-    let (mut before, mut during) = (Phase::default(), Phase::default());
+    let mut before = Phase::default();
+    let mut during = Phase::default();
     for _ in 0..rounds {
         turns.round(&mut before).await?;
     }
@@ -141,7 +142,10 @@ impl Phase {
 }
 
 fn for_all(cluster: &Cluster, signal: fn(&Cluster, usize) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    (0..cluster.size()).try_for_each(|node| signal(cluster, node))
+    for node in 0..cluster.size() {
+        signal(cluster, node)?;
+    }
+    Ok(())
 }
 
 const TURN: Duration = Duration::from_secs(1);

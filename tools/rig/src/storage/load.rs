@@ -86,7 +86,8 @@ impl Data {
         version: u64,
         work: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Timing> {
-        let (micros, begun) = (RefCell::new(Timing::default().micros), Instant::now());
+        let micros = RefCell::new(Timing::default().micros);
+        let begun = Instant::now();
         let is_done = Cell::new(false);
         let write = async |mut noise: Noise| -> anyhow::Result<()> {
             while !is_done.get() {
@@ -125,7 +126,8 @@ impl Data {
             "{count} of {} objects are there",
             self.count
         );
-        let (mut timing, mut noise) = (Timing::default(), Noise(!version));
+        let mut timing = Timing::default();
+        let mut noise = Noise(!version);
         for _ in 0..SAMPLE {
             let (number, sent) = (noise.number() % self.count, Instant::now());
             let one = RangeRequest {

@@ -69,10 +69,9 @@ impl Objects {
     pub(crate) fn value(&self, number: u64, version: u64) -> Bytes {
         let (template, mut noise) = (self.template(number), Noise(number << 8 | version));
         let mut value = template.text.clone();
-        template
-            .holes
-            .iter()
-            .for_each(|hole| value[*hole] = noise.pick(&self.digits));
+        for hole in &template.holes {
+            value[*hole] = noise.pick(&self.digits);
+        }
         value.into()
     }
 

@@ -96,7 +96,8 @@ fn start(program: &Path, options: &Options) -> anyhow::Result<Cluster> {
         Some(first) => Network::LoopbackAt(first),
         None => Network::Loopback,
     };
-    let (election, snapshots) = (options.election_timeout, options.snapshot_count);
+    let election = options.election_timeout;
+    let snapshots = options.snapshot_count;
     let heartbeat = election / 10;
     let flags = format!(
         "--election-timeout {election} --heartbeat-interval {heartbeat} --snapshot-count {snapshots}"

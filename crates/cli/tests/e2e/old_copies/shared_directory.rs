@@ -70,8 +70,12 @@ fn files_deleted_on_all_members_are_reported_and_rewritten() {
         std::os::unix::fs::symlink(cluster.data_dir(0), site.path("data"))?;
         assert_refused(run(&mut quorate(&site.start_line())), &["in use"]);
         put(cluster, 0, "after", 5).await?;
-        (0..3).try_for_each(|node| cluster.kill(node))?;
-        (0..3).try_for_each(|node| cluster.restart(node))?;
+        for node in 0..3 {
+            cluster.kill(node)?;
+        }
+        for node in 0..3 {
+            cluster.restart(node)?;
+        }
         for node in 0..3 {
             for names in ["kept", "during", "after"] {
                 has_all(cluster, node, names, 5).await?;

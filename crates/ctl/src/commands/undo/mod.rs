@@ -166,7 +166,8 @@ impl Undo {
             (Some(url), Some(target)) => {
                 // The cluster is asked first, so that a wrong endpoint or login costs no download.
                 selection.current_revision(&store).await.map_err(failure)?;
-                let (key_file, lineage) = (self.backup_key_file.clone(), self.lineage);
+                let key_file = self.backup_key_file.clone();
+                let lineage = self.lineage;
                 let query = BackupQuery {
                     url,
                     key_file,

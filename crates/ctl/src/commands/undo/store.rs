@@ -101,9 +101,10 @@ pub(super) fn status(failure: Failure) -> Status {
 
 /// An error of the undo as the failure of the command.
 pub(super) fn failure(status: Status) -> Failure {
-    match status.code() == Code::Unauthenticated {
-        true => Failure::with(code::BAD_CONNECTION, status.message()),
-        false => Failure::error(status.message()),
+    if status.code() == Code::Unauthenticated {
+        Failure::with(code::BAD_CONNECTION, status.message())
+    } else {
+        Failure::error(status.message())
     }
 }
 
