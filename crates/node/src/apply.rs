@@ -26,7 +26,7 @@ use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payl
 
 use crate::machine::{ApplyError, Machine, RestoreError, TooNew};
 use crate::saver::Retry;
-use crate::storage::{RecordStore, Snapshots, StorageError};
+use crate::storage::{Damage, RecordStore, Snapshots, StorageError};
 use crate::supervisor::{Culprit, Effect, Pause, is_own};
 pub use differing::{Reconciliation, Remedies};
 use storing::Storing;
@@ -162,6 +162,22 @@ pub enum ApplyFailure {
         /// The cause.
         error: RestoreError,
     },
+}
+
+impl ApplyFailure {
+    /// The damage that this failure reports, if it reports any.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        match self {
+            Self::Storage(error) => error.damage(),
+            Self::Restore { .. } => Some(Damage::of_member(self.to_string())),
+            Self::Apply(_)
+            | Self::Refused(_)
+            | Self::Store(_)
+            | Self::Panicked(_)
+            | Self::PanickedIn { .. } => None,
+        }
+    }
 }
 
 /// Owns a machine, and knows the last entry applied to it.

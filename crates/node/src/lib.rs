@@ -88,7 +88,6 @@ pub mod timeouts;
 pub mod transfer;
 pub mod tuning;
 
-mod compat;
 mod pending_requests;
 mod typed;
 

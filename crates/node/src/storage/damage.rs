@@ -7,7 +7,6 @@
 use quorate_wal::{CheckpointError, OpenError, ReadError};
 
 use super::StorageError;
-use crate::apply::ApplyFailure;
 
 /// Damage to a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,24 +31,8 @@ pub enum Remedy {
     ReplaceMember,
 }
 
-impl ApplyFailure {
-    /// The damage that this failure reports, if it reports any.
-    #[must_use]
-    pub fn damage(&self) -> Option<Damage> {
-        match self {
-            Self::Storage(error) => error.damage(),
-            Self::Restore { .. } => Some(Damage::of_member(self.to_string())),
-            Self::Apply(_)
-            | Self::Refused(_)
-            | Self::Store(_)
-            | Self::Panicked(_)
-            | Self::PanickedIn { .. } => None,
-        }
-    }
-}
-
 impl Damage {
-    fn of_member(problem: String) -> Self {
+    pub(crate) fn of_member(problem: String) -> Self {
         let remedy = Remedy::ReplaceMember;
         Self { problem, remedy }
     }

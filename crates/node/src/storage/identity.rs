@@ -19,13 +19,13 @@ use std::str::FromStr;
 use quorate_raft::NodeId;
 use quorate_wal::Disk;
 
+#[allow(deprecated, reason = "released names stay available")]
+pub use super::compat::{has_lost_files, used_by};
 use super::watermark::Watermark;
 use super::whole_file::ParseError;
 use super::{StorageError, layout, refuse_data_store, whole_file};
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
-#[allow(deprecated, reason = "released names stay available")]
-pub use crate::compat::{has_lost_files, used_by};
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,6 +27,7 @@
 pub mod archived;
 mod backlog;
 mod bootstrap;
+mod compat;
 mod damage;
 mod error;
 mod file_copy;
@@ -63,6 +64,7 @@ use quorate_wal::{Cut, Disk, Record, Wal};
 
 pub use backlog::Backlog;
 pub use bootstrap::{Beginning, RESTORED, StateChunks, bootstrap, bootstrap_at};
+pub use compat::remove_segments;
 pub use damage::{Damage, Remedy};
 pub use error::{StorageError, disk_full_advice};
 pub use first_use::refuse_data_store;
@@ -82,7 +84,6 @@ pub use snapshots::{Chunks, DIR as SNAPSHOTS_DIR, Incoming, Outgoing, SnapshotWr
 pub use space_manager::{Allowance, LogHold, SpaceManager, SpacePlan};
 pub use starts::{AtAddress, OldCopy, PeerStarts, Unproven, Unsaved};
 
-pub use crate::compat::remove_segments;
 pub(crate) use records::Export;
 pub(crate) use recovered::newest_or_first;
 

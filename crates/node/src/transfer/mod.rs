@@ -26,6 +26,7 @@
     reason = "a frame that is not expected ends the stream, whichever it is"
 )]
 
+mod compat;
 mod receiver;
 mod search;
 mod sender;

@@ -11,10 +11,10 @@ use quorate_raft::{
     Configuration, EntryId, Envelope, GroupId, Index, MemberKind, Message, NodeId, SendSnapshot,
 };
 
+use super::compat::Exported;
 use super::{TransferError, unexpected};
 use crate::codec::frame::{CHANGES_SINCE, LISTS_SINCE, LOSSES_SINCE, SnapshotOffer};
 use crate::codec::{Fetch, Frame, Refusal};
-use crate::compat::Exported;
 use crate::storage::{Outgoing, Snapshots};
 use crate::tuning::{FIRST_TRANSFER_PAUSE, MOST_BROKEN_STREAMS};
 

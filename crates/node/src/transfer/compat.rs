@@ -7,10 +7,10 @@
 
 use std::io;
 
+use super::{Out, TransferError};
 use crate::codec::Frame;
 use crate::codec::frame::SnapshotOffer;
 use crate::storage::Outgoing;
-use crate::transfer::{Out, TransferError};
 
 /// The checksums of the chunks of an export.
 #[derive(Debug)]
