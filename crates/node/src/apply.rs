@@ -311,7 +311,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 answers.extend(self.apply(entry, &mut proposers)?);
             }
             if self.given >= self.applied.index || meta.id.index > self.applied.index {
-                self.notices().inspect(|it| it.begin_pause(Pause::Healing));
+                if let Some(supervisor) = self.supervisor() {
+                    supervisor.begin_pause(Pause::Healing);
+                }
                 self.restore(meta)?;
             }
             (self.given, self.configuration) = (meta.id.index, Arc::clone(&meta.configuration));

@@ -88,6 +88,7 @@ pub mod timeouts;
 pub mod transfer;
 pub mod tuning;
 
+mod compat;
 mod pending_requests;
 mod typed;
 

@@ -46,7 +46,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         difference: &Difference,
     ) -> Result<bool, ApplyFailure> {
         let Difference { text, members, .. } = difference;
-        let notices = self.notices().expect("only a supervisor finds a difference");
         let is_majority = members.len() * 2 > self.members_with_state().len();
         let keeps_state = match self.remedies.reconciliation {
             // Nobody may have the state of an old verdict any more, so the next one decides.
@@ -57,8 +56,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             }
             None => return Err(ApplyError(format!("entry {id}: {text}. {ADVICE}")).into()),
         };
+        let supervisor = self.supervisor().expect("only a supervisor finds a difference");
         if keeps_state {
-            notices.tell(format!(
+            supervisor.warn(format!(
                 "{text}. This member keeps its own state and continues running because \
                 `Config::reconcile` is set"
             ));
@@ -66,8 +66,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.is_owed = true;
             return Ok(false);
         }
-        notices.tell(format!("{text}. Requesting a snapshot from the other members"));
-        notices.begin_pause(Pause::Healing);
+        supervisor.warn(format!("{text}. Requesting a snapshot from the other members"));
+        supervisor.begin_pause(Pause::Healing);
         match self.rescue(id)? {
             true => Ok(true),
             false => Err(ApplyError(format!(

@@ -13,7 +13,7 @@ use super::{Applier, ApplyFailure, Respond, View};
 use crate::machine::Machine;
 use crate::store::mark::{Mark, memory_of};
 use crate::store::{self, Checkpoint, Copying, Durability, TRANSACTION_BYTES};
-use crate::supervisor::{Pause, RowsDigest};
+use crate::supervisor::Pause;
 
 #[derive(Default, derive_more::Debug)]
 #[debug("Storing {{ .. }}")]
@@ -31,8 +31,8 @@ pub(super) struct Storing {
     retry_in: Duration,
     /// The entry of the last synced commit.
     synced: EntryId,
-    /// The rows that are still to be hashed for a comparison, and the digest of the others.
-    hashing: Option<(SyncWrapper<Checkpoint>, RowsDigest)>,
+    /// The rows that are still to be hashed for a comparison.
+    hashing: Option<SyncWrapper<Checkpoint>>,
     /// The snapshot that has a copy, and the time since anybody has needed it.
     copy: Option<(EntryId, Duration)>,
     /// The first error. The store is not used after it.
@@ -100,10 +100,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.applied = check;
         self.commit_store(Durability::Unsynced);
         self.with_store(|storing, machine| {
-            storing.hashing = Some((
-                SyncWrapper::new(store::of(machine).checkpoint()?),
-                RowsDigest::new(storing.mark_bytes),
-            ));
+            storing.hashing = Some(SyncWrapper::new(store::of(machine).checkpoint()?));
+            let supervisor = machine.supervisor().expect("only a supervisor requests a hash");
+            supervisor.begin_row_hash(storing.mark_bytes);
             Ok(())
         });
         self.hash_rows();
@@ -127,17 +126,17 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         });
     }
 
-    /// Hashes the next rows, and tells the supervisor when none is left.
+    /// Passes the next rows to the supervisor, which hashes them.
     fn hash_rows(&mut self) {
-        let digest = self.with_store(|storing, _| {
-            let Some((rows, digest)) = &mut storing.hashing else {
+        let finished = self.with_store(|storing, machine| {
+            let Some(rows) = &mut storing.hashing else {
                 return Ok(None);
             };
-            let is_done = digest.add_some(rows.get_mut())?;
+            let supervisor = machine.supervisor().expect("only a supervisor requests a hash");
+            let is_done = supervisor.hash_rows(rows.get_mut())?;
             Ok(storing.hashing.take_if(|_| is_done))
         });
-        if let Some(((_, digest), supervisor)) = digest.flatten().zip(self.machine.supervisor()) {
-            supervisor.on_rows_hashed(digest);
+        if let Some(_checkpoint) = finished.flatten() {
             // Commit the digest with the mark, so that a restart cannot skip the comparison.
             self.commit_store(Durability::Unsynced);
         }
@@ -214,7 +213,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Syncs the store, and begins its snapshot.
     pub(super) fn begin_copying(&mut self) -> Option<Copying> {
-        self.notices().inspect(|it| it.begin_pause(Pause::Snapshot));
+        if let Some(supervisor) = self.supervisor() {
+            supervisor.begin_pause(Pause::Snapshot);
+        }
         self.commit_store(Durability::Synced);
         let (id, is_wanted) = (self.applied, self.is_copy_due());
         self.with_store(|storing, machine| {
@@ -228,7 +229,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// True in the first moments of a cluster, before `migrate` has made the tables of its store.
     pub(super) fn awaits_tables(&mut self) -> bool {
-        self.storing.is_some() && self.notices().is_some_and(|it| it.version().is_none())
+        self.storing.is_some() && self.supervisor().is_some_and(|it| it.version().is_none())
     }
 }
 

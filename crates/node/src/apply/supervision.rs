@@ -1,13 +1,11 @@
 //! The applier's part in running a [supervisor](crate::supervisor), if the machine has one.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use quorate_raft::{EntryId, MemberKind, NodeId};
 
 use super::{Applier, Respond};
 use crate::machine::{ApplyError, Machine};
-use crate::supervisor::{Effect, Notices, Tick, TooNew, is_own};
+use crate::supervisor::{Effect, Supervise, Tick, TooNew, is_own};
 
 /// What has become of a committed command.
 pub(crate) enum Outcome<R> {
@@ -36,9 +34,9 @@ pub(crate) fn dispatch<M: Machine>(
 }
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
-    /// The notices of the machine's supervisor. `None` if it has none.
-    pub fn notices(&mut self) -> Option<Arc<Notices>> {
-        Some(Arc::clone(self.machine.supervisor()?.notices()))
+    /// The machine's supervisor, if it has one.
+    pub fn supervisor(&mut self) -> Option<&dyn Supervise> {
+        Some(self.machine.supervisor()?)
     }
 
     /// Returns the entries that the supervisor wants proposed. Call it on every member, at each tick. Nobody waits for

@@ -3,6 +3,8 @@
 mod hashing;
 mod snapshots;
 
+use std::any::Any;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +19,14 @@ use super::context::Effects;
 use super::entries::{Own, Shift, Upgrade};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
+use super::state_digest::RowsDigest;
 use super::timers::Timers;
 use super::turns::Turns;
-use super::{Culprit, Effect, Program, REPEAT_AFTER, ReadBack, RowsDigest, Supervise, Tick, TooNew, micros};
+use super::{Culprit, Effect, Pause, Program, REPEAT_AFTER, ReadBack, Supervise, Tick, TooNew, micros};
 use crate::encoding::fields::Fields;
 use crate::encoding::{self, Shape, Summary, hash_bytes, hash_unordered};
 use crate::machine::{ApplyError, EncodeError};
-use crate::store::{self, Store};
+use crate::store::{self, Checkpoint, Store};
 use crate::timeouts::MAX_SKEW;
 
 /// A user's machine, whichever of the traits it implements.
@@ -56,6 +59,8 @@ pub(crate) struct Supervisor<A> {
     recorded: Option<Recorded>,
     comparison: Comparison,
     compares: bool,
+    /// The unfinished hash of the embedded store's rows.
+    row_hash: Option<RowsDigest>,
     turns: Turns,
     /// This member, from its first tick on.
     node: Option<NodeId>,
@@ -126,6 +131,7 @@ impl<A: Application> Supervisor<A> {
             recorded: None,
             comparison: Comparison::new(Memory::default()),
             compares: A::COMPARES_STATES,
+            row_hash: None,
             turns: Turns::default(),
             node: None,
             knows_its_commands: commands.is_complete(),
@@ -395,8 +401,24 @@ fn blaming<T>(culprit: impl FnOnce() -> String, code: impl FnOnce() -> T) -> T {
 }
 
 impl<A: Application> Supervise for Supervisor<A> {
-    fn notices(&self) -> &Arc<Notices> {
-        &self.effects.notices
+    fn shared_state(&self) -> Arc<dyn Any + Send + Sync> {
+        Arc::<Notices>::clone(&self.effects.notices)
+    }
+
+    fn version(&self) -> Option<u32> {
+        self.effects.notices.version()
+    }
+
+    fn begin_pause(&self, pause: Pause) {
+        self.effects.notices.begin_pause(pause);
+    }
+
+    fn warn(&self, warning: String) {
+        self.effects.notices.tell(warning);
+    }
+
+    fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String> {
+        self.effects.notices.describe_troubles(snapshot_consequence)
     }
 
     fn admit(&self, command: &[u8]) -> Result<(), TooNew> {
@@ -474,8 +496,22 @@ impl<A: Application> Supervise for Supervisor<A> {
         self.comparison.doubts.is_reconciling = true;
     }
 
-    fn on_rows_hashed(&mut self, rows: RowsDigest) {
-        self.comparison.on_rows_hashed(rows);
+    fn begin_row_hash(&mut self, mark_bytes: u64) {
+        self.row_hash = Some(RowsDigest::new(mark_bytes));
+    }
+
+    fn hash_rows(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
+        let mut digest = self
+            .row_hash
+            .take()
+            .expect("`begin_row_hash` precedes `hash_rows`");
+        let is_complete = digest.add_some(rows)?;
+        if is_complete {
+            self.comparison.on_rows_hashed(digest);
+        } else {
+            self.row_hash = Some(digest);
+        }
+        Ok(is_complete)
     }
 
     fn note_response(&mut self, response: &[u8]) {

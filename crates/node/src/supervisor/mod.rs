@@ -38,6 +38,7 @@ mod turns;
 #[cfg(test)]
 mod tests;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -54,16 +55,28 @@ pub(crate) use entries::{describe, is_own};
 pub use notices::{Notices, Pause};
 pub use record::EncodedState;
 pub use stamp::without_stamp;
-pub use state_digest::RowsDigest;
 pub use time::ClusterClock;
 
 use crate::clock::micros;
 use crate::machine::{ApplyError, Machine};
+use crate::store::Checkpoint;
 
 /// The supervisor of a machine, as the [`Applier`](crate::apply::Applier) sees it.
 pub trait Supervise {
-    /// The part that other threads may look at.
-    fn notices(&self) -> &Arc<Notices>;
+    /// The state that the supervisor shares with the application's other threads. It is opaque to the member.
+    fn shared_state(&self) -> Arc<dyn Any + Send + Sync>;
+
+    /// The state machine version in effect at the last applied entry. `None` if the log has not decided it yet.
+    fn version(&self) -> Option<u32>;
+
+    /// Reports that the member is about to stop applying commands for a while.
+    fn begin_pause(&self, pause: Pause);
+
+    /// Queues a warning for the operator.
+    fn warn(&self, warning: String);
+
+    /// Describes the machine's current problems. `snapshot_consequence` introduces the cause of a failed snapshot.
+    fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String>;
 
     /// Decides whether the machine's `command` fits the version in effect. All members decide alike.
     ///
@@ -86,8 +99,15 @@ pub trait Supervise {
     /// Asks for a comparison, and reports this member in health until it is found equal. Used while it reconciles.
     fn await_agreement(&mut self);
 
-    /// Takes the result of [`Effect::HashRows`].
-    fn on_rows_hashed(&mut self, rows: RowsDigest);
+    /// Starts the hash that [`Effect::HashRows`] requested, and discards an unfinished one. `mark_bytes` is the size of
+    /// the in-memory state that each commit of the store includes.
+    fn begin_row_hash(&mut self, mark_bytes: u64);
+
+    /// Hashes as many of `rows` as one tick has time for. Returns true if the hash is complete.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    fn hash_rows(&mut self, rows: &mut Checkpoint) -> io::Result<bool>;
 
     /// Adds the encoded response to the last command to what the members compare.
     fn note_response(&mut self, response: &[u8]);
@@ -200,7 +220,7 @@ impl TooNew {
 pub struct ReadBack(Box<dyn FnOnce() -> bool + Send>);
 
 impl ReadBack {
-    /// True if the snapshot holds the state. If not, [`Notices::troubles`] says why. The snapshot is then abandoned.
+    /// True if the snapshot holds the state. If not, [`Supervise::describe_troubles`] says why. The snapshot is then abandoned.
     #[must_use]
     pub fn passes(self) -> bool {
         self.0()
@@ -216,9 +236,7 @@ pub fn begin_checked_snapshot<M: Machine>(machine: &mut M) -> io::Result<M::Snap
     if let Some(supervisor) = machine.supervisor()
         && supervisor.take_read_back().is_some_and(|it| !it.passes())
     {
-        let troubles = supervisor
-            .notices()
-            .describe_troubles("failed to save the in-memory state");
+        let troubles = supervisor.describe_troubles("failed to save the in-memory state");
         return Err(io::Error::other(troubles.join("; ")));
     }
     Ok(view)

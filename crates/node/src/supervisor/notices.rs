@@ -1,8 +1,8 @@
 //! What a supervisor shows to the other threads of its member.
 
 use std::collections::BTreeMap;
-use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,7 +12,7 @@ use quorate_wal::locks::Mutex;
 use super::changes::{ChangeLog, Forgotten};
 use super::entries::{Own, Shift};
 use super::stamp::Stamp;
-use super::{Program, Tick, TooNew, list, micros};
+use super::{Program, Supervise, Tick, TooNew, list, micros};
 use crate::machine::Machine;
 
 /// The version in effect, the published changes and the troubles of one member's machine.
@@ -90,6 +90,12 @@ impl Notices {
             pause: Mutex::default(),
             news: Mutex::default(),
         }
+    }
+
+    /// The notices of a typed machine's supervisor. `None` for any other implementation of [`Supervise`].
+    #[must_use]
+    pub fn of(supervisor: &dyn Supervise) -> Option<Arc<Self>> {
+        supervisor.shared_state().downcast().ok()
     }
 
     /// The program that this member runs.
@@ -203,7 +209,7 @@ impl Notices {
         self.pause.lock().map(|(pause, _)| pause)
     }
 
-    pub(crate) fn begin_pause(&self, pause: Pause) {
+    pub(super) fn begin_pause(&self, pause: Pause) {
         *self.pause.lock() = Some((pause, None));
     }
 
@@ -219,7 +225,7 @@ impl Notices {
         std::mem::take(&mut self.news.lock())
     }
 
-    pub(crate) fn tell(&self, warning: String) {
+    pub(super) fn tell(&self, warning: String) {
         let mut news = self.news.lock();
         if news.len() < MOST_NEWS {
             news.push(warning);

@@ -27,7 +27,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    pub(super) const BYTES: usize = 24;
+    pub(super) const BYTES: usize = STAMP_BYTES;
 
     pub(super) fn sign(&mut self, program: Program, time: u64) {
         (self.time, self.shape, self.version) = (time, half(program), program.version);
@@ -45,39 +45,46 @@ impl Stamp {
         out.put_u32_le(self.version);
         out.put_u32_le(self.needs);
         out.put_u8((self.blank == Blank::OnlyNone).into());
-        out.put_slice(END);
+        out.put_slice(STAMP_END);
     }
 
     /// The bytes before the stamp, and the stamp.
     #[inline]
     pub(super) fn split(bytes: &[u8]) -> Option<(&[u8], Self)> {
-        let (command, mut stamp) = bytes.split_at(bytes.len().checked_sub(Self::BYTES)?);
-        stamp.ends_with(END).then(|| {
-            let stamp = Self {
-                time: stamp.get_u64_le(),
-                shape: stamp.get_u32_le(),
-                version: stamp.get_u32_le(),
-                needs: stamp.get_u32_le(),
-                blank: if stamp.get_u8() == 0 {
-                    Blank::Empty
-                } else {
-                    Blank::OnlyNone
-                },
-            };
-            (command, stamp)
-        })
+        let (command, mut stamp) = split_stamp(bytes)?;
+        let stamp = Self {
+            time: stamp.get_u64_le(),
+            shape: stamp.get_u32_le(),
+            version: stamp.get_u32_le(),
+            needs: stamp.get_u32_le(),
+            blank: if stamp.get_u8() == 0 {
+                Blank::Empty
+            } else {
+                Blank::OnlyNone
+            },
+        };
+        Some((command, stamp))
     }
 }
 
 /// The serde value in the bytes that a typed machine has encoded for a command.
 #[must_use]
 pub fn without_stamp(command: &[u8]) -> &[u8] {
-    Stamp::split(command).map_or(command, |(value, _)| value)
+    split_stamp(command).map_or(command, |(value, _)| value)
+}
+
+/// Splits a command into the bytes before its stamp and the stamp. `None` if it does not end like a stamp.
+#[inline]
+fn split_stamp(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (command, stamp) = bytes.split_at(bytes.len().checked_sub(STAMP_BYTES)?);
+    stamp.ends_with(STAMP_END).then_some((command, stamp))
 }
 
 fn half(program: Program) -> u32 {
     (program.commands >> 32) as u32
 }
 
-/// Its last byte is the version of the format.
-const END: &[u8] = b"\xc1S\x01";
+/// The length of a stamp, including [`STAMP_END`].
+const STAMP_BYTES: usize = 24;
+/// The end of every stamp. Its last byte is the version of the format.
+const STAMP_END: &[u8] = b"\xc1S\x01";

@@ -32,7 +32,7 @@ pub(super) struct StateDigest {
 
 /// The hash of each table of a store. The order of the rows does not count.
 #[derive(Debug)]
-pub struct RowsDigest {
+pub(super) struct RowsDigest {
     tables: Fields,
     sum: u64,
     work: u64,
@@ -41,13 +41,13 @@ pub struct RowsDigest {
 impl RowsDigest {
     /// A comparison commits the in-memory state to the store twice, as a mark of `mark_bytes`. That counts as work, so
     /// that large marks make comparisons rare.
-    pub(crate) fn new(mark_bytes: u64) -> Self {
+    pub(super) fn new(mark_bytes: u64) -> Self {
         let (tables, sum, work) = (Fields::default(), 0, mark_bytes / 5);
         Self { tables, sum, work }
     }
 
     /// Adds as many rows as one tick has time for. Returns true if none is left.
-    pub(crate) fn add_some(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
+    pub(super) fn add_some(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
         let most = self.work + ROWS_WORK_A_TICK;
         while self.work < most {
             let Some(row) = rows.next().transpose()? else {

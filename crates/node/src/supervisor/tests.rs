@@ -75,6 +75,10 @@ trait Member {
     fn take(&mut self, id: EntryId, entry: Bytes) -> Result<Outcome<u64>, ApplyError>;
     fn total(&mut self) -> u64;
     fn snapshot(&mut self) -> Bytes;
+
+    fn notices(&mut self) -> Arc<Notices> {
+        Notices::of(self.own()).unwrap()
+    }
 }
 
 impl<S: StateMachine<Response = u64, Query = (), Answer = u64>> Member for Typed<S> {
@@ -171,11 +175,7 @@ impl Cluster {
 
     fn propose(&mut self, node: u64, command: Command) -> Result<u64, TooNew> {
         let (now, bytes) = (self.now, Typed::<Sum<2>>::encode(command).unwrap());
-        let stamped = self
-            .member(node)
-            .own()
-            .notices()
-            .stamp::<Typed<Sum<2>>>(bytes, now)?;
+        let stamped = self.member(node).notices().stamp::<Typed<Sum<2>>>(bytes, now)?;
         match self.commit(stamped).unwrap() {
             Outcome::Response(total) => Ok(total),
             Outcome::Refused(reason) => Err(reason),
@@ -192,7 +192,7 @@ impl Cluster {
         self.now += passed;
         let programs = self.running.iter_mut();
         let programs = programs
-            .map(|(node, member)| (*node, member.own().notices().program()))
+            .map(|(node, member)| (*node, member.notices().program()))
             .collect();
         let mut entries = Vec::new();
         for (position, (node, member)) in self.running.iter_mut().enumerate() {
@@ -336,7 +336,7 @@ fn two_that_differ_wait_for_the_third_and_say_so() {
     cluster.member(1).take(id_at(missed), own).unwrap();
     cluster.pass(7);
     assert_eq!(cluster.totals(), [1, 0]);
-    let troubles = cluster.member(2).own().notices().troubles();
+    let troubles = cluster.member(2).notices().troubles();
     assert!(troubles[0].contains("states of n1 and n2 differ"), "{troubles:?}");
 
     cluster.running.insert(NodeId(3), third);
@@ -346,7 +346,7 @@ fn two_that_differ_wait_for_the_third_and_say_so() {
         "{:?}",
         cluster.stopped
     );
-    assert_eq!(cluster.member(2).own().notices().troubles(), [""; 0]);
+    assert_eq!(cluster.member(2).notices().troubles(), [""; 0]);
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn timers_keep_their_duration_while_the_time_is_ahead_and_when_it_goes_back() {
     let (seconds, amount) = (5, 1);
     cluster.propose(1, Command::AddIn { seconds, amount }).unwrap();
     cluster.pass(2);
-    let notices = Arc::clone(cluster.member(2).own().notices());
+    let notices = cluster.member(2).notices();
     let third = cluster.running.remove(&NodeId(3)).unwrap();
     cluster.tick();
     assert!(notices.rewind(cluster.now).unwrap_err().reason.contains("n3"));
@@ -436,7 +436,7 @@ fn the_latest_changes_survive_a_restart() {
     let mut cluster = Cluster::settled();
     (0..5).for_each(|_| drop(cluster.propose(1, Command::Add(10))));
     cluster.restart::<1>(1);
-    let notices = Arc::clone(cluster.member(1).own().notices());
+    let notices = cluster.member(1).notices();
     assert_eq!(notices.change_after(1), Err(Forgotten));
     assert_eq!(notices.change_after(2), Ok(Some((3, Bytes::from_static(&[30])))));
     assert_eq!((notices.last_change(), notices.change_after(5)), (5, Ok(None)));
@@ -449,13 +449,7 @@ fn after_a_restore_no_number_of_a_lost_change_comes_again() {
         let command = Typed::<Sum<1>>::encode(Command::Add(1)).unwrap();
         member.take(EntryId::new(Index(index), Term(1)), command).unwrap();
     }
-    let next = |number| {
-        member
-            .own()
-            .notices()
-            .change_after(number)
-            .map(|next| next.unwrap().0)
-    };
+    let next = |number| member.notices().change_after(number).map(|next| next.unwrap().0);
     assert_eq!([0, 1, 2].map(next), [Ok(1), Ok(gap + 1), Err(Forgotten)]);
 }
 

@@ -88,7 +88,7 @@ fn a_changed_rule_stops_the_first_upgraded_member_and_a_new_field_is_reported() 
     let mut cluster = books([0; 3]);
     cluster.restart_as::<Books<Frozen, 2, 0>>(2);
     cluster.book(2);
-    let gap = cluster.member(2).own().notices().not_compared().unwrap();
+    let gap = cluster.member(2).notices().not_compared().unwrap();
     assert!(gap.contains("for the field `frozen`"), "{gap}");
     cluster.restart_as::<Books<Frozen, 2, 1>>(3);
     cluster.book(3);
@@ -107,7 +107,7 @@ fn a_snapshot_loses_a_field_only_to_a_later_version() {
 
 #[test]
 fn changes_that_differ_are_reported() {
-    let troubles = |noise| books(noise).member(1).own().notices().troubles().concat();
+    let troubles = |noise| books(noise).member(1).notices().troubles().concat();
     assert_eq!(troubles([7, 7, 7]), "");
     assert!(troubles([7, 7, 8]).contains("a different `change` than n3"));
 }
@@ -123,8 +123,7 @@ fn members_with_a_large_state_never_all_pause_and_each_is_compared() {
             owed = vec![1, 2, 3];
         }
         owed.retain(|node| !cluster.member(*node).own().may_snapshot());
-        let pauses =
-            [1, 2, 3].map(|node| Some((node, cluster.member(node).own().notices().pause()?.describe())));
+        let pauses = [1, 2, 3].map(|node| Some((node, cluster.member(node).notices().pause()?.describe())));
         assert!(pauses.contains(&None), "{pauses:?} in round {round}");
         seen.extend(pauses.into_iter().flatten());
     }
@@ -134,7 +133,7 @@ fn members_with_a_large_state_never_all_pause_and_each_is_compared() {
     assert_eq!(Vec::from_iter(cluster.stopped.keys()), [&3]);
     // The last two would have to pause together.
     (0..20).for_each(|_| cluster.book(QUICK_WORK));
-    let overdue = cluster.member(1).own().notices().not_compared().unwrap();
+    let overdue = cluster.member(1).notices().not_compared().unwrap();
     assert!(overdue.contains("start any members that are down"), "{overdue}");
 }
 
@@ -163,8 +162,8 @@ fn a_pause_lasts_until_the_member_has_caught_up() {
     for (backlog, left) in [(0, None), (1, Some(Pause::Snapshot))] {
         let mut cluster = Cluster::settled();
         cluster.backlog = Index(backlog);
-        cluster.member(1).own().notices().begin_pause(Pause::Snapshot);
+        cluster.member(1).notices().begin_pause(Pause::Snapshot);
         cluster.pass(1);
-        assert_eq!(cluster.member(1).own().notices().pause(), left);
+        assert_eq!(cluster.member(1).notices().pause(), left);
     }
 }

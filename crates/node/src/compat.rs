@@ -1,0 +1,15 @@
+//! Deprecated methods that earlier releases made public.
+
+use std::sync::Arc;
+
+use crate::apply::{Applier, Respond};
+use crate::machine::Machine;
+use crate::supervisor::Notices;
+
+impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
+    /// The notices of the machine's supervisor. `None` if it has none.
+    #[deprecated(since = "0.2.2", note = "pass `Applier::supervisor` to `Notices::of`")]
+    pub fn notices(&mut self) -> Option<Arc<Notices>> {
+        self.supervisor().and_then(Notices::of)
+    }
+}
