@@ -24,10 +24,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::{Configuration, Entry, EntryId, Event, Index, MemberKind, Payload, SnapshotMeta};
 
-use crate::machine::{ApplyError, Machine, RestoreError, TooNew};
+use crate::contract::{ApplyError, Culprit, Effect, Machine, Pause, RestoreError, TooNew, is_own};
 use crate::saver::Retry;
 use crate::storage::{Damage, RecordStore, Snapshots, StorageError};
-use crate::supervisor::{Culprit, Effect, Pause, is_own};
 pub use differing::{Reconciliation, Remedies};
 use storing::Storing;
 pub(crate) use supervision::{Outcome, dispatch};

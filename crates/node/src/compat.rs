@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::application::supervisor::Notices;
 use crate::apply::{Applier, Respond};
-use crate::machine::Machine;
-use crate::supervisor::Notices;
+use crate::contract::Machine;
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// The notices of the machine's supervisor. `None` if it has none.

@@ -18,7 +18,7 @@
 //!   Storage         LogReader          Applier<M: Machine>   codec::frame    Snapshots
 //! ```
 //!
-//! # The contract
+//! # Running a member
 //!
 //! The caller, which these modules call the *owner*, controls time, the network and the order of the work:
 //!
@@ -36,26 +36,38 @@
 //! In return, each request is answered exactly once, and the same inputs always have the same effects.
 //! `examples/one_member.rs` is a whole member in one thread.
 //!
-//! # Reading order
+//! # Layers
 //!
-//! - [`machine`]: the traits that a state machine implements. [`large`] has the one for values on disk, and [`store`]
-//!   the one for a user's own store.
-//! - [`member`]: puts the parts below together, for every owner.
-//! - [`driver`]: the loop around the core, and the [`Ports`]; `pending_requests` holds the callers that wait.
-//! - [`apply`]: the state machine's side. [`sessions`] is a machine around another one, which applies a repeated
-//!   command once.
-//! - [`supervisor`]: versions, timers and the comparison of states for typed machines. [`encoding`] has their bytes.
-//! - [`storage`]: the data directory. `recovery` has the table of what happens if log and snapshots disagree.
-//! - [`saver`]: the saving of the member's own snapshots. [`maintenance`]: the background work of its segments.
-//! - [`transfer`]: both ends of the transfer of a snapshot, and the search among the members for what is damaged here.
-//! - [`tuning`]: the sizes and paces of those three, and the one measure of load.
-//! - [`timeouts`]: the durations on which several parts must agree.
-//! - [`codec`]: the frames between members, and the records in files.
-//! - [`health`]: the reports that members exchange, and the verdict that each makes from them.
-//! - [`managed`]: the decisions of a cluster that manages its own members.
-//! - [`roster`]: the peers that a node dials and admits. [`admission`]: the checks of their handshakes.
-//! - [`link`]: decides which messages overtake entries on their way to a peer.
-//! - [`clock`]: compares the readings of several clocks, for leases.
+//! The crate has two jobs: running a member, and running an application's typed state machine on that member. A module
+//! depends only on modules that are listed before it. `cargo run -p xtask -- arrows` fails if the top-level modules form
+//! a cycle, or if a module of the member uses `application`.
+//!
+//! **The member** treats commands and snapshots as bytes. Start reading at [`contract`], [`member`] and [`driver`].
+//!
+//! | Layer | Module | Responsibility |
+//! |---|---|---|
+//! | Definitions | [`contract`] | The traits through which a member calls its state machine |
+//! | | [`codec`] | Peer protocol frames and file records |
+//! | | [`timeouts`], [`tuning`] | Shared durations, sizes and rates |
+//! | | [`clock`] | The clock for leader leases |
+//! | Disk | [`embedded_store`] | Commit metadata and snapshots of an application's own database |
+//! | | [`storage`] | The data directory: identity, Raft log and snapshots |
+//! | | [`saver`], [`maintenance`] | Background work on snapshots and segment files |
+//! | Peers | [`roster`], [`admission`] | The known peers, and the checks of their handshakes |
+//! | | [`link`] | Which messages may overtake log entries on a connection |
+//! | | [`transfer`] | Sending snapshots, and fetching replacements for corrupt data |
+//! | Execution | [`apply`], [`replay`] | Applying committed entries, in a running member and offline |
+//! | | `pending_requests`, [`driver`] | The waiting callers, and the event loop around the Raft core |
+//! | | [`member`] | Assembling the components at startup |
+//! | Cluster | [`health`] | Health reports and their evaluation |
+//! | | [`cluster_clock`] | The time of day that a quorum of clocks has reached |
+//! | | [`managed`] | Automatic membership management |
+//!
+//! **The application layer**, [`application`], implements the contract for serde types. It adds versions, timers,
+//! divergence detection and client sessions.
+//!
+//! **The facade** keeps the released paths: [`machine`], [`sessions`], the re-exports at the crate root, and the
+//! deprecated methods in `compat`. No other module imports through it.
 //!
 //! Users of `quorate` need [`machine`] and [`sessions`], and find both there. All other modules are for programs
 //! that run a member in their own way, and may change in any release.
@@ -63,15 +75,17 @@
 #![forbid(unsafe_code)]
 
 pub mod admission;
+pub mod application;
 pub mod apply;
 pub mod clock;
+pub mod cluster_clock;
 pub mod codec;
+pub mod contract;
 pub mod driver;
-pub mod encoding;
+pub mod embedded_store;
 #[cfg(test)]
 mod golden;
 pub mod health;
-pub mod large;
 pub mod link;
 pub mod machine;
 pub mod maintenance;
@@ -80,21 +94,40 @@ pub mod member;
 pub mod replay;
 pub mod roster;
 pub mod saver;
-pub mod sessions;
 pub mod storage;
-pub mod store;
-pub mod supervisor;
 pub mod timeouts;
 pub mod transfer;
 pub mod tuning;
 
 mod compat;
 mod pending_requests;
-mod typed;
 
+#[doc(inline)]
+pub use application::sessions;
 pub use apply::SnapshotPolicy;
 pub use codec::MemberContext;
 pub use driver::{Driver, DriverInput, Failure, Ports};
 pub use machine::{Machine, Repeatable, StateMachine, Typed};
 pub use quorate_segments as segments;
 pub use sessions::{SessionLimits, Sessions};
+
+// Temporary re-exports, until the other crates use the new paths.
+#[doc(hidden)]
+pub use application::large;
+#[doc(hidden)]
+pub mod encoding {
+    pub use crate::application::describe;
+    pub use crate::application::encoding::*;
+}
+#[doc(hidden)]
+pub mod store {
+    pub use crate::contract::{Checkpoint, Durability, Row, Store};
+    pub use crate::embedded_store::*;
+}
+#[doc(hidden)]
+pub mod supervisor {
+    pub use crate::application::supervisor::*;
+    pub use crate::cluster_clock::ClusterClock;
+    pub use crate::contract::{Pause, Program, Supervise, Tick, TooNew, begin_checked_snapshot};
+}
+// End of the temporary re-exports.

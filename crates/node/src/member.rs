@@ -11,10 +11,10 @@ use quorate_wal::Disk;
 
 use crate::admission::Admission;
 use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, SnapshotPolicy};
-use crate::machine::Machine;
+use crate::contract::Machine;
+use crate::embedded_store::mark::claim;
 use crate::saver::Saver;
 use crate::storage::{Allowance, Damage, LogHold, Opened, SpaceManager, Storage, StorageError};
-use crate::store::mark::claim;
 use crate::transfer::Receiver;
 
 /// The parts of a node that has started. `A` takes the answers to queries.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
 use quorate_segments::Segments;
 
-use crate::apply::{Applier, ApplyFailure, ApplyTask, Respond};
+use crate::apply::{Applier, ApplyFailure, ApplyTask, Respond, SnapshotPolicy};
+use crate::contract::Machine;
 use crate::storage::Snapshots;
-use crate::{Machine, SnapshotPolicy};
 
 /// A machine with its place in a log.
 pub struct Replay<M: Machine> {
@@ -92,7 +92,7 @@ impl<M: Machine> Replay<M> {
     /// # Errors
     /// If the store fails.
     pub fn commit(&mut self) -> Result<&mut M, ApplyFailure> {
-        self.applier.commit_store(crate::store::Durability::Unsynced);
+        self.applier.commit_store(crate::contract::Durability::Unsynced);
         self.applier.check_store().map(|()| self.machine_mut())
     }
 

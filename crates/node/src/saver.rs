@@ -25,9 +25,8 @@ use bytes::Bytes;
 use quorate_raft::snapshot::LogBounds;
 use quorate_raft::{EntryId, Index, SnapshotMeta};
 
-use crate::machine::SnapshotError;
+use crate::contract::{ReadBack, SnapshotError};
 use crate::storage::{SnapshotWriter, Snapshots, SpaceManager, StorageError};
-use crate::supervisor::ReadBack;
 use crate::tuning::{SNAPSHOT_RETRY_EVERY, SNAPSHOT_RETRY_LATEST};
 
 /// Work for [`Saver::step`].

@@ -6,7 +6,7 @@ use quorate_raft::{Configuration, EntryId, MemberKind, SnapshotMeta};
 use quorate_wal::MemDisk;
 
 use super::{Applier, Respond, SnapshotPolicy};
-use crate::machine::Machine;
+use crate::contract::Machine;
 use crate::storage::Snapshots;
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {

@@ -7,8 +7,7 @@
 use quorate_raft::{EntryId, Index, NodeId};
 
 use super::{Applier, ApplyFailure, Respond};
-use crate::machine::{ApplyError, Machine};
-use crate::supervisor::{Difference, Pause};
+use crate::contract::{ApplyError, Difference, Machine, Pause};
 
 /// What a member may do instead of stopping, if its state differs.
 #[derive(Clone, Copy, Debug, Default)]

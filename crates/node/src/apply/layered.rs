@@ -4,7 +4,7 @@
 //! segment files can have layers.
 
 use super::{Applier, Respond};
-use crate::machine::Machine;
+use crate::contract::Machine;
 use crate::storage::RecordStore;
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {

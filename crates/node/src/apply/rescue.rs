@@ -8,7 +8,7 @@
 use quorate_raft::EntryId;
 
 use super::{Applier, ApplyFailure, Respond};
-use crate::machine::Machine;
+use crate::contract::Machine;
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// The number of reads so far that have found a record damaged and got no copy of it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_raft::EntryId;
 
 use super::{Applier, Respond, View};
-use crate::machine::Machine;
+use crate::contract::Machine;
 use crate::saver::{SaveReply, SaveStep, Saver, SaverOutput};
 use crate::storage::StorageError;
 use crate::tuning::CHUNK_BYTES;

@@ -1,4 +1,4 @@
-//! The applier's part in running a [store](crate::store): when it commits, is copied and is hashed.
+//! The applier's part in running a [store](crate::embedded_store): when it commits, is copied and is hashed.
 //!
 //! Each commit includes a *mark*: the last applied entry and the machine's in-memory state. A snapshot usually only
 //! records that the store has synced. It contains a *copy* of the store only when one is to be sent.
@@ -10,10 +10,9 @@ use quorate_raft::{EntryId, Index, SnapshotMeta};
 use sync_wrapper::SyncWrapper;
 
 use super::{Applier, ApplyFailure, Respond, View};
-use crate::machine::Machine;
-use crate::store::mark::{Mark, memory_of};
-use crate::store::{self, Checkpoint, Copying, Durability, TRANSACTION_BYTES};
-use crate::supervisor::Pause;
+use crate::contract::{Checkpoint, Durability, Machine, Pause};
+use crate::embedded_store::mark::{Mark, memory_of};
+use crate::embedded_store::{self, Copying, TRANSACTION_BYTES};
 
 #[derive(Default, derive_more::Debug)]
 #[debug("Storing {{ .. }}")]
@@ -75,20 +74,20 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             .rfind(has_copy)
             .map(|it| (it, COPY_KEPT));
         self.with_store(|storing, machine| {
-            storing.owner = Mark::read(store::of(machine))?.map_or(0, |mark| mark.owner);
+            storing.owner = Mark::read(embedded_store::of(machine))?.map_or(0, |mark| mark.owner);
             (storing.hashing, storing.copy) = (None, copy);
             Ok(())
         });
         self.check_store()?;
         let chunks = has_state.then(|| self.snapshots.read(id)).transpose()?;
-        let resumed = store::resume(&mut self.machine, id, &mut chunks.into_iter().flatten());
+        let resumed = embedded_store::resume(&mut self.machine, id, &mut chunks.into_iter().flatten());
         resumed.map_err(|error| self.not_restored(id, error))
     }
 
     /// Call it after each entry, before its response is sent.
     pub(super) fn finish_entry(&mut self) -> Result<(), ApplyFailure> {
-        let written =
-            self.with_store(|storing, machine| store::of(machine).check().map(|()| storing.uncommitted));
+        let written = self
+            .with_store(|storing, machine| embedded_store::of(machine).check().map(|()| storing.uncommitted));
         if written >= Some(TRANSACTION_BYTES) {
             self.commit_store(Durability::Unsynced);
         }
@@ -100,7 +99,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.applied = check;
         self.commit_store(Durability::Unsynced);
         self.with_store(|storing, machine| {
-            storing.hashing = Some(SyncWrapper::new(store::of(machine).checkpoint()?));
+            storing.hashing = Some(SyncWrapper::new(embedded_store::of(machine).checkpoint()?));
             let supervisor = machine.supervisor().expect("only a supervisor requests a hash");
             supervisor.begin_row_hash(storing.mark_bytes);
             Ok(())
@@ -122,7 +121,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             if durability == Durability::Synced {
                 storing.synced = applied;
             }
-            store::of(machine).commit(&mark.encode(), durability)
+            embedded_store::of(machine).commit(&mark.encode(), durability)
         });
     }
 

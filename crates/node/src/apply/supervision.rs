@@ -1,11 +1,10 @@
-//! The applier's part in running a [supervisor](crate::supervisor), if the machine has one.
+//! The applier's part in running a [supervisor](Supervise), if the machine has one.
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, MemberKind, NodeId};
 
 use super::{Applier, Respond};
-use crate::machine::{ApplyError, Machine};
-use crate::supervisor::{Effect, Supervise, Tick, TooNew, is_own};
+use crate::contract::{ApplyError, Effect, Machine, Supervise, Tick, TooNew, is_own};
 
 /// What has become of a committed command.
 pub(crate) enum Outcome<R> {

@@ -10,8 +10,8 @@ use quorate_raft::{Index, MemberKind, SnapshotMeta};
 
 use super::storing::{NO_ROOM, ROOM_LEFT};
 use super::{Applier, Respond};
-use crate::machine::{Machine, SnapshotError};
-use crate::store::Copying;
+use crate::contract::{Machine, SnapshotError};
+use crate::embedded_store::Copying;
 use crate::tuning::CHUNK_BYTES;
 
 /// Controls how often a node takes a snapshot.

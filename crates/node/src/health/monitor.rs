@@ -12,8 +12,8 @@ use super::links::Reports;
 use super::own::Timers;
 use super::report::{BackupReport, Hearing, Report};
 use super::verdict::{MemberHealth, State, Verdict};
+use crate::contract::{Pause, Program};
 use crate::roster::shares_address;
-use crate::supervisor::{Pause, Program};
 use crate::timeouts::MAX_SKEW;
 
 /// The health of a cluster, followed by one member from its start on.

@@ -16,8 +16,8 @@ use super::finding::{Cause, Effect, Finding};
 use crate::clock::micros;
 use crate::codec::DecodeError;
 use crate::codec::frame::ClusterId;
+use crate::contract::Program;
 use crate::storage::predecessor::Predecessor;
-use crate::supervisor::Program;
 
 /// A member's account of itself, and of what it hears.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -574,7 +574,7 @@ fn example() -> Report {
         ],
         hearing: [(NodeId(2), Hearing::Steady), (NodeId(3), Hearing::Missed)].into(),
         clocks_ahead: [(NodeId(2), secs(360))].into(),
-        program: Some(crate::supervisor::Program {
+        program: Some(crate::contract::Program {
             version: 2,
             commands: 77,
             state: 78,

@@ -50,7 +50,7 @@ pub fn refuse_data_store(disk: &dyn Disk, directory: &str) -> Result<(), Storage
 fn is_remnant(disk: &dyn Disk, path: &Path) -> bool {
     match path.to_str().unwrap_or_default() {
         identity::TEMPORARY => false,
-        crate::store::FOLDER => !names_in(disk, path).is_ok_and(|names| names.is_empty()),
+        crate::embedded_store::FOLDER => !names_in(disk, path).is_ok_and(|names| names.is_empty()),
         name => !Watermark::parse(name).is_some_and(Watermark::is_of_setup),
     }
 }
@@ -60,7 +60,7 @@ fn has_state(path: &Path) -> bool {
     let name = path.to_str().unwrap_or_default();
     name.contains('/')
         || is_proof_of_node(name)
-        || [identity::FILE, peers::FILE, crate::store::FOLDER].contains(&name)
+        || [identity::FILE, peers::FILE, crate::embedded_store::FOLDER].contains(&name)
 }
 
 fn is_database_file(path: &Path) -> bool {

@@ -13,7 +13,7 @@ use quorate_wal::{Disk, OpenError};
 use super::{
     Opened, Options, SnapshotRepair, Snapshots, Storage, StorageError, correct_log, correct_small_files,
 };
-use crate::machine::Machine;
+use crate::contract::Machine;
 
 /// The startup steps that the caller provides, because they need random numbers, the network or logging.
 pub trait Starter {

@@ -90,7 +90,9 @@ fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
 /// see [`layout`].
 #[must_use]
 pub fn is_data(name: &str) -> bool {
-    layout::is_data_file(name.as_ref()) || layout::DIRECTORIES.contains(&name) || name == crate::store::FOLDER
+    layout::is_data_file(name.as_ref())
+        || layout::DIRECTORIES.contains(&name)
+        || name == crate::embedded_store::FOLDER
 }
 
 /// True for the files that no other program has. A folder named `wal` proves nothing.

@@ -16,7 +16,7 @@ use quorate_raft::{EntryId, Index, Payload};
 use quorate_wal::Disk;
 
 use super::{LogReader, RESTORED, SEGMENTS_DIR, Snapshots, StorageError, whole_file};
-use crate::supervisor::{is_own, without_stamp};
+use crate::contract::{is_own, without_stamp};
 
 /// The name of the file in the data directory.
 pub const FILE: &str = "MACHINE";

@@ -63,7 +63,7 @@ impl Contents {
                 paths.push(PathBuf::from(name));
             }
         }
-        let is_data = |path: &PathBuf| is_data_file(path) || path == Path::new(crate::store::FOLDER);
+        let is_data = |path: &PathBuf| is_data_file(path) || path == Path::new(crate::embedded_store::FOLDER);
         let (data, other) = paths.into_iter().partition(is_data);
         Ok(Self { data, other })
     }

@@ -19,7 +19,7 @@ use super::{
     Contradiction, Identity, Options, ProgressFile, Snapshots, StorageError, WAL_DIR, identity,
     make_directories, name_of, refuse_mixture, refuse_without_log,
 };
-use crate::machine::Machine;
+use crate::contract::Machine;
 
 /// A data directory that needs another snapshot.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use quorate_raft::{Configuration, GroupId, SnapshotMeta};
 use quorate_segments::Segments;
 use quorate_wal::Disk;
 
-use crate::Machine;
+use crate::contract::Machine;
 use crate::storage::{
     Export, SEGMENTS_DIR, SNAPSHOTS_DIR, Snapshots, StorageError, WAL_DIR, newest_or_first,
 };

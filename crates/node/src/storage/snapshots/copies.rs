@@ -1,10 +1,10 @@
-//! Tracks whether a snapshot with a full copy of the machine's [store](crate::store) is needed. Trying to send a
+//! Tracks whether a snapshot with a full copy of the machine's [store](crate::embedded_store) is needed. Trying to send a
 //! snapshot without a copy sets the flag, and the applier then makes one with a copy.
 
 use quorate_raft::EntryId;
 
 use super::{Outgoing, SnapshotFile, Snapshots, StorageError};
-use crate::store::copy::WITHOUT_COPY;
+use crate::embedded_store::copy::WITHOUT_COPY;
 
 impl Snapshots {
     pub(super) fn require_copy(&self, id: EntryId, outgoing: Outgoing) -> Result<Outgoing, StorageError> {

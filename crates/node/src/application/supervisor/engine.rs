@@ -1,0 +1,540 @@
+//! The effect of each entry on a user's state and on the supervisor's record.
+
+mod hashing;
+mod snapshots;
+
+use std::any::Any;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_raft::{EntryId, NodeId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::REPEAT_AFTER;
+use super::comparison::{Comparison, Memory};
+use super::context::Effects;
+use super::entries::{Own, Shift, Upgrade};
+use super::notices::{Notices, Trouble};
+use super::stamp::Stamp;
+use super::state_digest::RowsDigest;
+use super::timers::Timers;
+use super::turns::Turns;
+use crate::application::encoding::fields::Fields;
+use crate::application::encoding::{self, Shape, Summary, hash_bytes, hash_unordered};
+use crate::clock::micros;
+use crate::contract::{
+    ApplyError, Checkpoint, Culprit, Effect, EncodeError, Pause, Program, ReadBack, Store, Supervise, Tick,
+    TooNew,
+};
+use crate::embedded_store;
+use crate::timeouts::MAX_SKEW;
+
+/// A user's machine, whichever of the traits it implements.
+pub(crate) trait Application {
+    type State: Serialize + DeserializeOwned + 'static;
+    type Command: Serialize + DeserializeOwned;
+    type Response;
+
+    const VERSION: u32;
+    const OLDEST_VERSION: u32;
+    const COMPARES_STATES: bool;
+
+    fn state(&self) -> &Self::State;
+    fn set_state(&mut self, state: Self::State);
+    fn embedded_store(&mut self) -> Option<&mut dyn Store> {
+        None
+    }
+    fn introduced_in(command: &Self::Command) -> u32;
+    fn apply(&mut self, command: Self::Command, effects: &mut Effects) -> Result<Self::Response, String>;
+    fn migrate(&mut self, effects: &mut Effects) -> Result<(), String>;
+}
+
+#[derive(Debug)]
+pub(crate) struct Supervisor<A> {
+    pub(crate) application: A,
+    pub(crate) has_store: bool,
+    /// Its version is zero before the first command.
+    effects: Effects,
+    /// The program in effect and its shapes, once the log has recorded them.
+    recorded: Option<Recorded>,
+    comparison: Comparison,
+    compares: bool,
+    /// The unfinished hash of the embedded store's rows.
+    row_hash: Option<RowsDigest>,
+    turns: Turns,
+    /// This member, from its first tick on.
+    node: Option<NodeId>,
+    commands: Shape,
+    state: Shape,
+    /// True if a command of the same shape can have no unknown field. Decoding then skips the search for one.
+    knows_its_commands: bool,
+    /// The time for which timers have waited since the log's time last moved.
+    waited: Duration,
+    /// After a rewind, only `Shift` entries advance the time until it reaches this value. Other entries may carry times
+    /// from before the rewind.
+    settles_at: u64,
+    /// The time until the leader proposes an upgrade or the time again.
+    timeout: Duration,
+    /// The state of the snapshot that was begun last, encoded and hashed, for the check that it can be read back.
+    unchecked: Option<(Bytes, Summary)>,
+}
+
+#[derive(Debug)]
+struct Recorded {
+    program: Program,
+    shape: Shape,
+    encoded: Vec<u8>,
+    encoded_state: Vec<u8>,
+}
+
+/// Encodes a command, with a stamp that [`Notices::stamp`] completes.
+pub(crate) fn encode_command<A: Application>(command: &A::Command) -> Result<Bytes, EncodeError> {
+    let summary = Summary::whole(command);
+    let mut bytes = encoding::encode_summarized(command, &summary)?;
+    let stamp = Stamp {
+        needs: A::introduced_in(command),
+        blank: summary.blank,
+        ..Stamp::default()
+    };
+    stamp.write(&mut bytes);
+    Ok(bytes.into())
+}
+
+impl<A: Application> Supervisor<A> {
+    pub(crate) fn new(mut application: A) -> Self {
+        const { assert!(A::VERSION >= 1, "a state machine's VERSION must be at least 1") };
+        const {
+            assert!(
+                A::OLDEST_VERSION <= A::VERSION,
+                "OLDEST_VERSION must not exceed VERSION"
+            )
+        };
+        let (commands, state) = (Shape::of::<A::Command>(), Shape::of::<A::State>());
+        let program = Program {
+            version: A::VERSION,
+            commands: commands.hash(),
+            state: state.hash(),
+            can_rewind: true,
+        };
+        Self {
+            has_store: application.embedded_store().is_some(),
+            application,
+            effects: Effects {
+                id: EntryId::ZERO,
+                version: 0,
+                time: 0,
+                calls: 0,
+                timers: Timers::default(),
+                notices: Arc::new(Notices::new(program)),
+                outputs: A::COMPARES_STATES.then(Fields::default),
+            },
+            recorded: None,
+            comparison: Comparison::new(Memory::default()),
+            compares: A::COMPARES_STATES,
+            row_hash: None,
+            turns: Turns::default(),
+            node: None,
+            knows_its_commands: commands.is_complete(),
+            commands,
+            state,
+            waited: Duration::ZERO,
+            settles_at: 0,
+            timeout: Duration::ZERO,
+            unchecked: None,
+        }
+    }
+
+    /// Applies a command of the user's, after the timers that are due at its time.
+    pub(crate) fn apply(&mut self, id: EntryId, command: &[u8]) -> Result<A::Response, ApplyError> {
+        self.apply_command(id, command)
+            .map_err(|error| ApplyError(format!("entry {id}: {error}")))
+    }
+
+    fn apply_command(&mut self, id: EntryId, bytes: &[u8]) -> Result<A::Response, String> {
+        let (command, stamp) = self.decode(bytes).map_err(|error| {
+            format!(
+                "{error}. If a newer application version wrote the command, upgrade this member. If an \
+                 older version wrote it, keep the old variants and fields in the command type, and mark \
+                 new fields `#[serde(default)]`"
+            )
+        })?;
+        self.begin(id);
+        if self.effects.version == 0 {
+            // A new cluster begins at the proposer's version. Commands of releases without stamps count as version 1.
+            self.begin_with(stamp.version.max(1), stamp.time)?;
+        }
+        self.advance(stamp.time)?;
+        self.comparison.note_change();
+        self.application.apply(command, &mut self.effects)
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<(A::Command, Stamp), String> {
+        let unstamped = || Ok((encoding::decode_whole(bytes)?, Stamp::default()));
+        let Some((value, stamp)) = Stamp::split(bytes) else {
+            return unstamped();
+        };
+        let command = match self.knows_its_commands && stamp.has_shape_of(self.program()) {
+            true => encoding::decode(value),
+            false => encoding::decode_except(value, stamp.blank),
+        };
+        match command {
+            Ok(command) => Ok((command, stamp)),
+            Err(error) => unstamped().map_err(|_: String| error),
+        }
+    }
+
+    fn program(&self) -> Program {
+        self.effects.notices.program()
+    }
+
+    fn begin(&mut self, id: EntryId) {
+        (self.effects.id, self.effects.calls) = (id, 0);
+    }
+
+    /// Moves the time on, and fires the timers that are due. Those that they set wait for the next entry.
+    fn advance(&mut self, time: u64) -> Result<(), String> {
+        if time > self.effects.time && self.effects.time >= self.settles_at {
+            (self.effects.time, self.waited) = (time, Duration::ZERO);
+        }
+        let now = self.effects.time;
+        if self.effects.timers.next_due().is_none_or(|due| due > now) {
+            return Ok(());
+        }
+        self.comparison.note_change();
+        for name in self.effects.timers.due(now) {
+            if let Some(command) = self.effects.timers.take_if_due(&name, now) {
+                let command = encoding::decode_whole(&command).map_err(|error| {
+                    format!(
+                        "failed to decode the command for timer {name:?}: {error}. The application must \
+                         support this command until the timer has fired"
+                    )
+                })?;
+                let culprit = || format!("the command for timer {name:?}");
+                blaming(culprit, || self.application.apply(command, &mut self.effects))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts a version into effect, if this program has its rules.
+    fn set_version(&mut self, version: u32) -> Result<(), String> {
+        Self::check_version(version)?;
+        self.effects.version = version;
+        self.effects.notices.upgrade().version = Some(version);
+        Ok(())
+    }
+
+    fn check_version(version: u32) -> Result<(), String> {
+        let (oldest, newest) = (A::OLDEST_VERSION, A::VERSION);
+        if version > newest {
+            return Err(format!(
+                "the cluster uses state machine version {version}, but this application supports only up \
+                 to version {newest}. An upgrade cannot be rolled back after all members have run the new \
+                 version; start a build with version {version}"
+            ));
+        }
+        if version < oldest {
+            return Err(format!(
+                "the data uses state machine version {version}, but this application supports only \
+                 version {oldest} and later; start a build whose `OLDEST_VERSION` is at most {version}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn upgrade(&mut self, upgrade: Upgrade) -> Result<Effect, String> {
+        let before = self.effects.version;
+        if upgrade.version < before.max(1) {
+            return Ok(Effect::None);
+        }
+        Self::check_version(upgrade.version)?;
+        if before == 0 {
+            self.begin_with(upgrade.version, upgrade.time)?;
+        }
+        self.advance(upgrade.time)?;
+        self.migrate_to(upgrade.version)?;
+        self.record(upgrade.commands, upgrade.state)?;
+        self.comparison.note_change();
+        self.comparison.doubts.on_upgrade();
+        Ok(if before != 0 && before < upgrade.version {
+            Effect::Upgraded
+        } else {
+            Effect::None
+        })
+    }
+
+    /// Puts the first version of a cluster into effect. Only an empty store needs the migrations up to it.
+    fn begin_with(&mut self, version: u32, time: u64) -> Result<(), String> {
+        Self::check_version(version)?;
+        let is_empty = self
+            .application
+            .embedded_store()
+            .map_or(Ok(false), embedded_store::is_empty);
+        if is_empty.map_err(|error| format!("failed to read the embedded store: {error}"))? {
+            self.advance(time)?;
+            self.migrate_to(version)?;
+        }
+        self.set_version(version)
+    }
+
+    fn migrate_to(&mut self, last: u32) -> Result<(), String> {
+        for version in (self.effects.version..last).map(|before| before + 1) {
+            self.effects.version = version;
+            let culprit = || format!("`migrate` to version {version}");
+            blaming(culprit, || self.application.migrate(&mut self.effects))?;
+        }
+        self.set_version(last)
+    }
+
+    fn record(&mut self, encoded: Vec<u8>, encoded_state: Vec<u8>) -> Result<(), String> {
+        let shape = encoding::decode(&encoded).map_err(|_| NEWER_RELEASE)?;
+        let program = Program {
+            state: hash_bytes(&encoded_state),
+            version: self.effects.version,
+            commands: hash_bytes(&encoded),
+            can_rewind: true,
+        };
+        self.recorded = Some(Recorded {
+            program,
+            shape,
+            encoded,
+            encoded_state,
+        });
+        self.effects.notices.upgrade().is_recorded = true;
+        Ok(())
+    }
+
+    fn apply_entry(&mut self, id: EntryId, own: Own) -> Result<Effect, String> {
+        self.begin(id);
+        match own {
+            Own::Upgrade(upgrade) => return self.upgrade(upgrade),
+            Own::Shift(Shift { from, .. }) if self.effects.time < from => {}
+            Own::Shift(Shift { from, to }) if to < from => {
+                self.effects.timers.rewind(self.effects.time - to);
+                (self.effects.time, self.settles_at) = (to, to.saturating_add(micros(SETTLING)));
+            }
+            Own::Time(time) | Own::Shift(Shift { to: time, .. }) => {
+                if matches!(own, Own::Shift(_)) && time > self.effects.time {
+                    (self.effects.time, self.waited) = (time, Duration::ZERO);
+                }
+                self.timeout = Duration::ZERO;
+                self.advance(time)?;
+            }
+            Own::Check(_) | Own::Found(_) | Own::Verdict(_) if !self.compares => {}
+            Own::Check(check) => return Ok(self.check(id.index, check)),
+            Own::Found(found) => self.comparison.on_found(found),
+            Own::Verdict(verdict) => {
+                let mut effect = self.comparison.on_verdict(&verdict);
+                if let Effect::Differs(difference) = &mut effect {
+                    difference.has_program_in_effect = self.has_program_in_effect();
+                }
+                return Ok(effect);
+            }
+            Own::Turn(turn) => self
+                .turns
+                .on_turn(turn, self.node, !self.comparison.pauses_members()),
+        }
+        Ok(Effect::None)
+    }
+
+    fn has_program_in_effect(&self) -> bool {
+        self.recorded
+            .as_ref()
+            .is_some_and(|it| it.program == self.program())
+    }
+
+    /// Notes which members run another program. Returns the entry that records this one, if they all run it or a later
+    /// version.
+    fn due_upgrade(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
+        let (program, mut upgrade) = (self.program(), self.effects.notices.upgrade());
+        let peers = || members.iter().copied().filter(|member| *member != tick.node);
+        let differs = |it: &Program| {
+            Program {
+                can_rewind: true,
+                ..*it
+            } != program
+        };
+        let is_other = |member: &NodeId| tick.programs.get(member).is_some_and(differs);
+        let can_rewind = |member: &NodeId| tick.programs.get(member).is_some_and(|it| it.can_rewind);
+        upgrade.without_rewind = peers().filter(|member| !can_rewind(member)).collect();
+        upgrade.others = peers().filter(is_other).collect();
+        upgrade.unheard = peers()
+            .filter(|member| !tick.programs.contains_key(member))
+            .collect();
+        let is_later = |member: &NodeId| tick.programs[member].version > program.version;
+        // A leader with a later version does not know the shapes of this one.
+        let may_propose = tick.is_leader || !upgrade.others.is_empty() && !tick.time_of_day.is_zero();
+        // Queries wait for the tables of a new store, and no earlier release has stores.
+        let is_urgent = self.has_store && self.effects.version == 0;
+        let is_oldest = (is_urgent || upgrade.unheard.is_empty()) && upgrade.others.iter().all(is_later);
+        (may_propose && is_oldest && !self.has_program_in_effect()).then(|| {
+            Own::Upgrade(Upgrade {
+                version: program.version,
+                commands: self.commands.encode(),
+                state: self.state.encode(),
+                time: self.effects.time.max(micros(tick.time_of_day)),
+            })
+        })
+    }
+
+    /// The entry that moves the time on, if a timer needs it or no stamp can.
+    fn due_time(&mut self, tick: &Tick<'_>) -> Option<Own> {
+        let (from, clock) = (self.effects.time, micros(tick.time_of_day));
+        let (due, entry): (_, &dyn Fn(_) -> _) = match from < self.settles_at {
+            true => (from + 1, &|to| Own::Shift(Shift { from, to })),
+            false => (self.effects.timers.next_due()?, &Own::Time),
+        };
+        self.waited += tick.passed;
+        if from <= clock.saturating_add(micros(MAX_SKEW)) {
+            return (due <= clock).then(|| entry(clock));
+        }
+        // A wrong clock has left the log's time in the future, where no stamp moves it. Timers still get their duration.
+        let measured = from.saturating_add(micros(self.waited));
+        (due <= measured || self.waited >= REPEAT_AFTER).then(|| entry(measured))
+    }
+}
+
+/// Runs user code. If it panics, unwinding resumes with the description from `culprit` as the payload.
+fn blaming<T>(culprit: impl FnOnce() -> String, code: impl FnOnce() -> T) -> T {
+    // Unwind safe: nothing is used before the panic goes on.
+    catch_unwind(AssertUnwindSafe(code)).unwrap_or_else(|_told| resume_unwind(Box::new(Culprit(culprit()))))
+}
+
+impl<A: Application> Supervise for Supervisor<A> {
+    fn shared_state(&self) -> Arc<dyn Any + Send + Sync> {
+        Arc::<Notices>::clone(&self.effects.notices)
+    }
+
+    fn version(&self) -> Option<u32> {
+        self.effects.notices.version()
+    }
+
+    fn begin_pause(&self, pause: Pause) {
+        self.effects.notices.begin_pause(pause);
+    }
+
+    fn warn(&self, warning: String) {
+        self.effects.notices.tell(warning);
+    }
+
+    fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String> {
+        self.effects.notices.describe_troubles(snapshot_consequence)
+    }
+
+    fn admit(&self, command: &[u8]) -> Result<(), TooNew> {
+        let version = self.effects.version;
+        let Some((value, stamp)) = Stamp::split(command).filter(|_| version != 0) else {
+            return Ok(());
+        };
+        let other_shape = self
+            .recorded
+            .as_ref()
+            .filter(|recorded| !stamp.has_shape_of(recorded.program));
+        if stamp.needs <= version && other_shape.is_none() {
+            return Ok(());
+        }
+        let Some(value) = encoding::parse(value) else {
+            return Ok(());
+        };
+        let upgrade = self.effects.notices.upgrade();
+        upgrade.allows(stamp.needs, version)?;
+        match other_shape.and_then(|recorded| recorded.shape.misfit(&value, stamp.blank)) {
+            Some(misfit) => {
+                Err(upgrade.refusal(&format!("it contains {misfit}, which not all members support")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<Effect, ApplyError> {
+        let own = Own::of_entry(entry).ok_or_else(|| NEWER_RELEASE.to_owned());
+        own.and_then(|own| self.apply_entry(id, own))
+            .map_err(|error| ApplyError(format!("entry {id}: {error}")))
+    }
+
+    fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
+        let mut entries: Vec<Own> = Vec::new();
+        let due = [
+            self.due_upgrade(tick, members),
+            self.due_time(tick).filter(|_| tick.is_leader),
+        ];
+        self.effects.notices.set_log_time(self.effects.time);
+        self.timeout = self.timeout.saturating_sub(tick.passed);
+        if self.timeout.is_zero() {
+            entries.extend(due.into_iter().flatten());
+            self.timeout = if entries.is_empty() {
+                Duration::ZERO
+            } else {
+                REPEAT_AFTER
+            };
+        }
+        self.node = Some(tick.node);
+        let notices = &self.effects.notices;
+        notices.tick_pause(tick);
+        // The others take an entry of this member as the sign that it serves again.
+        let serves = notices.pause().is_none();
+        if self.compares {
+            self.comparison.pass(tick, members);
+            if serves && self.recorded.is_some() && (self.comparison.is_under_way() || !self.turns.is_taken())
+            {
+                entries.extend(self.comparison.tick(tick, members));
+            }
+            notices.set_trouble(Trouble::Comparison, self.comparison.dispute.clone());
+            notices.set_trouble(Trouble::Outputs, self.comparison.doubts.of_outputs());
+            notices.set_trouble(Trouble::NotCompared, self.comparison.doubts.of_coverage());
+        }
+        let is_free = serves && !self.comparison.pauses_members();
+        entries.extend(self.turns.tick(tick, members, is_free).map(Own::Turn));
+        entries.into_iter().map(Own::into_entry).collect()
+    }
+
+    fn ignore_verdicts(&mut self) {
+        self.compares = false;
+    }
+
+    fn await_agreement(&mut self) {
+        self.comparison.doubts.is_reconciling = true;
+    }
+
+    fn begin_row_hash(&mut self, mark_bytes: u64) {
+        self.row_hash = Some(RowsDigest::new(mark_bytes));
+    }
+
+    fn hash_rows(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
+        let mut digest = self
+            .row_hash
+            .take()
+            .expect("`begin_row_hash` precedes `hash_rows`");
+        let is_complete = digest.add_some(rows)?;
+        if is_complete {
+            self.comparison.on_rows_hashed(digest);
+        } else {
+            self.row_hash = Some(digest);
+        }
+        Ok(is_complete)
+    }
+
+    fn note_response(&mut self, response: &[u8]) {
+        self.effects.note_output("response", hash_unordered(response));
+    }
+
+    fn may_snapshot(&mut self) -> bool {
+        self.take_turn()
+    }
+
+    fn awaits_turn(&self) -> bool {
+        self.turns.is_wanted()
+    }
+
+    fn take_read_back(&mut self) -> Option<ReadBack> {
+        self.read_back()
+    }
+}
+
+const NEWER_RELEASE: &str = "the entry was written by a newer Quorate release; upgrade this member";
+/// The time after a rewind in which stamps do not advance the time. It is far longer than a proposal is in flight.
+const SETTLING: Duration = Duration::from_secs(60);

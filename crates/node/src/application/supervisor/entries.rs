@@ -1,0 +1,128 @@
+//! The supervisor's own entries: the byte `c1`, the version of the format, and protobuf.
+//!
+//! No MessagePack value and no command of sessions begins with that byte.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::state_digest::StateDigest;
+use crate::contract::OWN_ENTRY_PREFIX;
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(super) enum Own {
+    /// All members run this program, whose version and commands count from here on.
+    #[prost(message, tag = "1")]
+    Upgrade(Upgrade),
+    /// The time has reached this many microseconds since 1970.
+    #[prost(uint64, tag = "2")]
+    Time(u64),
+    /// Each member is to hash its state.
+    #[prost(message, tag = "3")]
+    Check(Check),
+    /// The hash that one member has found.
+    #[prost(message, tag = "4")]
+    Found(Found),
+    /// The hash that is right. A member that has found another stops or heals.
+    #[prost(message, tag = "5")]
+    Verdict(Found),
+    /// A rewind, or a step of the time soon after one. It is skipped if the time has gone back since it was proposed.
+    #[prost(message, tag = "6")]
+    Shift(Shift),
+    /// A member asks for the turn to pause, or gives it back.
+    #[prost(message, tag = "7")]
+    Turn(Turn),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Turn {
+    #[prost(uint64, tag = "1")]
+    pub(super) member: u64,
+    #[prost(bool, tag = "2")]
+    pub(super) begins: bool,
+}
+
+/// Both times are in microseconds since 1970.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Shift {
+    /// The time that the proposer has seen in the log.
+    #[prost(uint64, tag = "1")]
+    pub(super) from: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) to: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Upgrade {
+    #[prost(uint32, tag = "1")]
+    pub(super) version: u32,
+    /// The encoded shape of the commands.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) commands: Vec<u8>,
+    /// The microseconds since 1970, for the migration.
+    #[prost(uint64, tag = "3")]
+    pub(super) time: u64,
+    /// The encoded shape of the state.
+    #[prost(bytes = "vec", tag = "4")]
+    pub(super) state: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Check {
+    /// The members that hash their state only if it is small. More than one means all.
+    #[prost(uint64, repeated, tag = "1")]
+    pub(super) spared: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Found {
+    /// The index of the check.
+    #[prost(uint64, tag = "1")]
+    pub(super) check: u64,
+    /// The members that have found the digest.
+    #[prost(uint64, repeated, tag = "2")]
+    pub(super) members: Vec<u64>,
+    #[prost(message, required, tag = "3")]
+    pub(super) digest: StateDigest,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Wire {
+    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6, 7")]
+    own: Option<Own>,
+}
+
+impl Own {
+    pub(super) fn into_entry(self) -> Bytes {
+        // Release 0.2.0 stops at an entry of which it knows nothing, and ignores a `Found` of an unknown check. Of two fields of
+        // one `oneof`, a reader takes the last that it knows.
+        let filler = matches!(self, Self::Turn(_)).then(|| Self::Found(Found::default()));
+        let [filler, body] = [filler, Some(self)].map(|own| Wire { own }.encode_to_vec());
+        [&[OWN_ENTRY_PREFIX, FORMAT][..], &filler, &body].concat().into()
+    }
+
+    pub(super) fn of_entry(entry: &[u8]) -> Option<Self> {
+        Wire::decode(entry.strip_prefix(&[OWN_ENTRY_PREFIX, FORMAT])?)
+            .ok()?
+            .own
+    }
+}
+
+/// An entry of the supervisor's in words.
+pub(crate) fn describe(entry: &[u8]) -> Option<String> {
+    Some(match Own::of_entry(entry)? {
+        Own::Upgrade(upgrade) => format!("all members run state machine version {}", upgrade.version),
+        Own::Time(time) => {
+            format!("fire the timers that are due at {time} microseconds since the Unix epoch")
+        }
+        Own::Shift(Shift { to, .. }) => {
+            format!("set the cluster time to {to} microseconds since the Unix epoch")
+        }
+        Own::Check(_) => "start a state comparison between members".to_owned(),
+        Own::Found(found) => format!("a member's state hash at entry {}", found.check),
+        Own::Verdict(found) => format!("result of the state comparison at entry {}", found.check),
+        Own::Turn(turn) if turn.begins => "a member requested a pause to take a snapshot".to_owned(),
+        Own::Turn(_) => "a member resumed after a pause".to_owned(),
+    })
+}
+
+const FORMAT: u8 = 1;

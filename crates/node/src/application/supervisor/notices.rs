@@ -1,0 +1,260 @@
+//! What a supervisor shows to the other threads of its member.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use quorate_raft::{Index, NodeId};
+use quorate_wal::locks::Mutex;
+
+use super::changes::{ChangeLog, Forgotten};
+use super::entries::{Own, Shift};
+use super::list;
+use super::stamp::Stamp;
+use crate::clock::micros;
+use crate::contract::{Machine, Pause, Program, Supervise, Tick, TooNew};
+
+/// The version in effect, the published changes and the troubles of one member's machine.
+#[derive(Debug)]
+pub struct Notices {
+    program: Program,
+    log_time: AtomicU64,
+    // No user's code runs under these locks, so a panic leaves nothing half done.
+    upgrade: Mutex<Upgrade>,
+    changes: Mutex<ChangeLog>,
+    troubles: Mutex<BTreeMap<Trouble, String>>,
+    /// The pause, and the last entry that was committed meanwhile.
+    pause: Mutex<Option<(Pause, Option<Index>)>>,
+    news: Mutex<Vec<String>>,
+}
+
+/// How far the upgrade to this member's program has come.
+#[derive(Debug, Default)]
+pub(super) struct Upgrade {
+    /// The version in effect. `None` before the first command.
+    pub(super) version: Option<u32>,
+    /// True if the log has recorded a program, so that all members have a supervisor.
+    pub(super) is_recorded: bool,
+    /// The members that run another program.
+    pub(super) others: Vec<NodeId>,
+    /// The members that have not told their program lately.
+    pub(super) unheard: Vec<NodeId>,
+    /// The members in `unheard`, and those whose release would stop at an entry that rewinds the time.
+    pub(super) without_rewind: Vec<NodeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Trouble {
+    Snapshot,
+    Comparison,
+    /// A timer or a published change was dropped, because it could not be encoded and read back.
+    Unwritable,
+    Outputs,
+    /// Some or all of the state is not compared. This is the only trouble that a correct machine can have.
+    NotCompared,
+}
+
+impl Notices {
+    pub(super) fn new(program: Program) -> Self {
+        Self {
+            program,
+            log_time: AtomicU64::new(0),
+            upgrade: Mutex::default(),
+            changes: Mutex::default(),
+            troubles: Mutex::default(),
+            pause: Mutex::default(),
+            news: Mutex::default(),
+        }
+    }
+
+    /// The notices of a typed machine's supervisor. `None` for any other implementation of [`Supervise`].
+    #[must_use]
+    pub fn of(supervisor: &dyn Supervise) -> Option<Arc<Self>> {
+        supervisor.shared_state().downcast().ok()
+    }
+
+    /// The program that this member runs.
+    #[must_use]
+    pub fn program(&self) -> Program {
+        self.program
+    }
+
+    /// The version in effect at the last entry applied. `None` if the log has not decided it yet.
+    #[must_use]
+    pub fn version(&self) -> Option<u32> {
+        self.upgrade().version
+    }
+
+    /// The time since 1970 that the applied entries had reached at the last tick. Health warns if it is far ahead.
+    #[must_use]
+    pub fn log_time(&self) -> Duration {
+        Duration::from_micros(self.log_time.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_log_time(&self, micros: u64) {
+        self.log_time.store(micros, Ordering::Relaxed);
+    }
+
+    /// The entry that takes the log's time back from [`Self::log_time`] to `time_of_day`, and the timers with it.
+    ///
+    /// # Errors
+    /// If a member may not be able to apply it.
+    pub fn rewind(&self, time_of_day: Duration) -> Result<Bytes, TooNew> {
+        let (from, to, upgrade) = (micros(self.log_time()), micros(time_of_day), self.upgrade());
+        let reason = match list(upgrade.without_rewind.clone()) {
+            old if !old.is_empty() => {
+                format!("{old} must be reachable and run a Quorate release newer than 0.2.0")
+            }
+            _ if !upgrade.is_recorded => {
+                "the members are not all running the same application version yet".to_owned()
+            }
+            _ => return Ok(Own::Shift(Shift { from, to }).into_entry()),
+        };
+        let may_pass_soon = false;
+        Err(TooNew {
+            reason,
+            may_pass_soon,
+        })
+    }
+
+    /// Writes the time and this member's program into an encoded command of `M`, before it is proposed.
+    ///
+    /// # Errors
+    /// If the command is of a later version, and there may be members that would not skip it.
+    pub fn stamp<M: Machine>(&self, command: Bytes, time_of_day: Duration) -> Result<Bytes, TooNew> {
+        let Some((_, mut stamp)) = M::inner_command(&command).and_then(Stamp::split) else {
+            return Ok(command);
+        };
+        if stamp.needs > 1 {
+            let upgrade = self.upgrade();
+            if !upgrade.is_recorded {
+                upgrade.allows(stamp.needs, upgrade.version.unwrap_or(1))?;
+            }
+        }
+        stamp.sign(self.program, micros(time_of_day));
+        let mut command = BytesMut::from(command);
+        let start = command.len() - Stamp::BYTES;
+        stamp.write(&mut command[start..]);
+        Ok(command.freeze())
+    }
+
+    /// The number of the last change that was published. Zero if there was none.
+    #[must_use]
+    pub fn last_change(&self) -> u64 {
+        self.changes().last()
+    }
+
+    /// The encoded change that follows the one numbered `number`, with its own number, if there is one yet.
+    ///
+    /// # Errors
+    /// If it is no longer kept.
+    pub fn change_after(&self, number: u64) -> Result<Option<(u64, Bytes)>, Forgotten> {
+        self.changes().after(number)
+    }
+
+    /// What is wrong with the machine, though the member goes on. Each continues a sentence that begins with the
+    /// member's name.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<String> {
+        self.describe_troubles("cannot compact its Raft log because snapshots fail")
+    }
+
+    /// As [`Self::troubles`]. `snapshot_consequence` introduces the cause of a failed snapshot.
+    pub(super) fn describe_troubles(&self, snapshot_consequence: &str) -> Vec<String> {
+        let troubles = self.troubles.lock();
+        let described = troubles.range(..Trouble::NotCompared).map(|(trouble, text)| {
+            if *trouble == Trouble::Snapshot {
+                format!("{snapshot_consequence}: {text}")
+            } else {
+                text.clone()
+            }
+        });
+        described.collect()
+    }
+
+    /// The part of the state that is not compared at present, in the same form.
+    #[must_use]
+    pub fn not_compared(&self) -> Option<String> {
+        self.troubles.lock().get(&Trouble::NotCompared).cloned()
+    }
+
+    /// The pause of this member. It lasts until the entries that have waited meanwhile are applied.
+    #[must_use]
+    pub fn pause(&self) -> Option<Pause> {
+        self.pause.lock().map(|(pause, _)| pause)
+    }
+
+    pub(super) fn begin_pause(&self, pause: Pause) {
+        *self.pause.lock() = Some((pause, None));
+    }
+
+    pub(super) fn tick_pause(&self, tick: &Tick<'_>) {
+        self.pause
+            .lock()
+            .take_if(|(_, end)| tick.applied >= *end.get_or_insert(tick.committed));
+    }
+
+    /// Takes the warnings that have arisen since the last call. The caller logs them for the operator.
+    #[must_use]
+    pub fn take_news(&self) -> Vec<String> {
+        std::mem::take(&mut self.news.lock())
+    }
+
+    pub(super) fn tell(&self, warning: String) {
+        let mut news = self.news.lock();
+        if news.len() < MOST_NEWS {
+            news.push(warning);
+        }
+    }
+
+    pub(super) fn set_trouble(&self, trouble: Trouble, detail: Option<String>) {
+        let mut troubles = self.troubles.lock();
+        match detail {
+            Some(detail) => troubles.insert(trouble, detail),
+            None => troubles.remove(&trouble),
+        };
+    }
+
+    pub(super) fn upgrade(&self) -> MutexGuard<'_, Upgrade> {
+        self.upgrade.lock()
+    }
+
+    pub(super) fn changes(&self) -> MutexGuard<'_, ChangeLog> {
+        self.changes.lock()
+    }
+}
+
+impl Upgrade {
+    /// Refuses a command that `needs` a version after the one in effect.
+    pub(super) fn allows(&self, needs: u32, version: u32) -> Result<(), TooNew> {
+        match needs <= version {
+            true => Ok(()),
+            false => Err(self.refusal(&format!(
+                "it requires state machine version {needs}, but version {version} is in effect"
+            ))),
+        }
+    }
+
+    pub(super) fn refusal(&self, cause: &str) -> TooNew {
+        let remedy = match (self.others.as_slice(), self.unheard.as_slice()) {
+            ([], []) => "retry after all members have been upgraded".to_owned(),
+            ([], unheard) => format!(
+                "start the new application version on {}, or remove any permanently lost members",
+                list(unheard.iter().copied())
+            ),
+            (others, _) => format!(
+                "all members must run the same application version first, but the version differs on {}",
+                list(others.iter().copied())
+            ),
+        };
+        TooNew {
+            reason: format!("{cause}; {remedy}"),
+            may_pass_soon: self.others.is_empty(),
+        }
+    }
+}
+
+/// The limit on queued warnings. A long replay of the log could otherwise add one at every verdict.
+const MOST_NEWS: usize = 8;

@@ -1,0 +1,103 @@
+//! The turns in which members with a large state pause for a snapshot, so that the others go on serving.
+//!
+//! A member asks with an entry, and gives the turn back with another. It gets the turn if at its entry nobody has it,
+//! and no comparison is under way. Nothing replicated depends on that, so each wait simply ends after a time.
+
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+
+use super::entries::Turn;
+use super::{LONGEST_PAUSE, REPEAT_AFTER};
+use crate::contract::Tick;
+
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    /// The member that has the turn, and the time since it has got it.
+    holder: Option<(NodeId, Duration)>,
+    stage: Stage,
+    /// True if another member with the state was heard at the last tick. If not, this one pauses without a turn.
+    has_peers: bool,
+    /// The time until this member proposes again what may have been lost.
+    repeat_in: Duration,
+}
+
+/// The place of this member in the line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Idle,
+    /// It has asked for this long while the turn was free.
+    Asking(Duration),
+    Granted,
+    /// It has not used its turn within a tick, and gives it back at the next.
+    Unused,
+}
+
+impl Turns {
+    /// True if this member may pause now. Otherwise it asks for the turn.
+    pub(super) fn take(&mut self) -> bool {
+        let may = !self.has_peers || matches!(self.stage, Stage::Granted | Stage::Unused);
+        self.stage = match self.stage {
+            _ if may => Stage::Idle,
+            Stage::Idle => Stage::Asking(Duration::ZERO),
+            other @ (Stage::Asking(_) | Stage::Granted | Stage::Unused) => other,
+        };
+        may
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.stage != Stage::Idle
+    }
+
+    pub(super) fn is_taken(&self) -> bool {
+        self.holder.is_some()
+    }
+
+    /// Applies an entry on the member `own`. `is_free` is false while a comparison is under way.
+    pub(super) fn on_turn(&mut self, turn: Turn, own: Option<NodeId>, is_free: bool) {
+        let member = NodeId(turn.member);
+        if !turn.begins {
+            self.holder.take_if(|(holder, _)| *holder == member);
+        } else if is_free && self.holder.is_none() {
+            self.holder = Some((member, Duration::ZERO));
+            if own == Some(member) && self.is_wanted() {
+                self.stage = Stage::Granted;
+            }
+        }
+        if own == Some(member) {
+            self.repeat_in = Duration::ZERO;
+        }
+    }
+
+    /// Returns the entry to propose. `is_free` is false while this member pauses, or a comparison is under way.
+    pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId], is_free: bool) -> Option<Turn> {
+        self.has_peers = tick.heard(members).len() > 1;
+        self.repeat_in = self.repeat_in.saturating_sub(tick.passed);
+        self.holder.take_if(|(holder, age)| {
+            *age += tick.passed;
+            *age >= LONGEST_PAUSE || !tick.hears(*holder)
+        });
+        let begins = self.holder.is_none();
+        self.stage = match self.stage {
+            Stage::Asking(waited) if waited >= WITHOUT_ANSWER => Stage::Granted,
+            Stage::Asking(waited) if begins && is_free => Stage::Asking(waited + tick.passed),
+            Stage::Asking(_) => Stage::Asking(Duration::ZERO),
+            Stage::Granted => Stage::Unused,
+            Stage::Idle | Stage::Unused => Stage::Idle,
+        };
+        let is_due = match (self.holder, self.stage) {
+            (_, Stage::Granted | Stage::Unused) | (None, Stage::Idle) => false,
+            (None, Stage::Asking(_)) => true,
+            (Some((holder, _)), _) => holder == tick.node,
+        };
+        (is_due && is_free && self.repeat_in.is_zero()).then(|| {
+            self.repeat_in = REPEAT_AFTER;
+            let member = tick.node.0;
+            Turn { member, begins }
+        })
+    }
+}
+
+/// A member whose entries are not committed for this long saves its snapshot without a turn.
+const WITHOUT_ANSWER: Duration = Duration::from_secs(10);

@@ -1,0 +1,127 @@
+//! The mark: metadata saved with each commit of a store, from which the machine resumes after a restart.
+//!
+//! ```text
+//! "QUORMRK\x01" | owner: 16 | index: 8 | term: 8 | logged: 8 | the machine's snapshot | CRC-32C: 4
+//! ```
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes};
+use quorate_raft::{EntryId, Index, Term};
+
+use super::copy;
+use crate::contract::{Durability, Machine, RestoreError, Store, begin_checked_snapshot};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mark {
+    /// The incarnation of the data directory. A store from another directory is refused.
+    pub(crate) owner: u128,
+    /// The last entry applied to the store. It is zero in a new store, and while a snapshot is being installed.
+    pub(crate) applied: EntryId,
+    /// An index that the log has durably. It is below `applied` only if the log's disk was slow. The store is refused
+    /// if the log ends before this index, because that log is outdated.
+    pub(crate) logged: Index,
+    /// The part of the machine that is in memory.
+    pub(crate) memory: Bytes,
+}
+
+impl Mark {
+    pub(crate) fn read(store: &mut dyn Store) -> io::Result<Option<Self>> {
+        let damaged = || {
+            io::Error::other(
+                "the embedded store's commit metadata is corrupt or was written by a newer release",
+            )
+        };
+        let bytes = store.mark()?;
+        bytes.map(|it| Self::decode(&it).ok_or_else(damaged)).transpose()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.put_u128_le(self.owner);
+        for number in [self.applied.index.0, self.applied.term.0, self.logged.0] {
+            bytes.put_u64_le(number);
+        }
+        bytes.put_slice(&self.memory);
+        bytes.put_u32_le(crc32c::crc32c(&bytes));
+        bytes
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (checked, checksum) = bytes.split_last_chunk()?;
+        let mut rest = checked.strip_prefix(MAGIC)?;
+        let owner = rest.try_get_u128_le().ok()?;
+        let [index, term, logged] = [(); 3].map(|()| rest.try_get_u64_le().ok());
+        (crc32c::crc32c(checked).to_le_bytes() == *checksum).then_some(Self {
+            owner,
+            applied: EntryId::new(Index(index?), Term(term?)),
+            logged: Index(logged?),
+            memory: Bytes::copy_from_slice(rest),
+        })
+    }
+}
+
+/// Marks a new store as that of the directory `owner`. Returns the reason to refuse one that does not fit the
+/// directory, whose log ends at `last`.
+///
+/// # Errors
+/// If the store fails.
+pub fn claim(store: &mut dyn Store, owner: u128, last: Index) -> io::Result<Option<String>> {
+    let problem = match Mark::read(store)? {
+        None if super::is_empty(store)? => {
+            let mark = Mark {
+                owner,
+                ..Mark::default()
+            };
+            return store.commit(&mark.encode(), Durability::Synced).map(|()| None);
+        }
+        None => "contains rows that were not written through Quorate; move the store out of the data \
+             directory, and use `Setup::bootstrap` to create a cluster from its contents"
+            .to_owned(),
+        Some(mark) if mark.owner != owner => {
+            "belongs to another cluster or member; restore this member's own store, or replace the member"
+                .to_owned()
+        }
+        Some(Mark { logged, .. }) if logged > last => format!(
+            "has applied entry {logged}, but the Raft log ends at entry {last}; restore an up-to-date copy \
+             of this member's Raft log, or replace the member"
+        ),
+        Some(_) => return Ok(None),
+    };
+    Ok(Some(format!(
+        "the embedded store in `{}` {problem}. The store was not modified",
+        super::FOLDER
+    )))
+}
+
+/// Brings a machine with an open store to the snapshot `id`, unless the store has reached that. Returns the last entry
+/// in its state.
+///
+/// # Errors
+/// If the store is behind a snapshot that has no copy, or something cannot be read or written.
+pub fn resume<M: Machine>(
+    machine: &mut M,
+    id: EntryId,
+    chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+) -> Result<EntryId, RestoreError> {
+    let mark = Mark::read(super::of(machine))?.unwrap_or_default();
+    if mark.applied.index < id.index {
+        return copy::take(machine, &mark, id, chunks).map(|()| id);
+    }
+    if mark.applied != EntryId::ZERO {
+        machine.restore(&mut [Ok(mark.memory)].into_iter())?;
+    }
+    Ok(mark.applied)
+}
+
+/// The snapshot of all that a machine has outside its store.
+pub(crate) fn memory_of<M: Machine>(machine: &mut M) -> io::Result<Bytes> {
+    let (mut view, mut memory) = (begin_checked_snapshot(machine)?, Vec::new());
+    while let Some(chunk) = (machine.snapshot_chunk(&mut view, usize::MAX)).map_err(io::Error::other)? {
+        memory.extend_from_slice(&chunk);
+    }
+    machine.end_snapshot(view);
+    Ok(memory.into())
+}
+
+const MAGIC: &[u8] = b"QUORMRK\x01";
