@@ -7,11 +7,13 @@
 //! - `mutations REPORT` updates the table in `docs/internals/mutations.md` from a report of `mutants --output json`.
 //! - `lab` builds the WebAssembly of the laboratory and its links to the code. `lab replay URL` runs a URL that
 //!   switches a rule off, natively.
-//! - `arrows` fails if the dependencies between the crates are not those that `ARCHITECTURE.md` draws.
+//! - `arrows` fails if the dependencies between the crates are not those that `ARCHITECTURE.md` draws, or if
+//!   the modules of `node` violate their layering.
 
 mod arrows;
 mod codegen;
 mod lab;
+mod layers;
 mod mutants;
 mod mutations;
 
@@ -32,7 +34,7 @@ fn main() -> ExitCode {
         ["mutants", rest @ ..] => mutants::run(&root(), rest),
         ["mutations", report] => mutations::write(&root(), Path::new(report)),
         ["lab", rest @ ..] => lab::run(&root(), rest),
-        ["arrows"] => arrows::check(&root()),
+        ["arrows"] => arrows::check(&root()).and_then(|()| layers::check(&root())),
         _ => Err(anyhow::anyhow!(USAGE)),
     };
     match outcome {
