@@ -39,8 +39,8 @@
 //! # Layers
 //!
 //! The crate has two jobs: running a member, and running an application's typed state machine on that member. A module
-//! depends only on modules that are listed before it. `cargo run -p xtask -- arrows` fails if the top-level modules form
-//! a cycle, or if a module of the member uses `application`.
+//! depends only on modules that are listed before it. `cargo run -p xtask -- arrows` fails if the top-level modules
+//! form a cycle, or if a module of the member uses `application`.
 //!
 //! **The member** treats commands and snapshots as bytes. Start reading at [`contract`], [`member`] and [`driver`].
 //!

@@ -198,7 +198,8 @@ impl TooNew {
 pub struct ReadBack(pub(crate) Box<dyn FnOnce() -> bool + Send>);
 
 impl ReadBack {
-    /// True if the snapshot holds the state. If not, [`Supervise::describe_troubles`] says why. The snapshot is then abandoned.
+    /// True if the snapshot holds the state. If not, [`Supervise::describe_troubles`] says why. The snapshot is
+    /// then abandoned.
     #[must_use]
     pub fn passes(self) -> bool {
         self.0()

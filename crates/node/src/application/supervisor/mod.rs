@@ -6,7 +6,7 @@
 //! A *program* is a build of the user's machine: its version and the *shapes* (fields and variants) of its types. A
 //! *stamp* is a trailer on each command with the proposer's time and program. A *finding* is a problem shown in health.
 //!
-//! - The log records the version in effect and the [`Shape`](crate::application::encoding::Shape) of its commands, once every
+//! - The log records the version in effect and the [`Shape`](super::encoding::Shape) of its commands, once every
 //!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
 //! - A command that a member cannot read whole stops that member.
 //! - Time comes from the stamps of commands, and from the leader when a timer is due. Only [`Notices::rewind`] takes it back.

@@ -1,4 +1,4 @@
-//! Tracks whether a snapshot with a full copy of the machine's [store](crate::embedded_store) is needed. Trying to send a
+//! Tracks whether a snapshot with a full copy of the [store](crate::embedded_store) is needed. Trying to send a
 //! snapshot without a copy sets the flag, and the applier then makes one with a copy.
 
 use quorate_raft::EntryId;
