@@ -67,6 +67,29 @@ pub enum Need {
     Record(Incarnation),
 }
 
+/// The reason why a connection is not meant for this node. The message is sent to the caller.
+#[derive(Debug, thiserror::Error)]
+enum Mismatch {
+    #[error(
+        "protocol version mismatch: the connecting node supports versions {oldest} to {newest}, \
+         but the receiving node supports {} to {}",
+        frame::OLDEST_VERSION,
+        frame::VERSION
+    )]
+    Version { oldest: u32, newest: u32 },
+    #[error(
+        "cluster ID mismatch: the connecting node belongs to cluster {theirs}, but the receiving node \
+         belongs to cluster {ours}"
+    )]
+    Cluster { theirs: ClusterId, ours: ClusterId },
+    #[error(
+        "node ID mismatch: the connection was intended for node {:016x}, but reached node {:016x}",
+        .intended.0,
+        .reached.0
+    )]
+    Node { intended: NodeId, reached: NodeId },
+}
+
 impl Admission {
     /// Reads the files about the peers at startup. `directory` names the data directory in errors.
     ///
@@ -118,10 +141,10 @@ impl Admission {
         roster: &Roster,
         found: Option<AtAddress>,
     ) -> Result<Welcome, Objection> {
-        self.check_direction(hello).map_err(|reason| {
+        self.check_direction(hello).map_err(|mismatch| {
             Objection::Misdirected(Refusal {
                 recovered: self.recovered == Some(hello.cluster),
-                ..Refusal::because(reason)
+                ..Refusal::because(mismatch.to_string())
             })
         })?;
         let peer = hello.from;
@@ -201,33 +224,27 @@ impl Admission {
         }
     }
 
-    fn check_direction(&self, hello: &Hello) -> Result<(), String> {
+    fn check_direction(&self, hello: &Hello) -> Result<(), Mismatch> {
         let Identity { cluster, node, .. } = self.identity;
-        let (theirs, oldest, ours, our_oldest) = (
-            hello.version,
-            hello.oldest_version,
-            frame::VERSION,
-            frame::OLDEST_VERSION,
-        );
-        if oldest > ours || theirs < our_oldest {
-            Err(format!(
-                "protocol version mismatch: the connecting node supports versions {oldest} to {theirs}, \
-                 but the receiving node supports {our_oldest} to {ours}"
-            ))
-        } else if hello.cluster != cluster {
-            Err(format!(
-                "cluster ID mismatch: the connecting node belongs to cluster {}, but the receiving node \
-                 belongs to cluster {cluster}",
-                hello.cluster
-            ))
-        } else if hello.to != node {
-            Err(format!(
-                "node ID mismatch: the connection was intended for node {:016x}, but reached node {:016x}",
-                hello.to.0, node.0
-            ))
-        } else {
-            Ok(())
+        if hello.oldest_version > frame::VERSION || hello.version < frame::OLDEST_VERSION {
+            return Err(Mismatch::Version {
+                oldest: hello.oldest_version,
+                newest: hello.version,
+            });
         }
+        if hello.cluster != cluster {
+            return Err(Mismatch::Cluster {
+                theirs: hello.cluster,
+                ours: cluster,
+            });
+        }
+        if hello.to != node {
+            return Err(Mismatch::Node {
+                intended: hello.to,
+                reached: node,
+            });
+        }
+        Ok(())
     }
 
     /// Compares a peer with the records. Releases that report no start are accepted.

@@ -12,7 +12,7 @@ use quorate_wal::Disk;
 use crate::admission::Admission;
 use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, SnapshotPolicy};
 use crate::contract::Machine;
-use crate::embedded_store::mark::claim;
+use crate::embedded_store::{ClaimError, claim};
 use crate::saver::Saver;
 use crate::storage::{Allowance, Damage, LogHold, Opened, SpaceManager, Storage, StorageError};
 use crate::transfer::Receiver;
@@ -126,10 +126,10 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             None => {}
         }
         if let Some(store) = machine.embedded_store() {
-            let claimed = claim(store, opened.identity.incarnation.0, stored.last.index);
-            if let Some(refusal) = claimed.map_err(|error| ApplyFailure::Store(error.to_string()))? {
-                return Err(ApplyFailure::Refused(refusal).into());
-            }
+            claim(store, opened.identity.incarnation.0, stored.last.index).map_err(|error| match error {
+                ClaimError::Store(_) => ApplyFailure::Store(error.to_string()),
+                ClaimError::Mismatch(_) => ApplyFailure::Refused(error.to_string()),
+            })?;
         }
         let restore = match settings.core.kind {
             MemberKind::Full => Applier::new,

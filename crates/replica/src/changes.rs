@@ -90,7 +90,10 @@ impl<M: Machine + Publishes> Changes<M> {
             }
         };
         self.position = number;
-        let change = decode_whole(&bytes).map_err(|problem| ChangesError::Unreadable { number, problem })?;
+        let change = decode_whole(&bytes).map_err(|error| ChangesError::Unreadable {
+            number,
+            problem: error.to_string(),
+        })?;
         Ok((number, change))
     }
 

@@ -102,7 +102,7 @@ pub struct Stored<T> {
 pub struct Values {
     segments: Segments,
     /// The first error of the present command.
-    failure: OnceCell<String>,
+    failure: OnceCell<io::Error>,
     /// A hash of the values that the present command has inserted.
     inserted: u64,
 }
@@ -157,7 +157,7 @@ impl Values {
 
     fn noted<T>(&self, result: Result<T, impl fmt::Display>) -> io::Result<T> {
         result.map_err(|error| {
-            self.failure.get_or_init(|| error.to_string());
+            self.failure.get_or_init(|| io::Error::other(error.to_string()));
             io::Error::other(error.to_string())
         })
     }
@@ -289,12 +289,11 @@ impl<S> OnDisk<S> {
         &mut self,
         effects: &mut Effects,
         change: impl FnOnce(&mut S, &mut Values, &mut Effects) -> io::Result<T>,
-    ) -> Result<T, String> {
+    ) -> io::Result<T> {
         // Discard any error left by a query, which cannot have changed the state.
         self.values.failure.take();
         self.values.inserted = 0;
-        let outcome =
-            change(&mut self.state, &mut self.values, effects).map_err(|error| error.to_string())?;
+        let outcome = change(&mut self.state, &mut self.values, effects)?;
         effects.note_output("value", self.values.inserted);
         self.values.failure.take().map_or(Ok(outcome), Err)
     }
@@ -321,13 +320,13 @@ impl<S: LargeStateMachine> Application for OnDisk<S> {
         S::introduced_in(command)
     }
 
-    fn apply(&mut self, command: S::Command, effects: &mut Effects) -> Result<S::Response, String> {
+    fn apply(&mut self, command: S::Command, effects: &mut Effects) -> io::Result<S::Response> {
         self.change(effects, |state, values, effects| {
             state.apply_with(command, values, &mut effects.context())
         })
     }
 
-    fn migrate(&mut self, effects: &mut Effects) -> Result<(), String> {
+    fn migrate(&mut self, effects: &mut Effects) -> io::Result<()> {
         self.change(effects, |state, values, effects| {
             state.migrate(values, &mut effects.context())
         })

@@ -154,11 +154,11 @@ impl<S: StateMachine> Application for InMemory<S> {
         S::introduced_in(command)
     }
 
-    fn apply(&mut self, command: S::Command, effects: &mut Effects) -> Result<S::Response, String> {
+    fn apply(&mut self, command: S::Command, effects: &mut Effects) -> io::Result<S::Response> {
         Ok(self.0.apply_with(command, &mut effects.context()))
     }
 
-    fn migrate(&mut self, effects: &mut Effects) -> Result<(), String> {
+    fn migrate(&mut self, effects: &mut Effects) -> io::Result<()> {
         self.0.migrate(&mut effects.context());
         Ok(())
     }

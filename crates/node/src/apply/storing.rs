@@ -35,7 +35,7 @@ pub(super) struct Storing {
     /// The snapshot that has a copy, and the time since anybody has needed it.
     copy: Option<(EntryId, Duration)>,
     /// The first error. The store is not used after it.
-    failure: Option<String>,
+    failure: Option<io::Error>,
 }
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
@@ -44,8 +44,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// # Errors
     /// If the machine's store has failed. The node must stop.
     pub fn check_store(&self) -> Result<(), ApplyFailure> {
-        let failure = self.storing.as_ref().and_then(|it| it.failure.clone());
-        failure.map(ApplyFailure::Store).map_or(Ok(()), Err)
+        match self.storing.as_ref().and_then(|it| it.failure.as_ref()) {
+            Some(error) => Err(ApplyFailure::Store(error.to_string())),
+            None => Ok(()),
+        }
     }
 
     /// The last entry that the machine's store was told to sync since this start. `None` without a store. Only the
@@ -58,9 +60,13 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Does work on the store, unless there is none or it has failed.
     fn with_store<T>(&mut self, work: impl FnOnce(&mut Storing, &mut M) -> io::Result<T>) -> Option<T> {
         let storing = self.storing.as_mut().filter(|it| it.failure.is_none())?;
-        let done = work(storing, &mut self.machine);
-        done.map_err(|error| storing.failure = Some(error.to_string()))
-            .ok()
+        match work(storing, &mut self.machine) {
+            Ok(value) => Some(value),
+            Err(error) => {
+                storing.failure = Some(error);
+                None
+            }
+        }
     }
 
     /// Brings the machine to this snapshot, or to a later entry that its store has. Returns that entry.

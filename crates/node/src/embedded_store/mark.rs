@@ -9,7 +9,7 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes};
 use quorate_raft::{EntryId, Index, Term};
 
-use super::copy;
+use super::{FOLDER, copy};
 use crate::contract::{Durability, Machine, RestoreError, Store, begin_checked_snapshot};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,37 +61,65 @@ impl Mark {
     }
 }
 
-/// Marks a new store as that of the directory `owner`. Returns the reason to refuse one that does not fit the
-/// directory, whose log ends at `last`.
+/// The reason why a store cannot be used with a data directory.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClaimError {
+    /// The store failed, or its mark is unreadable.
+    #[error(transparent)]
+    Store(#[from] io::Error),
+    /// The store does not belong to the directory's Raft log.
+    #[error("the embedded store in `{FOLDER}` {0}. The store was not modified")]
+    Mismatch(StoreMismatch),
+}
+
+/// The way in which a store contradicts a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreMismatch {
+    /// The store has rows but no mark.
+    #[error(
+        "contains rows that were not written through Quorate; move the store out of the data \
+         directory, and use `Setup::bootstrap` to create a cluster from its contents"
+    )]
+    Unmarked,
+    /// The mark names another data directory.
+    #[error("belongs to another cluster or member; restore this member's own store, or replace the member")]
+    OtherOwner,
+    /// The log has lost entries that were durable when the store committed.
+    #[error(
+        "has applied entry {logged}, but the Raft log ends at entry {last}; restore an up-to-date copy \
+         of this member's Raft log, or replace the member"
+    )]
+    AheadOfLog {
+        /// An index that was durable in the log, according to the mark.
+        logged: Index,
+        /// The last index of the log.
+        last: Index,
+    },
+}
+
+/// Checks that a store belongs to the directory `owner`, whose log ends at `last`. Marks a new store as that
+/// directory's.
 ///
 /// # Errors
-/// If the store fails.
-pub fn claim(store: &mut dyn Store, owner: u128, last: Index) -> io::Result<Option<String>> {
-    let problem = match Mark::read(store)? {
+/// See [`ClaimError`].
+pub fn claim(store: &mut dyn Store, owner: u128, last: Index) -> Result<(), ClaimError> {
+    let mismatch = match Mark::read(store)? {
         None if super::is_empty(store)? => {
             let mark = Mark {
                 owner,
                 ..Mark::default()
             };
-            return store.commit(&mark.encode(), Durability::Synced).map(|()| None);
+            store.commit(&mark.encode(), Durability::Synced)?;
+            return Ok(());
         }
-        None => "contains rows that were not written through Quorate; move the store out of the data \
-             directory, and use `Setup::bootstrap` to create a cluster from its contents"
-            .to_owned(),
-        Some(mark) if mark.owner != owner => {
-            "belongs to another cluster or member; restore this member's own store, or replace the member"
-                .to_owned()
-        }
-        Some(Mark { logged, .. }) if logged > last => format!(
-            "has applied entry {logged}, but the Raft log ends at entry {last}; restore an up-to-date copy \
-             of this member's Raft log, or replace the member"
-        ),
-        Some(_) => return Ok(None),
+        None => StoreMismatch::Unmarked,
+        Some(mark) if mark.owner != owner => StoreMismatch::OtherOwner,
+        Some(Mark { logged, .. }) if logged > last => StoreMismatch::AheadOfLog { logged, last },
+        Some(_) => return Ok(()),
     };
-    Ok(Some(format!(
-        "the embedded store in `{}` {problem}. The store was not modified",
-        super::FOLDER
-    )))
+    Err(ClaimError::Mismatch(mismatch))
 }
 
 /// Brings a machine with an open store to the snapshot `id`, unless the store has reached that. Returns the last entry

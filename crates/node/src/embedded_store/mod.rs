@@ -16,7 +16,7 @@ pub(crate) mod mark;
 use std::io;
 
 pub use copy::Copying;
-pub use mark::{claim, resume};
+pub use mark::{ClaimError, StoreMismatch, claim, resume};
 
 use crate::contract::{Machine, Store};
 

@@ -22,7 +22,7 @@ use quorate_wal::Disk;
 #[allow(deprecated, reason = "released names stay available")]
 pub use super::compat::{has_lost_files, used_by};
 use super::watermark::Watermark;
-use super::whole_file::ParseError;
+pub use super::whole_file::{Corruption, ParseError};
 use super::{StorageError, layout, refuse_data_store, whole_file};
 use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
@@ -56,7 +56,7 @@ pub(super) fn establish(
         write(disk, expected)?;
         return Ok(expected);
     };
-    let found = decode(&text).map_err(|error| unusable(error, directory))?;
+    let found = parse(&text).map_err(|error| unusable(error, directory))?;
     let mismatch = |what, expected: String, found: String| StorageError::Foreign {
         directory: directory.to_owned(),
         what,
@@ -131,7 +131,7 @@ fn format(identity: Identity) -> String {
 ///
 /// # Errors
 /// As [`parse`].
-pub fn parse_corrected(text: Vec<u8>) -> Result<Identity, String> {
+pub fn parse_corrected(text: Vec<u8>) -> Result<Identity, ParseError> {
     parse(&corrected(text))
 }
 
@@ -140,7 +140,7 @@ pub fn parse_corrected(text: Vec<u8>) -> Result<Identity, String> {
 /// # Errors
 /// [`StorageError::Identity`] if the file is corrupt, or [`StorageError::NewerFormat`].
 pub fn parse_in(directory: &str, text: Vec<u8>) -> Result<Identity, StorageError> {
-    decode(&corrected(text)).map_err(|error| unusable(error, directory))
+    parse(&corrected(text)).map_err(|error| unusable(error, directory))
 }
 
 fn corrected(mut text: Vec<u8>) -> Vec<u8> {
@@ -160,12 +160,8 @@ fn unusable(error: ParseError, directory: &str) -> StorageError {
 /// Reads the text of the file.
 ///
 /// # Errors
-/// If it is damaged, or of a newer version. The text says which of the two.
-pub fn parse(text: &[u8]) -> Result<Identity, String> {
-    decode(text).map_err(|error| error.to_string())
-}
-
-fn decode(text: &[u8]) -> Result<Identity, ParseError> {
+/// If it is corrupt, or has a newer format.
+pub fn parse(text: &[u8]) -> Result<Identity, ParseError> {
     let mut lines = whole_file::unsealed(text, TITLE, FORMAT)?.into_iter();
     let identity = Identity {
         cluster: ClusterId(field(lines.next(), "cluster", |hex| {
@@ -178,19 +174,19 @@ fn decode(text: &[u8]) -> Result<Identity, ParseError> {
     };
     // This compares every byte, the checksum included, and refuses anything behind it.
     if text != format(identity).as_bytes() {
-        return Err("checksum mismatch".into());
+        return Err(Corruption::Checksum.into());
     }
     Ok(identity)
 }
 
 fn field<T, E>(
     line: Option<&str>,
-    name: &str,
+    name: &'static str,
     parse: impl FnOnce(&str) -> Result<T, E>,
-) -> Result<T, String> {
+) -> Result<T, Corruption> {
     let value = line.and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    let value = value.ok_or_else(|| format!("the {name:?} line is missing"))?;
-    parse(value).map_err(|_| format!("the {name:?} line is malformed"))
+    let value = value.ok_or(Corruption::MissingField(name))?;
+    parse(value).map_err(|_| Corruption::MalformedField(name))
 }
 
 const TITLE: &str = "quorate data directory";

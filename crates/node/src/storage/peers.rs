@@ -117,7 +117,7 @@ fn format(known: &BTreeMap<NodeId, Incarnation>) -> String {
 fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Incarnation>, whole_file::ParseError> {
     let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
     let known: Option<_> = lines.into_iter().map(peer).collect();
-    known.ok_or_else(|| "the file contains a malformed line".into())
+    known.ok_or(whole_file::Corruption::MalformedLine.into())
 }
 
 fn peer(line: &str) -> Option<(NodeId, Incarnation)> {

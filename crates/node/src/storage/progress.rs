@@ -27,7 +27,7 @@ use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
 
 use super::watermark::Watermark;
-use super::whole_file::{self, field};
+use super::whole_file::{self, Corruption, field};
 use super::{Snapshots, StorageError};
 use crate::codec::{Incarnation, StartRecord};
 
@@ -397,16 +397,16 @@ fn format(progress: &Progress) -> String {
 
 fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
     let lines = whole_file::unsealed(text, TITLE, FORMAT)?;
-    let numbers = |name: &'static str| -> Result<Vec<u64>, String> {
+    let numbers = |name: &'static str| -> Result<Vec<u64>, Corruption> {
         let words = field(&lines, name).unwrap_or_default().split_whitespace();
         let numbers = words.map(u64::from_str).collect::<Result<_, _>>();
-        numbers.map_err(|_| format!("the {name:?} line is malformed"))
+        numbers.map_err(|_| Corruption::MalformedField(name))
     };
-    let number = |name, nth: usize| Ok::<_, String>(numbers(name)?.get(nth).copied());
+    let number = |name, nth: usize| Ok::<_, Corruption>(numbers(name)?.get(nth).copied());
     let starts = field(&lines, "starts").unwrap_or_default();
     let (count, named) = starts.split_once(' ').unwrap_or((starts, ""));
     let mut start = StartRecord {
-        number: count.parse().map_err(|_| "the \"starts\" line is malformed")?,
+        number: count.parse().map_err(|_| Corruption::MalformedField("starts"))?,
         ..StartRecord::default()
     };
     let named = named

@@ -270,7 +270,7 @@ fn parse(text: &[u8]) -> Result<BTreeMap<NodeId, Known>, whole_file::ParseError>
     let peers = lines.iter().map(|line| peer(line));
     peers
         .collect::<Option<_>>()
-        .ok_or_else(|| "the file contains a malformed line".into())
+        .ok_or(whole_file::Corruption::MalformedLine.into())
 }
 
 fn peer(line: &str) -> Option<(NodeId, Known)> {

@@ -70,15 +70,52 @@ pub(super) fn flipped_bit(text: &[u8]) -> Option<Bit> {
 
 /// The reason why a file cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ParseError {
+#[non_exhaustive]
+pub enum ParseError {
     /// A newer release wrote the file. This is not corruption, so the file must not be deleted or set aside.
     #[error(
         "the file has format version {found}, but this release supports version {supported}; use the \
          release that wrote the file"
     )]
-    Newer { found: u32, supported: u32 },
-    #[error("{0}")]
-    Corrupt(String),
+    Newer {
+        /// The format version of the file.
+        found: u32,
+        /// The format version of this release.
+        supported: u32,
+    },
+    /// The file is corrupt.
+    #[error(transparent)]
+    Corrupt(#[from] Corruption),
+}
+
+/// The check that a corrupt file fails.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Corruption {
+    /// No bytes could be read.
+    #[error("the file is empty or unreadable")]
+    Empty,
+    /// The contents are not text.
+    #[error("the file is not valid UTF-8")]
+    NotUtf8,
+    /// The first line is not this title.
+    #[error("the file does not start with the line {0:?}")]
+    Title(&'static str),
+    /// The second line names neither the supported format nor a newer one.
+    #[error("the format version on line 2 is missing or invalid")]
+    Format,
+    /// The contents do not match the last line.
+    #[error("checksum mismatch")]
+    Checksum,
+    /// The field with this name is missing.
+    #[error("the {0:?} line is missing")]
+    MissingField(&'static str),
+    /// The field with this name cannot be parsed.
+    #[error("the {0:?} line is malformed")]
+    MalformedField(&'static str),
+    /// A line in a list of peers cannot be parsed.
+    #[error("the file contains a malformed line")]
+    MalformedLine,
 }
 
 impl ParseError {
@@ -97,33 +134,25 @@ impl ParseError {
                 file,
                 problem: self.to_string(),
             },
-            Self::Corrupt(problem) => corrupt(directory, problem),
+            Self::Corrupt(problem) => corrupt(directory, problem.to_string()),
         }
     }
 }
 
-impl From<String> for ParseError {
-    fn from(problem: String) -> Self {
-        Self::Corrupt(problem)
-    }
-}
-
-impl From<&str> for ParseError {
-    fn from(problem: &str) -> Self {
-        Self::Corrupt(problem.to_owned())
-    }
-}
-
 /// Verifies a file, and returns the lines between the first two, which name its kind and format, and the checksum.
-pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<Vec<&'a str>, ParseError> {
+pub(super) fn unsealed<'a>(
+    text: &'a [u8],
+    title: &'static str,
+    format: u32,
+) -> Result<Vec<&'a str>, ParseError> {
     if text.is_empty() {
-        return Err("the file is empty or unreadable".into());
+        return Err(Corruption::Empty.into());
     }
     let is_flipped = flipped_bit(text).is_some();
-    let text = std::str::from_utf8(text).map_err(|_| "the file is not valid UTF-8".to_owned())?;
+    let text = std::str::from_utf8(text).map_err(|_| Corruption::NotUtf8)?;
     let mut lines: Vec<&str> = text.lines().collect();
     if lines.first() != Some(&title) {
-        return Err(format!("the file does not start with the line {title:?}").into());
+        return Err(Corruption::Title(title).into());
     }
     // The format comes before the checksum, because a newer version may have another checksum.
     let found = lines
@@ -137,11 +166,11 @@ pub(super) fn unsealed<'a>(text: &'a [u8], title: &str, format: u32) -> Result<V
                 supported: format,
             });
         }
-        Some(_) | None => return Err("the format version on line 2 is missing or invalid".into()),
+        Some(_) | None => return Err(Corruption::Format.into()),
     }
     let body = text.rfind("crc32c ").map(|end| text[..end].to_owned());
     if body.map(sealed).as_deref() != Some(text) {
-        return Err("checksum mismatch".into());
+        return Err(Corruption::Checksum.into());
     }
     lines.pop();
     Ok(lines.split_off(2))

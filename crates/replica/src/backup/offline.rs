@@ -95,8 +95,7 @@ fn replay<M: Machine>(
         checked.map_err(|error| failed(error.into()))?;
         let last = newest.index.max(*directory.indexes().end());
         if let Some((store, owner)) = machine.embedded_store().zip(owner)
-            && let Some(refusal) =
-                claim(store, owner.incarnation.0, last).unwrap_or_else(|it| Some(it.to_string()))
+            && let Err(refusal) = claim(store, owner.incarnation.0, last)
         {
             return Err(BackupError::directory(path, refusal));
         }

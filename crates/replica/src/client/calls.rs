@@ -111,7 +111,7 @@ fn typed<M: Repeatable<Command: Serialize + DeserializeOwned>>(
 }
 
 fn decode<T: Serialize + DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, InvalidRequest> {
-    let decoded = catch_unwind(|| encoding::decode_untrusted(bytes));
+    let decoded = catch_unwind(|| encoding::decode_untrusted(bytes).map_err(|error| error.to_string()));
     let decoded = decoded.unwrap_or_else(|_told| Err("the `Deserialize` implementation panicked".to_owned()));
     decoded.map_err(|reason| InvalidRequest::Undecodable { what, reason })
 }

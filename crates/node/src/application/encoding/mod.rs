@@ -14,6 +14,7 @@
 
 mod digest;
 mod dummy;
+mod error;
 pub(crate) mod fields;
 mod hash;
 mod shape;
@@ -34,6 +35,8 @@ use serde_path_to_error::Segment;
 
 pub(crate) use digest::Summary;
 pub use digest::{Digest, digest};
+pub use error::DecodeError;
+use error::RoundTripError;
 pub(crate) use hash::{hash_bytes, hash_unordered, mix};
 pub use shape::Shape;
 pub(crate) use whole::{Blank, decode_except, parse};
@@ -64,7 +67,7 @@ pub(crate) fn encode_summarized<T: Serialize + DeserializeOwned>(
         }
     };
     let encoded = attempt(ByteLists::Binary).or_else(|_| attempt(ByteLists::Numbers));
-    encoded.map_err(EncodeError)
+    encoded.map_err(|error| EncodeError(error.to_string()))
 }
 
 /// The way in which a `Vec<u8>` is written.
@@ -76,7 +79,10 @@ pub(crate) enum ByteLists {
     Numbers,
 }
 
-pub(crate) fn write(value: &(impl Serialize + ?Sized), lists: ByteLists) -> Result<Vec<u8>, String> {
+pub(crate) fn write(
+    value: &(impl Serialize + ?Sized),
+    lists: ByteLists,
+) -> Result<Vec<u8>, rmp_serde::encode::Error> {
     let mode = match lists {
         ByteLists::Binary => BytesMode::ForceIterables,
         ByteLists::Numbers => BytesMode::Normal,
@@ -85,23 +91,18 @@ pub(crate) fn write(value: &(impl Serialize + ?Sized), lists: ByteLists) -> Resu
     let mut serializer = rmp_serde::Serializer::new(&mut bytes)
         .with_struct_map()
         .with_bytes(mode);
-    value
-        .serialize(&mut serializer)
-        .map_err(|error| error.to_string())?;
+    value.serialize(&mut serializer)?;
     Ok(bytes)
 }
 
 /// Decodes a value that fills `bytes`. Unknown fields are ignored.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-    let value = T::deserialize(&mut deserializer).map_err(|error| error.to_string())?;
+    let value =
+        T::deserialize(&mut deserializer).map_err(|error| DecodeError::Malformed(error.to_string()))?;
     match IgnoredAny::deserialize(&mut deserializer) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),
-        _ => Err(
-            "unexpected bytes after the encoded value: the data was written by a different type of state \
-             machine, such as one with sessions"
-                .to_owned(),
-        ),
+        _ => Err(DecodeError::TrailingBytes),
     }
 }
 
@@ -109,7 +110,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 pub(crate) fn read_back<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     written: &Summary,
-) -> Result<(), String> {
+) -> Result<(), RoundTripError> {
     let read = decode_again::<T>(bytes)?;
     match is_same(&Summary::whole(&read), written) {
         true => Ok(()),
@@ -121,8 +122,8 @@ fn is_same(read: &Summary, written: &Summary) -> bool {
     read.digest.agrees_with(&written.digest) && read.form == written.form
 }
 
-fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    decode(bytes).map_err(|error| {
+fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RoundTripError> {
+    decode(bytes).map_err(|cause| {
         // Tracking the path is slow, so it is done only now.
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         let failure = serde_path_to_error::deserialize::<_, T>(&mut deserializer).err();
@@ -133,24 +134,21 @@ fn decode_again<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
                 Segment::Map { key: name } | Segment::Enum { variant: name } => Some(name.as_str()),
                 Segment::Seq { .. } | Segment::Unknown => None,
             });
-        format!(
-            "`{}` cannot be deserialized{} ({error}). The usual cause is `#[serde(tag)]`, `untagged` or \
-             `flatten` around a type such as an IP address; remove the attribute",
-            type_name::<T>(),
-            in_field(&Vec::from_iter(names).join("."))
-        )
+        RoundTripError::Deserialize {
+            type_name: type_name::<T>(),
+            field: Vec::from_iter(names).join("."),
+            cause,
+        }
     })
 }
 
-fn another_value<T: Serialize>(read: &T, written: &Summary) -> String {
+fn another_value<T: Serialize>(read: &T, written: &Summary) -> RoundTripError {
     let read = Summary::by_field(read);
-    format!(
-        "`{}` differs{} after a serde round trip. `Some(None)`, `Some(())` and `Some(Null)` deserialize as \
-         `None`, and an untagged enum deserializes as its first matching variant; use a tagged enum to \
-         keep such values distinct",
-        type_name::<T>(),
-        in_field(fields::changed(&written.fields, &read.fields).unwrap_or_default())
-    )
+    let field = fields::changed(&written.fields, &read.fields).unwrap_or_default();
+    RoundTripError::Changed {
+        type_name: type_name::<T>(),
+        field: field.to_owned(),
+    }
 }
 
 /// The words that name a field in a sentence. The value itself has no name, and gets none.
@@ -163,7 +161,10 @@ pub(crate) fn in_field(name: &str) -> String {
 
 /// The text that a value of the type `str` has.
 fn text_of(value: &(impl Serialize + ?Sized)) -> String {
-    (write(value, ByteLists::Numbers).and_then(|bytes| decode(&bytes))).unwrap_or_default()
+    match write(value, ByteLists::Numbers) {
+        Ok(bytes) => decode(&bytes).unwrap_or_default(),
+        Err(_) => String::new(),
+    }
 }
 
 /// Most commands fit into this, with their stamp.

@@ -314,7 +314,9 @@ fn an_alias_and_the_order_of_a_set_lose_nothing() {
 #[test]
 fn bytes_after_a_value_are_refused() {
     assert_eq!(decode_whole::<u8>(&[1]), Ok(1));
-    assert!(decode_whole::<u8>(&[1, 3]).unwrap_err().contains("sessions"));
+    let error = decode_whole::<u8>(&[1, 3]).unwrap_err();
+    assert_eq!(error, DecodeError::TrailingBytes);
+    assert!(error.to_string().contains("sessions"));
     assert!(decode_whole::<u8>(&[1, 0xc1]).is_err());
     assert!(decode_whole::<u8>(&[1, 0xa5]).is_err());
 }
@@ -326,6 +328,7 @@ fn a_client_cannot_fill_the_stack() {
     assert!(
         decode_untrusted::<Old>(&nested(60_000))
             .unwrap_err()
+            .to_string()
             .contains("depth")
     );
 }

@@ -6,13 +6,13 @@ use rmpv::ValueRef;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{ByteLists, decode, write};
+use super::{ByteLists, DecodeError, decode, write};
 
 /// Decodes a value that fills `bytes`, and of which `T` knows every field that is not empty.
 ///
 /// # Errors
-/// A sentence without its period that says what cannot be read.
-pub fn decode_whole<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+/// See [`DecodeError`].
+pub fn decode_whole<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_except(bytes, Blank::Empty)
 }
 
@@ -39,7 +39,7 @@ impl Blank {
 pub(crate) fn decode_except<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     blank: Blank,
-) -> Result<T, String> {
+) -> Result<T, DecodeError> {
     let value = decode(bytes)?;
     // A value that cannot be written has nothing to compare. Its writer has checked its own.
     let Ok(again) = write(&value, ByteLists::Numbers) else {
@@ -53,9 +53,7 @@ pub(crate) fn decode_except<T: Serialize + DeserializeOwned>(
         .zip(kept)
         .and_then(|(given, kept)| lost_field(&given, &kept, blank))
     {
-        Some(field) => Err(format!(
-            "the data contains the field `{field}`, which this application version does not recognize"
-        )),
+        Some(field) => Err(DecodeError::UnknownField(field)),
         None => Ok(value),
     }
 }
@@ -65,10 +63,10 @@ pub(crate) fn decode_except<T: Serialize + DeserializeOwned>(
 ///
 /// # Errors
 /// As [`decode_whole`].
-pub fn decode_untrusted<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode_untrusted<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match rmpv::decode::read_value_ref_with_max_depth(&mut &*bytes, MAX_UNTRUSTED_DEPTH) {
         Ok(_) => decode_except(bytes, Blank::OnlyNone),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(DecodeError::Malformed(error.to_string())),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The effect of each entry on a user's state and on the supervisor's record.
 
+mod error;
 mod hashing;
 mod snapshots;
 
@@ -14,6 +15,7 @@ use quorate_raft::{EntryId, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::error::{EntryError, VersionError};
 use super::REPEAT_AFTER;
 use super::comparison::{Comparison, Memory};
 use super::context::Effects;
@@ -24,7 +26,7 @@ use super::state_digest::RowsDigest;
 use super::timers::Timers;
 use super::turns::Turns;
 use crate::application::encoding::fields::Fields;
-use crate::application::encoding::{self, Shape, Summary, hash_bytes, hash_unordered};
+use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_bytes, hash_unordered};
 use crate::clock::micros;
 use crate::contract::{
     ApplyError, Checkpoint, Culprit, Effect, EncodeError, Pause, Program, ReadBack, Store, Supervise, Tick,
@@ -49,8 +51,8 @@ pub(crate) trait Application {
         None
     }
     fn introduced_in(command: &Self::Command) -> u32;
-    fn apply(&mut self, command: Self::Command, effects: &mut Effects) -> Result<Self::Response, String>;
-    fn migrate(&mut self, effects: &mut Effects) -> Result<(), String>;
+    fn apply(&mut self, command: Self::Command, effects: &mut Effects) -> io::Result<Self::Response>;
+    fn migrate(&mut self, effects: &mut Effects) -> io::Result<()>;
 }
 
 #[derive(Debug)]
@@ -151,17 +153,11 @@ impl<A: Application> Supervisor<A> {
     /// Applies a command of the user's, after the timers that are due at its time.
     pub(crate) fn apply(&mut self, id: EntryId, command: &[u8]) -> Result<A::Response, ApplyError> {
         self.apply_command(id, command)
-            .map_err(|error| ApplyError(format!("entry {id}: {error}")))
+            .map_err(|error| error.at_entry(id))
     }
 
-    fn apply_command(&mut self, id: EntryId, bytes: &[u8]) -> Result<A::Response, String> {
-        let (command, stamp) = self.decode(bytes).map_err(|error| {
-            format!(
-                "{error}. If a newer application version wrote the command, upgrade this member. If an \
-                 older version wrote it, keep the old variants and fields in the command type, and mark \
-                 new fields `#[serde(default)]`"
-            )
-        })?;
+    fn apply_command(&mut self, id: EntryId, bytes: &[u8]) -> Result<A::Response, EntryError> {
+        let (command, stamp) = self.decode(bytes).map_err(EntryError::Command)?;
         self.begin(id);
         if self.effects.version == 0 {
             // A new cluster begins at the proposer's version. Commands of releases without stamps count as version 1.
@@ -169,10 +165,12 @@ impl<A: Application> Supervisor<A> {
         }
         self.advance(stamp.time)?;
         self.comparison.note_change();
-        self.application.apply(command, &mut self.effects)
+        self.application
+            .apply(command, &mut self.effects)
+            .map_err(EntryError::Application)
     }
 
-    fn decode(&self, bytes: &[u8]) -> Result<(A::Command, Stamp), String> {
+    fn decode(&self, bytes: &[u8]) -> Result<(A::Command, Stamp), DecodeError> {
         let unstamped = || Ok((encoding::decode_whole(bytes)?, Stamp::default()));
         let Some((value, stamp)) = Stamp::split(bytes) else {
             return unstamped();
@@ -183,7 +181,7 @@ impl<A: Application> Supervisor<A> {
         };
         match command {
             Ok(command) => Ok((command, stamp)),
-            Err(error) => unstamped().map_err(|_: String| error),
+            Err(error) => unstamped().map_err(|_: DecodeError| error),
         }
     }
 
@@ -196,7 +194,7 @@ impl<A: Application> Supervisor<A> {
     }
 
     /// Moves the time on, and fires the timers that are due. Those that they set wait for the next entry.
-    fn advance(&mut self, time: u64) -> Result<(), String> {
+    fn advance(&mut self, time: u64) -> Result<(), EntryError> {
         if time > self.effects.time && self.effects.time >= self.settles_at {
             (self.effects.time, self.waited) = (time, Duration::ZERO);
         }
@@ -207,46 +205,43 @@ impl<A: Application> Supervisor<A> {
         self.comparison.note_change();
         for name in self.effects.timers.due(now) {
             if let Some(command) = self.effects.timers.take_if_due(&name, now) {
-                let command = encoding::decode_whole(&command).map_err(|error| {
-                    format!(
-                        "failed to decode the command for timer {name:?}: {error}. The application must \
-                         support this command until the timer has fired"
-                    )
-                })?;
+                let command = match encoding::decode_whole(&command) {
+                    Ok(command) => command,
+                    Err(cause) => return Err(EntryError::TimerCommand { name, cause }),
+                };
                 let culprit = || format!("the command for timer {name:?}");
-                blaming(culprit, || self.application.apply(command, &mut self.effects))?;
+                blaming(culprit, || self.application.apply(command, &mut self.effects))
+                    .map_err(EntryError::Application)?;
             }
         }
         Ok(())
     }
 
     /// Puts a version into effect, if this program has its rules.
-    fn set_version(&mut self, version: u32) -> Result<(), String> {
+    fn set_version(&mut self, version: u32) -> Result<(), EntryError> {
         Self::check_version(version)?;
         self.effects.version = version;
         self.effects.notices.upgrade().version = Some(version);
         Ok(())
     }
 
-    fn check_version(version: u32) -> Result<(), String> {
-        let (oldest, newest) = (A::OLDEST_VERSION, A::VERSION);
-        if version > newest {
-            return Err(format!(
-                "the cluster uses state machine version {version}, but this application supports only up \
-                 to version {newest}. An upgrade cannot be rolled back after all members have run the new \
-                 version; start a build with version {version}"
-            ));
+    fn check_version(version: u32) -> Result<(), VersionError> {
+        if version > A::VERSION {
+            return Err(VersionError::TooNew {
+                version,
+                newest: A::VERSION,
+            });
         }
-        if version < oldest {
-            return Err(format!(
-                "the data uses state machine version {version}, but this application supports only \
-                 version {oldest} and later; start a build whose `OLDEST_VERSION` is at most {version}"
-            ));
+        if version < A::OLDEST_VERSION {
+            return Err(VersionError::TooOld {
+                version,
+                oldest: A::OLDEST_VERSION,
+            });
         }
         Ok(())
     }
 
-    fn upgrade(&mut self, upgrade: Upgrade) -> Result<Effect, String> {
+    fn upgrade(&mut self, upgrade: Upgrade) -> Result<Effect, EntryError> {
         let before = self.effects.version;
         if upgrade.version < before.max(1) {
             return Ok(Effect::None);
@@ -268,30 +263,29 @@ impl<A: Application> Supervisor<A> {
     }
 
     /// Puts the first version of a cluster into effect. Only an empty store needs the migrations up to it.
-    fn begin_with(&mut self, version: u32, time: u64) -> Result<(), String> {
+    fn begin_with(&mut self, version: u32, time: u64) -> Result<(), EntryError> {
         Self::check_version(version)?;
-        let is_empty = self
-            .application
-            .embedded_store()
-            .map_or(Ok(false), embedded_store::is_empty);
-        if is_empty.map_err(|error| format!("failed to read the embedded store: {error}"))? {
+        if let Some(store) = self.application.embedded_store()
+            && embedded_store::is_empty(store).map_err(EntryError::Store)?
+        {
             self.advance(time)?;
             self.migrate_to(version)?;
         }
         self.set_version(version)
     }
 
-    fn migrate_to(&mut self, last: u32) -> Result<(), String> {
+    fn migrate_to(&mut self, last: u32) -> Result<(), EntryError> {
         for version in (self.effects.version..last).map(|before| before + 1) {
             self.effects.version = version;
             let culprit = || format!("`migrate` to version {version}");
-            blaming(culprit, || self.application.migrate(&mut self.effects))?;
+            blaming(culprit, || self.application.migrate(&mut self.effects))
+                .map_err(EntryError::Application)?;
         }
         self.set_version(last)
     }
 
-    fn record(&mut self, encoded: Vec<u8>, encoded_state: Vec<u8>) -> Result<(), String> {
-        let shape = encoding::decode(&encoded).map_err(|_| NEWER_RELEASE)?;
+    fn record(&mut self, encoded: Vec<u8>, encoded_state: Vec<u8>) -> Result<(), VersionError> {
+        let shape = encoding::decode(&encoded).map_err(|_| VersionError::NewerRelease)?;
         let program = Program {
             state: hash_bytes(&encoded_state),
             version: self.effects.version,
@@ -308,7 +302,7 @@ impl<A: Application> Supervisor<A> {
         Ok(())
     }
 
-    fn apply_entry(&mut self, id: EntryId, own: Own) -> Result<Effect, String> {
+    fn apply_entry(&mut self, id: EntryId, own: Own) -> Result<Effect, EntryError> {
         self.begin(id);
         match own {
             Own::Upgrade(upgrade) => return self.upgrade(upgrade),
@@ -451,9 +445,11 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 
     fn apply_own(&mut self, id: EntryId, entry: &[u8]) -> Result<Effect, ApplyError> {
-        let own = Own::of_entry(entry).ok_or_else(|| NEWER_RELEASE.to_owned());
-        own.and_then(|own| self.apply_entry(id, own))
-            .map_err(|error| ApplyError(format!("entry {id}: {error}")))
+        let applied = match Own::of_entry(entry) {
+            Some(own) => self.apply_entry(id, own),
+            None => Err(VersionError::NewerRelease.into()),
+        };
+        applied.map_err(|error| error.at_entry(id))
     }
 
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
@@ -535,6 +531,5 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 }
 
-const NEWER_RELEASE: &str = "the entry was written by a newer Quorate release; upgrade this member";
 /// The time after a rewind in which stamps do not advance the time. It is far longer than a proposal is in flight.
 const SETTLING: Duration = Duration::from_secs(60);

@@ -14,7 +14,7 @@ use super::*;
 use crate::application::{StateMachine, Typed};
 use crate::apply::{Outcome, dispatch};
 use crate::clock::micros;
-use crate::contract::{ApplyError, Effect, Machine, Supervise, Tick, TooNew, is_own};
+use crate::contract::{ApplyError, Effect, Machine, RestoreError, Supervise, Tick, TooNew, is_own};
 use crate::golden::check_golden;
 
 /// Version 1 has the first four commands. Version 2 knows `Double`, and adds one more with each `Add`.
@@ -115,16 +115,15 @@ fn new<const VERSION: u32>(total: u64) -> Box<dyn Member> {
     Box::new(Typed::from(Sum::<VERSION> { total }))
 }
 
-fn restored<const VERSION: u32>(snapshot: Bytes) -> Result<Box<dyn Member>, String> {
+fn restored<const VERSION: u32>(snapshot: Bytes) -> Result<Box<dyn Member>, RestoreError> {
     restored_as::<Sum<VERSION>>(snapshot)
 }
 
 fn restored_as<S: StateMachine<Response = u64, Query = (), Answer = u64>>(
     snapshot: Bytes,
-) -> Result<Box<dyn Member>, String> {
+) -> Result<Box<dyn Member>, RestoreError> {
     let mut machine = Typed::<S>::default();
-    let outcome = machine.restore(&mut [Ok(snapshot)].into_iter());
-    outcome.map_err(|error| error.to_string())?;
+    machine.restore(&mut [Ok(snapshot)].into_iter())?;
     Ok(Box::new(machine))
 }
 
@@ -230,11 +229,9 @@ impl Cluster {
     }
 
     /// Applies the whole log to another machine.
-    fn replay(&self, mut member: Box<dyn Member>) -> Result<u64, String> {
+    fn replay(&self, mut member: Box<dyn Member>) -> Result<u64, ApplyError> {
         for (entry, index) in self.log.iter().zip(1..) {
-            member
-                .take(id_at(index), entry.clone())
-                .map_err(|error| error.to_string())?;
+            member.take(id_at(index), entry.clone())?;
         }
         Ok(member.total())
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
+use super::error::InvalidSnapshot;
 use super::{Application, Supervisor};
 use crate::application::encoding::fields::{self, Field};
 use crate::application::encoding::{self, ByteLists, Summary};
@@ -38,7 +39,8 @@ impl<A: Application> Supervisor<A> {
             Vec::new()
         };
         // This method cannot fail, so an error is kept for the first call of `snapshot_chunk`.
-        let encoded = encoded.map_err(SnapshotError).map(|mut bytes| {
+        let encoded = encoded.map_err(|error| SnapshotError(error.to_string()));
+        let encoded = encoded.map(|mut bytes| {
             let length = bytes.len();
             self.to_record(fields).append_to(&mut bytes);
             (Bytes::from(bytes), length)
@@ -64,11 +66,14 @@ impl<A: Application> Supervisor<A> {
         let notices = Arc::clone(&self.effects.notices);
         let read_back: fn(&[u8], &_) -> _ = encoding::read_back::<A::State>;
         Some(ReadBack(Box::new(move || {
-            let outcome = catch_unwind(AssertUnwindSafe(|| read_back(&bytes, &summary)));
-            let outcome = outcome
-                .unwrap_or_else(|_| Err("the state's `Deserialize` implementation panicked".to_owned()));
-            notices.set_trouble(Trouble::Snapshot, outcome.as_ref().err().cloned());
-            outcome.is_ok()
+            let trouble = match catch_unwind(AssertUnwindSafe(|| read_back(&bytes, &summary))) {
+                Ok(Ok(())) => None,
+                Ok(Err(error)) => Some(error.to_string()),
+                Err(_) => Some("the state's `Deserialize` implementation panicked".to_owned()),
+            };
+            let passes = trouble.is_none();
+            notices.set_trouble(Trouble::Snapshot, trouble);
+            passes
         })))
     }
 
@@ -88,12 +93,12 @@ impl<A: Application> Supervisor<A> {
                 .or_else(|error| unrecorded().or(Err(error))),
             None => unrecorded(),
         };
-        let (state, record) = restored.map_err(RestoreError::Invalid)?;
+        let (state, record) = restored?;
         self.application.set_state(state);
-        self.take_record(record).map_err(RestoreError::Invalid)
+        self.take_record(record).map_err(RestoreError::from)
     }
 
-    fn restorable(&self, state: &[u8], record: Record) -> Result<(A::State, Record), String> {
+    fn restorable(&self, state: &[u8], record: Record) -> Result<(A::State, Record), InvalidSnapshot> {
         if record.version != 0 {
             Self::check_version(record.version)?;
         }
@@ -103,9 +108,7 @@ impl<A: Application> Supervisor<A> {
             && let Some(name) = found.keys().next().filter(|_| !known.is_empty())
             && !known.iter().any(|field| found.contains_key(*field))
         {
-            return Err(format!(
-                "none of the snapshot's fields (such as `{name}`) exist in this state machine"
-            ));
+            return Err(InvalidSnapshot::OtherMachine { field: name.clone() });
         }
         let state = encoding::decode(state)?;
         // Only a later version may drop a field.
@@ -113,11 +116,9 @@ impl<A: Application> Supervisor<A> {
             && !record.fields.is_empty()
             && let Some(name) = fields::lost(&record.fields, &Summary::by_field(&state).fields)
         {
-            return Err(format!(
-                "the snapshot contains the field `{name}`, which this application version does not \
-                 recognize. Start the version that wrote the snapshot. If you removed the field \
-                 intentionally, increase `VERSION`"
-            ));
+            return Err(InvalidSnapshot::UnknownField {
+                field: name.to_owned(),
+            });
         }
         Ok((state, record))
     }
@@ -151,7 +152,7 @@ impl<A: Application> Supervisor<A> {
         }
     }
 
-    fn take_record(&mut self, record: Record) -> Result<(), String> {
+    fn take_record(&mut self, record: Record) -> Result<(), InvalidSnapshot> {
         (self.effects.version, self.effects.time) = (record.version, record.time);
         self.effects.notices.upgrade().version = (record.version != 0).then_some(record.version);
         (self.recorded, self.waited, self.settles_at) = (None, Duration::ZERO, record.settles_at);
