@@ -147,6 +147,7 @@ impl Admission {
                 ..Refusal::because(mismatch.to_string())
             })
         })?;
+
         let peer = hello.from;
         if !roster.admits(peer) {
             let removed = self.known.is_known(peer, hello.incarnation);
@@ -160,6 +161,7 @@ impl Admission {
                 ..Refusal::because(reason)
             }));
         }
+
         // A node that joins may know no address of its leader yet. It cannot call back then, and records no start.
         let contact = roster.contacts().get(&peer);
         let start = hello.start.filter(|_| contact.is_some());
@@ -170,6 +172,7 @@ impl Admission {
                 .check_caller(peer, &start, found)
                 .map_err(Objection::Unproven)?;
         }
+
         self.meet(peer, hello.incarnation, start)?;
         Ok(Welcome {
             version: hello.version.min(frame::VERSION),
@@ -183,7 +186,9 @@ impl Admission {
     /// # Errors
     /// Unless it is admitted.
     pub fn on_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> Result<(), Objection> {
-        let (theirs, oldest, newest) = (welcome.version, frame::OLDEST_VERSION, frame::VERSION);
+        let theirs = welcome.version;
+        let oldest = frame::OLDEST_VERSION;
+        let newest = frame::VERSION;
         if !(oldest..=newest).contains(&theirs) {
             let reason = format!(
                 "the peer selected protocol version {theirs}, but this node supports only versions \
@@ -218,7 +223,11 @@ impl Admission {
     /// Notes whether there is a leader. A leader also records the committed entries that its followers have acknowledged.
     pub fn note_status(&mut self, status: &Status) {
         self.has_leader = status.leader.is_some();
-        for (peer, progress) in status.progress.iter().filter(|_| status.role == RoleKind::Leader) {
+        if status.role != RoleKind::Leader {
+            return;
+        }
+
+        for (peer, progress) in &status.progress {
             self.starts
                 .acknowledged(*peer, progress.match_index.min(status.commit_index));
         }
@@ -252,9 +261,10 @@ impl Admission {
         match self.known.incarnation_of(peer) {
             None => Err(Objection::Need(Need::Record(seen))),
             Some(known) if known != seen => Err(Objection::LostDirectory(known)),
-            Some(_) => start.map_or(Ok(()), |start| {
-                self.starts.meet(peer, &start).map_err(Objection::OldCopy)
-            }),
+            Some(_) => match start {
+                Some(start) => self.starts.meet(peer, &start).map_err(Objection::OldCopy),
+                None => Ok(()),
+            },
         }
     }
 }

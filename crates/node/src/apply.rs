@@ -315,7 +315,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 }
                 self.restore(meta)?;
             }
-            (self.given, self.configuration) = (meta.id.index, Arc::clone(&meta.configuration));
+            self.given = meta.id.index;
+            self.configuration = Arc::clone(&meta.configuration);
         }
         for entry in entries {
             answers.extend(self.apply(entry, &mut proposers)?);
@@ -344,9 +345,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Answers a query from the present state, however old that is.
     pub fn read_local(&mut self, reading: Reading<M::Query, A>) {
-        match self.applied.index < self.least_read || self.awaits_tables() {
-            true => self.waiting.entry(self.least_read).or_default().push(reading),
-            false => self.answer(reading),
+        if self.applied.index < self.least_read || self.awaits_tables() {
+            self.waiting.entry(self.least_read).or_default().push(reading)
+        } else {
+            self.answer(reading)
         }
     }
 
@@ -411,7 +413,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 {
                     storing.uncommitted += command.len() as u64;
                 }
-                let (misses, machine) = (self.misses(), &mut self.machine);
+                let misses = self.misses();
+                let machine = &mut self.machine;
                 // Unwind safe: the node stops after a panic, so nobody sees a half-changed state.
                 let applied = catch_unwind(AssertUnwindSafe(|| dispatch(machine, id, command)));
                 let applied = applied.map_err(|told| match told.downcast::<Culprit>() {
@@ -463,7 +466,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             // Not `None`: the file of the interrupted snapshot is still open, and there may be only one.
             self.close_view(View::Read);
         }
-        (self.is_owed, self.retry) = (false, None);
+        self.is_owed = false;
+        self.retry = None;
         self.applied = match self.kind {
             MemberKind::Full if self.storing.is_some() => self.resume_store(meta)?,
             MemberKind::Full => self.restore_machine(meta).map(|()| id)?,
@@ -476,7 +480,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     }
 
     fn restore_machine(&mut self, meta: &SnapshotMeta) -> Result<(), ApplyFailure> {
-        let (id, snapshot) = (meta.id, self.snapshots.restore(meta)?);
+        let id = meta.id;
+        let snapshot = self.snapshots.restore(meta)?;
         if let Some(segments) = snapshot.segments {
             self.machine.attach(segments);
             // Until a snapshot lists the segments, each start has to append all records again.

@@ -32,9 +32,10 @@ impl ClusterClock {
                 continue;
             };
             let by = Duration::from_millis(offset.unsigned_abs());
-            let time = match offset < 0 {
-                true => clocks.real.saturating_sub(by),
-                false => clocks.real + by,
+            let time = if offset < 0 {
+                clocks.real.saturating_sub(by)
+            } else {
+                clocks.real + by
             };
             self.observe(*node, time, clocks.monotonic);
         }
@@ -61,6 +62,7 @@ impl ClusterClock {
         let voters = self.origins.iter().filter(|(node, _)| members.is_voter(**node));
         let mut known: Vec<Duration> = voters.map(|(_, origin)| *origin).collect();
         known.sort_unstable_by(|a, b| b.cmp(a));
+
         let is_reached = |time: &&Duration| members.has_quorum(|node| self.origins.get(&node) >= Some(time));
         let is_near = |node, time| self.origins.get(&node).is_some_and(|it| *it <= time + MAX_SKEW);
         let own = self.origins.get(&own)?;
@@ -71,8 +73,10 @@ impl ClusterClock {
             // Members of 0.1 send no reports, and links may be cut. A majority of the known clocks decides then.
             None => known.get(known.len() / 2).unwrap_or(own),
         };
+
         let agrees = own.checked_sub(*reached).is_some_and(|ahead| ahead <= MAX_SKEW);
-        Some(if agrees { own } else { reached }.saturating_add(now))
+        let origin = if agrees { own } else { reached };
+        Some(origin.saturating_add(now))
     }
 }
 
@@ -87,7 +91,8 @@ mod tests {
     fn time(voters: &[u64], clocks: &[u64], after: u64) -> Option<u64> {
         let learners = (1..=5).filter(|node| !voters.contains(node)).map(NodeId);
         let members = Configuration::new(voters.iter().copied().map(NodeId), learners).unwrap();
-        let (mut clock, secs) = (ClusterClock::default(), Duration::from_secs);
+        let mut clock = ClusterClock::default();
+        let secs = Duration::from_secs;
         clock.note_leader(secs(7));
         for (node, time) in (1..).zip(clocks) {
             clock.observe(NodeId(node), secs(*time), secs(7));

@@ -109,7 +109,8 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         mut machine: M,
         mut settings: Settings,
     ) -> Result<Self, StartFailure> {
-        let (id, stored) = (settings.core.id, opened.stored);
+        let id = settings.core.id;
+        let stored = opened.stored;
         let later = stored.configurations.iter().rev().map(|(_, members)| members);
         let naming = later
             .chain([&stored.snapshot.configuration])
@@ -117,20 +118,21 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         match naming.map(|members| members.kind(id)) {
             Some(kind) => settings.core.kind = kind,
             None if settings.is_managed && stored.last != EntryId::ZERO => {
-                let (directory, reason) = (
-                    settings.directory,
-                    "this member is not part of the cluster membership recorded in its Raft log".to_owned(),
-                );
+                let directory = settings.directory;
+                let reason =
+                    "this member is not part of the cluster membership recorded in its Raft log".to_owned();
                 return Err(StorageError::Outdated { directory, reason }.into());
             }
             None => {}
         }
+
         if let Some(store) = machine.embedded_store() {
             claim(store, opened.identity.incarnation.0, stored.last.index).map_err(|error| match error {
                 ClaimError::Store(_) => ApplyFailure::Store(error.to_string()),
                 ClaimError::Mismatch(_) => ApplyFailure::Refused(error.to_string()),
             })?;
         }
+
         let restore = match settings.core.kind {
             MemberKind::Full => Applier::new,
             MemberKind::Witness => Applier::new_witness,
@@ -142,6 +144,7 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             heals_alone: settings.is_managed,
             reconciliation: settings.reconciles.then_some(Reconciliation { node: id, last }),
         });
+
         let node =
             Node::restarted(settings.core, stored, opened.committed)?.with_unique_commands(M::is_unique);
         let space_manager = |allowance| {

@@ -26,7 +26,8 @@ pub struct Contact {
 
 impl Contact {
     fn describe(&self, node: NodeId, new_name: Option<String>) -> String {
-        let (Self { name, address }, id) = (self, node.0);
+        let Self { name, address } = self;
+        let id = node.0;
         match new_name.as_ref().unwrap_or(name).as_str() {
             "" => format!("{id:016x} at {address}"),
             name => format!("{name:?} ({id:016x}) at {address}"),
@@ -110,11 +111,13 @@ impl Roster {
     fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut roster = self.clone();
         change(&mut roster);
-        let (members, settings) = (&roster.configuration, &roster.settings);
+        let members = &roster.configuration;
+        let settings = &roster.settings;
         let of_member = |node| Some((node, contact(node, members, settings.get(&node))?));
-        let mut contacts: BTreeMap<NodeId, Contact> = match members.is_unknown() {
-            true => settings.clone(),
-            false => members.members().into_iter().filter_map(of_member).collect(),
+        let mut contacts: BTreeMap<NodeId, Contact> = if members.is_unknown() {
+            settings.clone()
+        } else {
+            members.members().into_iter().filter_map(of_member).collect()
         };
         contacts.remove(&roster.own);
         roster
@@ -182,10 +185,13 @@ impl Roster {
     pub fn was_removed(&self, says_so: impl Fn(NodeId) -> bool) -> bool {
         let members = self.configuration.members().into_iter();
         let others = members.filter(|node| *node != self.own && self.configuration.is_voter(*node));
-        let (say_so, others) = others.fold((0, 0), |(say_so, others), node| {
-            (say_so + usize::from(says_so(node)), others + 1)
-        });
-        say_so * 2 > others
+        let mut voters = 0_usize;
+        let mut confirming = 0;
+        for node in others {
+            voters += 1;
+            confirming += usize::from(says_so(node));
+        }
+        confirming * 2 > voters
     }
 
     /// The node's description in log lines: name, id in hexadecimal digits, address. `name` is its present name, if

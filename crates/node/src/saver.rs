@@ -165,11 +165,12 @@ impl Saver {
             return Ok(outputs);
         };
         let plan = space_manager.look(applied)?;
-        outputs.extend(plan.is_scarce.then_some(SaverOutput::ReleaseSpares));
-        outputs.extend(
-            plan.wants_snapshot
-                .then_some(SaverOutput::Reply(SaveReply::Wanted)),
-        );
+        if plan.is_scarce {
+            outputs.push(SaverOutput::ReleaseSpares);
+        }
+        if plan.wants_snapshot {
+            outputs.push(SaverOutput::Reply(SaveReply::Wanted));
+        }
         outputs.push(SaverOutput::BoundLog(plan.log));
         Ok(outputs)
     }

@@ -46,15 +46,17 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     ) -> Result<bool, ApplyFailure> {
         let Difference { text, members, .. } = difference;
         let is_majority = members.len() * 2 > self.members_with_state().len();
+        let may_heal = is_majority && difference.has_program_in_effect && self.remedies.heals_alone;
         let keeps_state = match self.remedies.reconciliation {
             // Nobody may have the state of an old verdict any more, so the next one decides.
             Some(Reconciliation { node, last }) => members.contains(&node) || id.index <= last,
-            None if is_majority && difference.has_program_in_effect && self.remedies.heals_alone => {
+            None if may_heal => {
                 self.remedies.heals_alone = false;
                 false
             }
             None => return Err(ApplyError(format!("entry {id}: {text}. {ADVICE}")).into()),
         };
+
         let supervisor = self.supervisor().expect("only a supervisor finds a difference");
         if keeps_state {
             supervisor.warn(format!(
@@ -65,14 +67,16 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.is_owed = true;
             return Ok(false);
         }
+
         supervisor.warn(format!("{text}. Requesting a snapshot from the other members"));
         supervisor.begin_pause(Pause::Healing);
-        match self.rescue(id)? {
-            true => Ok(true),
-            false => Err(ApplyError(format!(
+        if self.rescue(id)? {
+            Ok(true)
+        } else {
+            Err(ApplyError(format!(
                 "entry {id}: {text}. No other member provided a snapshot to replace the diverged state"
             ))
-            .into()),
+            .into())
         }
     }
 }

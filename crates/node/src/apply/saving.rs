@@ -41,9 +41,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             self.request_snapshot();
         }
         // The last one may have been given up, because it could not be read back.
-        match self.machine.supervisor().is_some() && !self.is_saved().unwrap_or(true) {
-            true => self.begin_snapshot_again().map(SaveStep::Begin),
-            false => self.begin_snapshot().map(SaveStep::Begin),
+        if self.machine.supervisor().is_some() && !self.is_saved().unwrap_or(true) {
+            self.begin_snapshot_again().map(SaveStep::Begin)
+        } else {
+            self.begin_snapshot().map(SaveStep::Begin)
         }
     }
 
@@ -80,10 +81,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.close_view(View::None);
         self.snapshots.forget_demand();
         let is_saved = self.is_saved()?;
-        let mut next = (!is_saved)
-            .then(|| self.begin_snapshot_now())
-            .flatten()
-            .map(SaveStep::Begin);
+        let mut next = if is_saved {
+            None
+        } else {
+            self.begin_snapshot_now().map(SaveStep::Begin)
+        };
         while let Some(step) = next.take() {
             for output in saver.step(step, Duration::ZERO, self.applied.index)? {
                 if let SaverOutput::Reply(reply) = output {

@@ -32,10 +32,18 @@ pub(super) struct Storing {
     synced: EntryId,
     /// The rows that are still to be hashed for a comparison.
     hashing: Option<SyncWrapper<Checkpoint>>,
-    /// The snapshot that has a copy, and the time since anybody has needed it.
-    copy: Option<(EntryId, Duration)>,
+    /// The snapshot that has a copy.
+    copy: Option<StoreCopy>,
     /// The first error. The store is not used after it.
     failure: Option<io::Error>,
+}
+
+/// A snapshot that contains the rows of the store.
+#[derive(Clone, Copy)]
+struct StoreCopy {
+    id: EntryId,
+    /// The time since the copy was last needed.
+    unused: Duration,
 }
 
 impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
@@ -71,30 +79,38 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Brings the machine to this snapshot, or to a later entry that its store has. Returns that entry.
     pub(super) fn resume_store(&mut self, meta: &SnapshotMeta) -> Result<EntryId, ApplyFailure> {
-        let (id, has_state) = (meta.id, meta.id != EntryId::ZERO);
+        let id = meta.id;
+        let has_state = meta.id != EntryId::ZERO;
         let has_copy = |it: &EntryId| *it != EntryId::ZERO && !self.snapshots.lacks_copy(*it);
-        let copy = self
-            .snapshots
-            .ids()?
-            .into_iter()
-            .rfind(has_copy)
-            .map(|it| (it, COPY_KEPT));
+        let newest_copy = self.snapshots.ids()?.into_iter().rfind(has_copy);
+        let copy = newest_copy.map(|id| StoreCopy {
+            id,
+            unused: COPY_KEPT,
+        });
         self.with_store(|storing, machine| {
             storing.owner = Mark::read(embedded_store::of(machine))?.map_or(0, |mark| mark.owner);
-            (storing.hashing, storing.copy) = (None, copy);
+            storing.hashing = None;
+            storing.copy = copy;
             Ok(())
         });
         self.check_store()?;
-        let chunks = has_state.then(|| self.snapshots.read(id)).transpose()?;
+
+        let chunks = if has_state {
+            Some(self.snapshots.read(id)?)
+        } else {
+            None
+        };
         let resumed = embedded_store::resume(&mut self.machine, id, &mut chunks.into_iter().flatten());
         resumed.map_err(|error| self.not_restored(id, error))
     }
 
     /// Call it after each entry, before its response is sent.
     pub(super) fn finish_entry(&mut self) -> Result<(), ApplyFailure> {
-        let written = self
-            .with_store(|storing, machine| embedded_store::of(machine).check().map(|()| storing.uncommitted));
-        if written >= Some(TRANSACTION_BYTES) {
+        let written = self.with_store(|storing, machine| {
+            embedded_store::of(machine).check()?;
+            Ok(storing.uncommitted)
+        });
+        if written.is_some_and(|bytes| bytes >= TRANSACTION_BYTES) {
             self.commit_store(Durability::Unsynced);
         }
         self.check_store()
@@ -123,7 +139,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 memory: memory_of(machine)?,
             };
             storing.mark_bytes = mark.memory.len() as u64;
-            (storing.uncommitted, storing.since_commit) = (0, Duration::ZERO);
+            storing.uncommitted = 0;
+            storing.since_commit = Duration::ZERO;
             if durability == Durability::Synced {
                 storing.synced = applied;
             }
@@ -164,9 +181,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Requests a snapshot if a copy of the store is wanted, or if an unused copy should be replaced by a sync marker.
     fn age_copy(&mut self, passed: Duration) {
-        let (snapshots, is_wanted) = (self.snapshots.clone(), self.is_copy_due());
+        let snapshots = self.snapshots.clone();
+        let is_wanted = self.is_copy_due();
         let is_due = self.with_store(|storing, _| {
-            let Some((id, unused)) = &mut storing.copy else {
+            let Some(StoreCopy { id, unused }) = &mut storing.copy else {
                 return Ok(is_wanted);
             };
             let newest = snapshots.ids().map_err(io::Error::other)?.pop();
@@ -194,7 +212,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     pub(super) fn has_unfetched_copy(&self) -> bool {
         let copy = self.storing.as_ref().and_then(|it| it.copy);
         let newest = || self.snapshots.ids().ok()?.pop();
-        copy.is_some_and(|(id, _)| {
+        copy.is_some_and(|StoreCopy { id, .. }| {
             self.snapshots.is_copy_wanted() && newest() == Some(id) && !self.snapshots.lacks_copy(id)
         })
     }
@@ -206,12 +224,13 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Postpones the store's copy, and makes a snapshot without one due. Call it when a snapshot is given up, or has no
     /// room.
     pub(super) fn put_copy_off(&mut self) {
-        if let Some(storing) = self
-            .storing
-            .as_mut()
-            .filter(|it| it.copy.is_some() && it.retry_in.is_zero())
+        if let Some(storing) = &mut self.storing
+            && storing.copy.is_some()
+            && storing.retry_in.is_zero()
         {
-            (storing.retry_in, self.retry, self.is_owed) = (RETRY_AFTER, None, true);
+            storing.retry_in = RETRY_AFTER;
+            self.retry = None;
+            self.is_owed = true;
             self.snapshots.forget_demand();
         }
     }
@@ -222,12 +241,16 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             supervisor.begin_pause(Pause::Snapshot);
         }
         self.commit_store(Durability::Synced);
-        let (id, is_wanted) = (self.applied, self.is_copy_due());
+        let id = self.applied;
+        let is_wanted = self.is_copy_due();
         self.with_store(|storing, machine| {
             if !is_wanted {
                 return Ok(Copying::sync_marker());
             }
-            storing.copy = Some((id, Duration::ZERO));
+            storing.copy = Some(StoreCopy {
+                id,
+                unused: Duration::ZERO,
+            });
             Copying::of(machine)
         })
     }

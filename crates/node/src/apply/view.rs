@@ -83,9 +83,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             Some(records) => (records.spacing(), self.least_log_bytes(records)),
             None => (1, self.snapshot_bytes / 2),
         };
-        let (entries, bytes) = (self.since.entries / spacing, self.since.bytes / spacing);
+        let entries = self.since.entries / spacing;
+        let bytes = self.since.bytes / spacing;
         let reached = entries >= every_entries || bytes >= every_bytes;
-        self.is_owed || reached && bytes >= least
+        self.is_owed || (reached && bytes >= least)
     }
 
     /// Makes a snapshot due even if nothing was applied, unless one is being made. See
@@ -97,10 +98,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Freezes a view of the state. Returns `None` if a snapshot is being made already, if there is nothing new, or if
     /// the members are not known yet: every snapshot names them.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotMeta> {
-        match self.since.entries {
-            0 if !self.is_owed => None,
-            _ => self.begin_snapshot_again(),
+        if self.since.entries == 0 && !self.is_owed {
+            return None;
         }
+        self.begin_snapshot_again()
     }
 
     /// As [`Self::begin_snapshot`], even if nothing was applied since the last one. Used when the file of the last
@@ -134,10 +135,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             MemberKind::Full => View::Open(self.begin_view()),
             MemberKind::Witness => View::Empty,
         };
-        if self
-            .records
-            .as_ref()
-            .is_some_and(|records| records.cut(self.applied).is_err())
+        if let Some(records) = &self.records
+            && records.cut(self.applied).is_err()
         {
             // The engine has stopped, and its next step stops the node.
             self.close_view(View::None);
@@ -147,7 +146,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             since: std::mem::take(&mut self.since),
             snapshot_bytes: std::mem::take(&mut self.snapshot_bytes),
         });
-        (self.is_owed, self.retry) = (false, None);
+        self.is_owed = false;
+        self.retry = None;
         Some(SnapshotMeta {
             id: self.applied,
             configuration: Arc::clone(&self.configuration),
@@ -167,9 +167,10 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             View::Copying(_) if self.snapshot_bytes >= CHUNK_BYTES as u64 && is_short() => {
                 Err(SnapshotError(NO_ROOM.to_owned()))
             }
-            View::Copying(chunks) => {
-                (chunks.next().transpose()).map_err(|error| SnapshotError(error.to_string()))
-            }
+            View::Copying(chunks) => chunks
+                .next()
+                .transpose()
+                .map_err(|error| SnapshotError(error.to_string())),
             View::None | View::Read => {
                 return Err(SnapshotError(
                     "superseded by a snapshot received from another member".to_owned(),

@@ -40,8 +40,10 @@ impl Copying {
     /// A snapshot that only says that the store has synced.
     pub(crate) fn sync_marker() -> Self {
         let rows: Checkpoint = Box::new(std::iter::empty());
-        let (encoded, rows) = (WITHOUT_COPY.into(), SyncWrapper::new(rows.fuse()));
-        Self { encoded, rows }
+        Self {
+            encoded: WITHOUT_COPY.into(),
+            rows: SyncWrapper::new(rows.fuse()),
+        }
     }
 }
 
@@ -52,12 +54,18 @@ impl Iterator for Copying {
         while self.encoded.len() < CHUNK_BYTES
             && let Some(row) = self.rows.get_mut().next()
         {
-            let Ok(row) = row else { return row.err().map(Err) };
+            let row = match row {
+                Ok(row) => row,
+                Err(error) => return Some(Err(error)),
+            };
             put_part(&mut self.encoded, row.table.as_bytes());
             put_part(&mut self.encoded, &row.bytes);
         }
         let length = self.encoded.len().min(CHUNK_BYTES);
-        (length > 0).then(|| Ok(self.encoded.split_to(length).freeze()))
+        if length == 0 {
+            return None;
+        }
+        Some(Ok(self.encoded.split_to(length).freeze()))
     }
 }
 
@@ -73,7 +81,10 @@ pub(super) fn take<M: Machine>(
     id: EntryId,
     chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> Result<(), RestoreError> {
-    let mut reader = Reader(chunks, BytesMut::new());
+    let mut reader = Reader {
+        chunks,
+        buffer: BytesMut::new(),
+    };
     match &reader.take(WITH_COPY.len())?[..] {
         WITH_COPY => {}
         WITHOUT_COPY => Err(io::Error::other(format!(
@@ -88,10 +99,13 @@ pub(super) fn take<M: Machine>(
             ));
         }
     }
+
     // First, so that a program that refuses the snapshot leaves the store as it is.
     let memory = reader.part()?;
     machine.restore(&mut [Ok(memory.clone())].into_iter())?;
-    let (store, mut uncommitted) = (super::of(machine), 0);
+
+    let store = super::of(machine);
+    let mut uncommitted = 0;
     let mut mark = Mark {
         owner: old.owner,
         ..Mark::default()
@@ -107,27 +121,34 @@ pub(super) fn take<M: Machine>(
             uncommitted = 0;
         }
     }
-    (mark.applied, mark.logged, mark.memory) = (id, id.index, memory);
+
+    mark.applied = id;
+    mark.logged = id.index;
+    mark.memory = memory;
     Ok(store.commit(&mark.encode(), Durability::Synced)?)
 }
 
 /// The chunks that are left, and the bytes that were read ahead. Memory grows only with bytes that exist.
-struct Reader<'a>(&'a mut dyn Iterator<Item = io::Result<Bytes>>, BytesMut);
+struct Reader<'a> {
+    chunks: &'a mut dyn Iterator<Item = io::Result<Bytes>>,
+    buffer: BytesMut,
+}
 
 impl Reader<'_> {
     fn has(&mut self, length: usize) -> io::Result<bool> {
-        while self.1.len() < length
-            && let Some(chunk) = self.0.next()
+        while self.buffer.len() < length
+            && let Some(chunk) = self.chunks.next()
         {
-            self.1.extend_from_slice(&chunk?);
+            self.buffer.extend_from_slice(&chunk?);
         }
-        Ok(self.1.len() >= length)
+        Ok(self.buffer.len() >= length)
     }
 
     fn take(&mut self, length: usize) -> io::Result<Bytes> {
-        match self.has(length)? {
-            true => Ok(self.1.split_to(length).freeze()),
-            false => Err(io::ErrorKind::UnexpectedEof.into()),
+        if self.has(length)? {
+            Ok(self.buffer.split_to(length).freeze())
+        } else {
+            Err(io::ErrorKind::UnexpectedEof.into())
         }
     }
 

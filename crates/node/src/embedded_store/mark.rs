@@ -51,11 +51,17 @@ impl Mark {
         let (checked, checksum) = bytes.split_last_chunk()?;
         let mut rest = checked.strip_prefix(MAGIC)?;
         let owner = rest.try_get_u128_le().ok()?;
-        let [index, term, logged] = [(); 3].map(|()| rest.try_get_u64_le().ok());
-        (crc32c::crc32c(checked).to_le_bytes() == *checksum).then_some(Self {
+        let index = Index(rest.try_get_u64_le().ok()?);
+        let term = Term(rest.try_get_u64_le().ok()?);
+        let logged = Index(rest.try_get_u64_le().ok()?);
+        if crc32c::crc32c(checked).to_le_bytes() != *checksum {
+            return None;
+        }
+
+        Some(Self {
             owner,
-            applied: EntryId::new(Index(index?), Term(term?)),
-            logged: Index(logged?),
+            applied: EntryId::new(index, term),
+            logged,
             memory: Bytes::copy_from_slice(rest),
         })
     }
@@ -144,8 +150,12 @@ pub fn resume<M: Machine>(
 
 /// The snapshot of all that a machine has outside its store.
 pub(crate) fn memory_of<M: Machine>(machine: &mut M) -> io::Result<Bytes> {
-    let (mut view, mut memory) = (begin_checked_snapshot(machine)?, Vec::new());
-    while let Some(chunk) = (machine.snapshot_chunk(&mut view, usize::MAX)).map_err(io::Error::other)? {
+    let mut view = begin_checked_snapshot(machine)?;
+    let mut memory = Vec::new();
+    while let Some(chunk) = machine
+        .snapshot_chunk(&mut view, usize::MAX)
+        .map_err(io::Error::other)?
+    {
         memory.extend_from_slice(&chunk);
     }
     machine.end_snapshot(view);

@@ -337,10 +337,10 @@ impl Monitor {
         }
         for (node, peer) in self.peers.iter().filter(|(node, _)| reports.is_silent(**node)) {
             let mut silence = peer.silence(*node, now);
-            if silence.cause == Cause::Down
+            let is_being_replaced = silence.cause == Cause::Down
                 && shares_address(&status.configuration, *node)
-                && status.configuration.is_voter(*node)
-            {
+                && status.configuration.is_voter(*node);
+            if is_being_replaced {
                 "is down and is being replaced by a member with a new ID at the same address"
                     .clone_into(&mut silence.detail);
             }

@@ -76,7 +76,9 @@ impl Timers {
         let mut uncommitted = lag(&mut self.uncommitted, status.commit_index, status.last.index);
         // Count the election too: with a slow disk, each wait can stay below the timeout while their sum exceeds it.
         let is_waiting_leader = status.role == RoleKind::Leader && !uncommitted.is_zero();
-        if let Some((since, _)) = self.elected_after.filter(|_| is_waiting_leader) {
+        if let Some((since, _)) = self.elected_after
+            && is_waiting_leader
+        {
             uncommitted = uncommitted.max(now.saturating_sub(since).min(awake));
         }
         Waits {
@@ -121,12 +123,16 @@ impl Waits {
             .as_ref()
             .is_none_or(|(_, effect, _)| *effect == Effect::Warning);
         let stuck = self.of_threads(sample, timeout);
-        let entries = (stores && stuck.is_none()).then(|| self.of_entries(sample, timeout));
+        let entries = if stores && stuck.is_none() {
+            self.of_entries(sample, timeout)
+        } else {
+            None
+        };
         let leader = self.leaderless.filter(|wait| *wait >= timeout).map(|wait| {
             let detail = format!("has had no leader for {}", Span(wait));
             (Cause::NoLeader, Effect::NotServing, detail)
         });
-        let all = [disk, stuck, entries.flatten(), leader].into_iter().flatten();
+        let all = [disk, stuck, entries, leader].into_iter().flatten();
         let member = sample.status.id;
         let mut findings: Vec<Finding> = all
             .map(|(cause, effect, detail)| Finding::new(member, cause, effect, detail))
@@ -179,7 +185,9 @@ impl Waits {
             return Some((Cause::LoopStuck, Effect::NotStoring, detail));
         }
         (self.apply_thread >= timeout).then(|| {
-            if let Some(pause) = sample.pause.filter(|_| self.apply_thread < LONGEST_PAUSE) {
+            if let Some(pause) = sample.pause
+                && self.apply_thread < LONGEST_PAUSE
+            {
                 let detail = format!("{} ({} elapsed)", pause.describe(), Span(self.apply_thread));
                 return (Cause::Paused, Effect::NotServing, detail);
             }

@@ -38,8 +38,11 @@ impl Archived {
     pub fn read(disk: &dyn Disk) -> Option<Self> {
         let text = whole_file::read(disk, FILE, MAX_BYTES).ok()??;
         let lines = whole_file::unsealed(&text, TITLE, 1).ok()?;
-        let ([place, safe, began, current], points) = (numbers(lines.first()?)?, &lines[1..]);
-        let points = points.iter().map(|line| numbers(line)).collect::<Option<_>>()?;
+        let [place, safe, began, current] = numbers(lines.first()?)?;
+        let points = lines[1..]
+            .iter()
+            .map(|line| numbers(line))
+            .collect::<Option<_>>()?;
         Some(Self {
             place: place.try_into().ok()?,
             safe,
@@ -83,7 +86,8 @@ mod tests {
 
     #[test]
     fn the_file_has_the_text_of_its_first_version_and_no_cut_one_counts() {
-        let (disk, points) = (quorate_wal::MemDisk::new(), vec![[95, 41, 1802, 1]]);
+        let disk = quorate_wal::MemDisk::new();
+        let points = vec![[95, 41, 1802, 1]];
         let archived = Archived {
             place: 7,
             safe: 90,

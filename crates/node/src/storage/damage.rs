@@ -134,12 +134,11 @@ impl StorageError {
 
 /// The remedy for a damaged segment that no other member can send.
 pub(super) fn segment_advice(error: &quorate_segments::OpenError) -> &'static str {
-    match matches!(error, quorate_segments::OpenError::Damaged { .. }) {
-        true => {
-            "; restore the file from a copy of this member's data directory, or restore the cluster from \
+    if matches!(error, quorate_segments::OpenError::Damaged { .. }) {
+        "; restore the file from a copy of this member's data directory, or restore the cluster from \
              a backup"
-        }
-        false => "",
+    } else {
+        ""
     }
 }
 

@@ -85,8 +85,8 @@ fn ends_at(log: &RecoveredGroup, snapshot: EntryId, ended: EntryId) -> bool {
 /// Returns `None` if the log is missing or corrupt, which opening it reports.
 fn read_log(disk: &Arc<dyn Disk>, group: GroupId) -> Option<RecoveredGroup> {
     let mut log = quorate_wal::read_log(Arc::clone(disk), Path::new(WAL_DIR)).ok()?;
-    log.recovered
-        .groups
-        .remove(&group.0)
-        .filter(|_| log.damage.is_none())
+    if log.damage.is_some() {
+        return None;
+    }
+    log.recovered.groups.remove(&group.0)
 }

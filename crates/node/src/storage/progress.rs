@@ -102,7 +102,8 @@ impl ProgressFile {
         directory: &str,
         incarnation: Incarnation,
         name: u64,
-        (stored, committed): (&Stored, Index),
+        stored: &Stored,
+        committed: Index,
     ) -> Result<Self, StorageError> {
         let before = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
             None => Progress::default(),
@@ -249,7 +250,10 @@ impl ProgressFile {
     /// Records that the node has stopped in good order, and the end of its log.
     pub(super) fn end(&self, held: Held, last: EntryId) -> Result<(), StorageError> {
         self.check_not_overwritten()?;
-        self.change(|progress| (progress.held, progress.ended) = (held, Some(last)))?;
+        self.change(|progress| {
+            progress.held = held;
+            progress.ended = Some(last);
+        })?;
         self.raise_watermark()
     }
 
@@ -356,7 +360,8 @@ impl Progress {
         if ended.is_some() || last.index < had {
             return Some(Loss::Entries { last, had });
         }
-        let (had, found) = (self.held.hard_state, stored.hard_state);
+        let had = self.held.hard_state;
+        let found = stored.hard_state;
         let forgot_vote = had.term == found.term && had.vote.is_some() && had.vote != found.vote;
         (had.term > found.term || forgot_vote).then_some(Loss::Vote {
             found: found.term,
@@ -412,11 +417,9 @@ fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
     let named = named
         .split_whitespace()
         .map(|name| u64::from_str_radix(name, 16).unwrap_or_default());
-    start
-        .names
-        .iter_mut()
-        .zip(named)
-        .for_each(|(name, said)| *name = said);
+    for (slot, name) in start.names.iter_mut().zip(named) {
+        *slot = name;
+    }
     let ended = numbers("ended")?;
     Ok(Progress {
         start,
@@ -452,7 +455,8 @@ mod tests {
     }
 
     fn state(term: u64, vote: Option<u64>) -> HardState {
-        let (term, vote) = (Term(term), vote.map(NodeId));
+        let term = Term(term);
+        let vote = vote.map(NodeId);
         HardState { term, vote }
     }
 
@@ -472,7 +476,8 @@ mod tests {
         };
         assert_eq!(parse(format(&progress).as_bytes()), Ok(progress.clone()));
         progress.held.hard_state.vote = Some(NodeId(0));
-        (progress.ended, progress.disputed) = (Some(id(12, 4)), Some(Index(9)));
+        progress.ended = Some(id(12, 4));
+        progress.disputed = Some(Index(9));
         progress.outdated = Some("it is an older copy".to_owned());
         let text = format(&progress);
         assert_eq!(parse(text.as_bytes()), Ok(progress));
@@ -509,7 +514,8 @@ mod tests {
     #[test]
     fn a_log_must_reach_what_was_held_and_may_have_lost_what_was_replaced() {
         let mut stored = Stored::new(Configuration::new([NodeId(1)], []).unwrap());
-        (stored.last, stored.hard_state) = (id(10, 3), state(4, Some(2)));
+        stored.last = id(10, 3);
+        stored.hard_state = state(4, Some(2));
         let loss = |hard_state, committed, ended| {
             let held = Held {
                 hard_state,

@@ -69,8 +69,7 @@ impl SnapshotRepair {
         };
         let (stored, committed) = recover(&mut wal, group, Some(&log), base, LogAction::Keep)?;
         let name = name_of(options.identity.incarnation);
-        let progress =
-            ProgressFile::begin(disk, directory, identity.incarnation, name, (&stored, committed))?;
+        let progress = ProgressFile::begin(disk, directory, identity.incarnation, name, &stored, committed)?;
         let Stored {
             base,
             snapshot,

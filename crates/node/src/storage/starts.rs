@@ -139,7 +139,7 @@ impl PeerStarts {
     #[must_use]
     pub fn knows(&self, peer: NodeId, start: &StartRecord) -> bool {
         let known = self.known.get(&peer);
-        known.is_some_and(|known| (known.number, known.name) == (start.number, start.name()))
+        known.is_some_and(|known| known.number == start.number && known.name == start.name())
     }
 
     /// Decides whether a caller with an unknown start may be [met](Self::meet).

@@ -79,7 +79,8 @@ impl Summary {
     /// `most_work`, and the result then tells only that.
     pub(crate) fn of_parts(value: &impl Serialize, parts: &'static [&'static str], most_work: u64) -> Self {
         let mut walk = Walk::new(most_work);
-        (walk.names, walk.parts) = (Some(BTreeSet::new()), parts);
+        walk.names = Some(BTreeSet::new());
+        walk.parts = parts;
         let root = walk.fields.root();
         let digest = walk.over(value, root);
         walk.finish(digest)
@@ -152,7 +153,9 @@ impl Walk {
         let hashed = in_new_frame(value, self, spot);
         if hashed.is_err() {
             // What was reached before the failure depends on the order of hash maps.
-            (self.ordered, self.names, self.fields) = Default::default();
+            self.ordered = 0;
+            self.names = None;
+            self.fields = Fields::default();
         }
         let Hash { content, order } = hashed.unwrap_or_default();
         Digest {
@@ -274,7 +277,9 @@ impl<'a> ValueHasher<'a> {
     /// The spot of the field or variant `name` within this value.
     #[inline(always)]
     fn named(&mut self, name: &str) -> Spot {
-        (self.walk.fields).enter(self.spot, name_of(name).content, || name.to_owned())
+        self.walk
+            .fields
+            .enter(self.spot, name_of(name).content, || name.to_owned())
     }
 
     /// Notes that this value is the variant `name`, and moves on to its content.
@@ -289,7 +294,8 @@ impl<'a> ValueHasher<'a> {
     #[inline]
     fn leaf(self, kind: u64, hash: Hash, is_empty: bool) -> Outcome {
         self.walk.form = self.walk.form.wrapping_add(mix(kind, 0));
-        (self.walk.fields).note(self.spot, kind, if is_empty { 0 } else { hash.content });
+        let content = if is_empty { 0 } else { hash.content };
+        self.walk.fields.note(self.spot, kind, content);
         Ok(hash)
     }
 
@@ -364,7 +370,8 @@ impl Parts<'_> {
     /// Inlined, so that the name is hashed when the program is built.
     #[inline(always)]
     fn named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Failed> {
-        let (spot, name) = (self.hasher.named(name), hash_bytes(name.as_bytes()));
+        let spot = self.hasher.named(name);
+        let name = hash_bytes(name.as_bytes());
         self.hasher.walk.form = self.hasher.walk.form.wrapping_add(name);
         if let Some(names) = &mut self.hasher.walk.names {
             names.insert(name);
@@ -383,11 +390,8 @@ impl Parts<'_> {
         let ValueHasher { walk, spot, .. } = &mut self.hasher;
         self.count += 1;
         walk.fields.note(*spot, kind, key);
-        (walk.fields).enter(
-            *spot,
-            kind + u64::from(self.sequence.is_some()) * ORDER,
-            String::new,
-        )
+        let step = kind + u64::from(self.sequence.is_some()) * ORDER;
+        walk.fields.enter(*spot, step, String::new)
     }
 
     fn in_list<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Failed> {
@@ -407,9 +411,10 @@ impl Parts<'_> {
         self.key = self.hasher.element(key, Spot::UNTRACKED)?;
         let ValueHasher { walk, spot, .. } = &mut self.hasher;
         // Serde shows a struct with a flattened field as a map. The keys of real maps are never of this type.
-        self.next = match type_name::<T>() == "str" {
-            true => walk.fields.enter(*spot, self.key.content, || super::text_of(key)),
-            false => self.next_element(MAP, self.key.content).at(self.key.content),
+        self.next = if type_name::<T>() == "str" {
+            walk.fields.enter(*spot, self.key.content, || super::text_of(key))
+        } else {
+            self.next_element(MAP, self.key.content).at(self.key.content)
         };
         Ok(())
     }
@@ -493,10 +498,13 @@ impl<'a> Serializer for ValueHasher<'a> {
     #[inline]
     fn serialize_str(mut self, value: &str) -> Outcome {
         // Decimal types write themselves as text, and read a negative zero as zero.
-        let zero = Some(value.strip_prefix('-').unwrap_or(value)).filter(|it| is_decimal_zero(it));
-        self.walk.has_negative_zero |= zero.is_some_and(|it| it.len() < value.len());
-        let hash = self.bytes(TEXT, zero.unwrap_or(value).as_bytes())?;
-        self.leaf(TEXT, hash, value.is_empty() || zero.is_some())
+        let unsigned = value.strip_prefix('-').unwrap_or(value);
+        let is_zero = is_decimal_zero(unsigned);
+        self.walk.has_negative_zero |= is_zero && unsigned.len() < value.len();
+
+        let text = if is_zero { unsigned } else { value };
+        let hash = self.bytes(TEXT, text.as_bytes())?;
+        self.leaf(TEXT, hash, value.is_empty() || is_zero)
     }
 
     #[inline]
@@ -510,10 +518,8 @@ impl<'a> Serializer for ValueHasher<'a> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(mut self, value: &T) -> Outcome {
-        let (before, spot) = (
-            self.walk.filled,
-            self.walk.fields.enter(self.spot, SOME, String::new),
-        );
+        let before = self.walk.filled;
+        let spot = self.walk.fields.enter(self.spot, SOME, String::new);
         self.walk.fields.note(self.spot, SOME, 1);
         let inner = self.field(value, spot)?;
         if self.walk.filled == before {

@@ -164,11 +164,11 @@ impl Fields {
             name: format!("{}{dot}{name}", field.name),
             ..Field::default()
         };
-        let (depth, children) = (*depth + 1, Vec::new());
+        let depth = *depth + 1;
         self.nodes.push(Node {
             field,
             depth,
-            children,
+            children: Vec::new(),
         });
         node
     }
@@ -187,12 +187,14 @@ impl Fields {
     /// The hashes, in the order of their ids.
     pub(crate) fn finish(self) -> Vec<Field> {
         let mut fields = Vec::from_iter(self.nodes.into_iter().map(|node| node.field));
-        fields.extend(self.has_untracked.then(|| Field {
-            id: UNTRACKED_ID,
-            kinds: 0,
-            hash: 1,
-            name: format!("(the fields after the first {MAX_FIELDS}, or deeper than {MAX_DEPTH})"),
-        }));
+        if self.has_untracked {
+            fields.push(Field {
+                id: UNTRACKED_ID,
+                kinds: 0,
+                hash: 1,
+                name: format!("(the fields after the first {MAX_FIELDS}, or deeper than {MAX_DEPTH})"),
+            });
+        }
         fields.sort_by_key(|field| field.id);
         fields
     }

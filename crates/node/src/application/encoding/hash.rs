@@ -12,7 +12,8 @@ pub(crate) fn hash_bytes(bytes: &[u8]) -> u64 {
 /// A hash of an encoded value that ignores the order of its bytes, and so that of its hash maps.
 pub(crate) fn hash_unordered(bytes: &[u8]) -> u64 {
     static HASHES: [u64; 256] = {
-        let (mut hashes, mut byte) = ([0; 256], 0);
+        let mut hashes = [0; 256];
+        let mut byte = 0;
         while byte < 256 {
             hashes[byte] = mix(byte as u64, 0);
             byte += 1;

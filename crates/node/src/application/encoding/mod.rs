@@ -61,9 +61,11 @@ pub(crate) fn encode_summarized<T: Serialize + DeserializeOwned>(
         let bytes = write(value, lists)?;
         let read = decode_again::<T>(&bytes)?;
         // Two variants of an untagged enum can look alike to serde.
-        match discriminant(&read) == discriminant(value) && is_same(&Summary::whole(&read), written) {
-            true => Ok(bytes),
-            false => Err(another_value(&read, &Summary::by_field(value))),
+        let is_same_variant = discriminant(&read) == discriminant(value);
+        if is_same_variant && is_same(&Summary::whole(&read), written) {
+            Ok(bytes)
+        } else {
+            Err(another_value(&read, &Summary::by_field(value)))
         }
     };
     let encoded = attempt(ByteLists::Binary).or_else(|_| attempt(ByteLists::Numbers));
@@ -112,9 +114,10 @@ pub(crate) fn read_back<T: Serialize + DeserializeOwned>(
     written: &Summary,
 ) -> Result<(), RoundTripError> {
     let read = decode_again::<T>(bytes)?;
-    match is_same(&Summary::whole(&read), written) {
-        true => Ok(()),
-        false => Err(another_value(&read, written)),
+    if is_same(&Summary::whole(&read), written) {
+        Ok(())
+    } else {
+        Err(another_value(&read, written))
     }
 }
 

@@ -195,7 +195,8 @@ fn new_guest(name: &str, age: u8) -> NewGuest {
 }
 
 fn hold(age: u8) -> New {
-    let (seat, guests) = ("A1".to_owned(), vec![new_guest("ann", age)]);
+    let seat = "A1".to_owned();
+    let guests = vec![new_guest("ann", age)];
     New::Hold { seat, guests }
 }
 
@@ -244,7 +245,8 @@ fn some_zero_is_not_an_empty_field() {
     for (seat, is_known) in [(None, true), (Some(0), false), (Some(1), false)] {
         let name = "ann".to_owned();
         let guest = Guest { name, seat };
-        let (bytes, blank) = (encode(&guest).unwrap(), Summary::whole(&guest).blank);
+        let bytes = encode(&guest).unwrap();
+        let blank = Summary::whole(&guest).blank;
         assert_eq!(decode_except::<OldGuest>(&bytes, blank).is_ok(), is_known);
         let misfit = Shape::of::<OldGuest>().misfit(&parse(&bytes).unwrap(), blank);
         assert_eq!(misfit.is_none(), is_known);

@@ -99,7 +99,9 @@ impl<M: Repeatable> Sessions<M> {
                 let response = self.machine.apply(id, command)?;
                 // A response that cannot be encoded is not kept; the request still counts as applied.
                 let encoded = M::encode_response(&response).ok();
-                if let Some((supervisor, encoded)) = self.machine.supervisor().zip(encoded.as_ref()) {
+                if let Some(supervisor) = self.machine.supervisor()
+                    && let Some(encoded) = &encoded
+                {
                     supervisor.note_response(encoded);
                 }
                 self.table.keep(session, seq, encoded);

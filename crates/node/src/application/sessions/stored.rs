@@ -147,9 +147,10 @@ fn decode_kept(chunks: &mut Chunks<'_>) -> Result<Kept, RestoreError> {
 }
 
 fn check_order<T: PartialOrd>(last: Option<T>, next: T) -> Result<(), RestoreError> {
-    match last.is_none_or(|last| last < next) {
-        true => Ok(()),
-        false => Err(invalid("the session table entries are out of order")),
+    if last.is_none_or(|last| last < next) {
+        Ok(())
+    } else {
+        Err(invalid("the session table entries are out of order"))
     }
 }
 
@@ -198,9 +199,10 @@ impl Iterator for Chunks<'_> {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self.current.is_empty() {
-            true => self.rest.next(),
-            false => Some(Ok(std::mem::take(&mut self.current))),
+        if self.current.is_empty() {
+            self.rest.next()
+        } else {
+            Some(Ok(std::mem::take(&mut self.current)))
         }
     }
 }

@@ -17,9 +17,25 @@ pub(super) struct ChangeLog {
     pub(super) kept: VecDeque<Change>,
     bytes: usize,
     /// The number and the weight of the kept changes of each entry. Those of a snapshot count one by one.
-    entries: VecDeque<(usize, usize)>,
+    entries: VecDeque<EntryChanges>,
     /// The entry that has published the last change.
     last_entry: Option<Index>,
+}
+
+/// The changes of one log entry, which are forgotten together.
+#[derive(Debug)]
+struct EntryChanges {
+    count: usize,
+    bytes: usize,
+}
+
+impl EntryChanges {
+    fn of(change: &Change) -> Self {
+        Self {
+            count: 1,
+            bytes: change.weight(),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -39,7 +55,7 @@ impl ChangeLog {
         Self {
             forgotten,
             bytes: kept.iter().map(Change::weight).sum(),
-            entries: kept.iter().map(|change| (1, change.weight())).collect(),
+            entries: kept.iter().map(EntryChanges::of).collect(),
             last_entry: None,
             kept: kept.into(),
         }
@@ -56,21 +72,20 @@ impl ChangeLog {
         let change = Change { number, value };
         self.bytes += change.weight();
         let is_same_entry = self.last_entry.replace(index) == Some(index);
-        match self.entries.back_mut().filter(|_| is_same_entry) {
-            Some((count, bytes)) => (*count, *bytes) = (*count + 1, *bytes + change.weight()),
-            None => self.entries.push_back((1, change.weight())),
+        if is_same_entry && let Some(entry) = self.entries.back_mut() {
+            entry.count += 1;
+            entry.bytes += change.weight();
+        } else {
+            self.entries.push_back(EntryChanges::of(&change));
         }
         self.kept.push_back(change);
-        while let Some((count, bytes)) = self
-            .entries
-            .pop_front_if(|(_, bytes)| self.bytes - *bytes >= max_bytes.max(1))
-        {
-            self.bytes -= bytes;
-            self.forgotten = self
-                .kept
-                .drain(..count)
-                .next_back()
-                .map_or(self.forgotten, |last| last.number);
+
+        let max_bytes = max_bytes.max(1);
+        while let Some(oldest) = self.entries.pop_front_if(|it| self.bytes - it.bytes >= max_bytes) {
+            self.bytes -= oldest.bytes;
+            if let Some(last) = self.kept.drain(..oldest.count).next_back() {
+                self.forgotten = last.number;
+            }
         }
     }
 
@@ -83,9 +98,10 @@ impl ChangeLog {
         let before = position
             .checked_sub(1)
             .map_or(self.forgotten, |at| self.kept[at].number);
-        match before == number {
-            true => Ok(Some((next.number, next.value.clone()))),
-            false => Err(Forgotten),
+        if before == number {
+            Ok(Some((next.number, next.value.clone())))
+        } else {
+            Err(Forgotten)
         }
     }
 }

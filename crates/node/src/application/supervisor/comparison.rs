@@ -43,10 +43,10 @@ pub(super) struct Comparison {
     pub(super) memory: Memory,
     /// The digests of the last check, while it has no verdict.
     round: Option<Round>,
-    /// This member's digest at the last check, also after the verdict, and the index of the check before.
-    last: Option<(StateDigest, u64)>,
+    /// This member's digest at the last check, also after the verdict.
+    last: Option<OwnDigest>,
     /// That digest, while the rows of the store are still being hashed.
-    unfinished: Option<(StateDigest, u64)>,
+    unfinished: Option<OwnDigest>,
     /// The member that the last check has spared.
     spared: Option<NodeId>,
     /// True if the state has changed since the last check, or that check has settled nothing.
@@ -66,6 +66,14 @@ pub(super) struct Comparison {
     /// Set while members differ, and no majority says who is right. It is the text that health shows.
     pub(super) dispute: Option<String>,
     pub(super) doubts: Doubts,
+}
+
+/// This member's digest at a check.
+#[derive(Debug)]
+struct OwnDigest {
+    digest: StateDigest,
+    /// The index of the check before. The digest covers the outputs of the entries since then.
+    previous_check: u64,
 }
 
 #[derive(Debug, Default)]
@@ -89,7 +97,8 @@ impl Comparison {
 
     #[inline]
     pub(super) fn note_change(&mut self) {
-        (self.is_changed, self.is_unhashed) = (true, true);
+        self.is_changed = true;
+        self.is_unhashed = true;
     }
 
     /// True while other members may be hashing their states.
@@ -104,20 +113,21 @@ impl Comparison {
 
     /// Holds the digest of the last check back until [`Self::on_rows_hashed`].
     pub(super) fn await_rows(&mut self) {
-        (self.unfinished, self.memory.own) = (self.last.take(), None);
+        self.unfinished = self.last.take();
+        self.memory.own = None;
     }
 
     pub(super) fn on_rows_hashed(&mut self, rows: RowsDigest) {
-        let Some((own, before)) = self.unfinished.take() else {
+        let Some(mut own) = self.unfinished.take() else {
             return;
         };
-        let own = own.with_rows(rows);
+        own.digest = own.digest.with_rows(rows);
         for (member, other) in self.round.iter().flat_map(|round| &round.found) {
-            self.doubts
-                .compare(&own, (*member, other), [before, self.memory.check]);
+            let checks = own.previous_check..self.memory.check;
+            self.doubts.compare(&own.digest, *member, other, checks);
         }
-        self.memory.own = Some(own.clone());
-        self.last = Some((own, before));
+        self.memory.own = Some(own.digest.clone());
+        self.last = Some(own);
     }
 
     /// False if this member has hashed so much lately that it leaves the next check out.
@@ -129,12 +139,21 @@ impl Comparison {
     pub(super) fn on_check(&mut self, index: Index, check: Check, own: Option<StateDigest>) {
         let work = own.as_ref().map_or(0, |own| own.digest.work);
         self.debt = self.debt.saturating_add(work);
-        (self.pause, self.timeout) = (pause_after(work), Duration::ZERO);
+        self.pause = pause_after(work);
+        self.timeout = Duration::ZERO;
+
         self.is_unhashed &= own.is_none();
-        (self.is_changed, self.wants_check) = (false, self.is_unhashed);
-        self.last = own.clone().map(|own| (own, self.memory.check));
-        (self.memory.check, self.memory.own) = (index.0, own);
+        self.is_changed = false;
+        self.wants_check = self.is_unhashed;
+
+        self.last = own.clone().map(|digest| OwnDigest {
+            digest,
+            previous_check: self.memory.check,
+        });
+        self.memory.check = index.0;
+        self.memory.own = own;
         self.unfinished = None;
+
         self.spared = check.spared.first().copied().map(NodeId);
         self.round = Some(Round {
             spared: check.spared,
@@ -148,14 +167,17 @@ impl Comparison {
     }
 
     pub(super) fn on_found(&mut self, found: Found) {
-        let member = found.members.first().copied().map(NodeId);
-        let Some(member) = member.filter(|_| found.check == self.memory.check) else {
+        if found.check != self.memory.check {
+            return;
+        }
+        let Some(member) = found.members.first().copied().map(NodeId) else {
             return;
         };
-        if let Some((own, before)) = &self.last {
-            self.doubts
-                .compare(own, (member, &found.digest), [*before, found.check]);
+        if let Some(own) = &self.last {
+            let checks = own.previous_check..found.check;
+            self.doubts.compare(&own.digest, member, &found.digest, checks);
         }
+
         let Some(round) = self.round.as_mut().filter(|round| !round.has(member)) else {
             return;
         };
@@ -164,7 +186,8 @@ impl Comparison {
         round.has_many_rows |= found.digest.rows_work > ROWS_WORK_A_TICK;
         if self.is_large || round.has_many_rows {
             let work = work.saturating_add(found.digest.rows_work);
-            (round.age, self.pause) = (Duration::ZERO, pause_after(work));
+            round.age = Duration::ZERO;
+            self.pause = pause_after(work);
         }
         round.found.push((member, found.digest));
         self.timeout = self.timeout.min(SOON);
@@ -175,15 +198,19 @@ impl Comparison {
         if verdict.check != check {
             return Effect::None;
         }
-        (self.round, self.dispute) = (None, None);
+        self.round = None;
+        self.dispute = None;
         if self.unfinished.take().is_some() {
-            (self.is_unhashed, self.wants_check) = (true, true);
+            self.is_unhashed = true;
+            self.wants_check = true;
             self.doubts.is_too_slow = true;
         }
+
         let Some(own) = self.memory.own.take() else {
             return Effect::None;
         };
-        (self.doubts.overdue, self.doubts.is_too_slow) = (Duration::ZERO, false);
+        self.doubts.overdue = Duration::ZERO;
+        self.doubts.is_too_slow = false;
         if let Some(place) = own.difference(&verdict.digest) {
             let since = match agreed {
                 0 => "no earlier comparison matched".to_owned(),
@@ -202,10 +229,12 @@ impl Comparison {
                 has_program_in_effect: false,
             });
         }
+
         if !own.supports(&verdict.digest) {
             return Effect::None;
         }
-        (self.memory.agreed, self.doubts.is_reconciling) = (check, false);
+        self.memory.agreed = check;
+        self.doubts.is_reconciling = false;
         Effect::Agrees(Index(check))
     }
 
@@ -215,16 +244,14 @@ impl Comparison {
         self.pause = self.pause.saturating_sub(tick.passed);
         self.timeout = self.timeout.saturating_sub(tick.passed);
         self.is_changed |= self.doubts.tick(tick, members);
+
         // The tick after a pause of this member has the length of that pause.
         let passed = tick.passed.min(LEAST_PAUSE);
         let is_due = self.is_unhashed && self.pause.is_zero() && self.round.is_none();
-        let is_quick = !self.is_large
-            && self
-                .memory
-                .own
-                .as_ref()
-                .is_some_and(|it| it.rows_work <= ROWS_WORK_A_TICK);
-        if is_due || is_quick && self.dispute.is_none() && self.is_unhashed {
+        let own = self.memory.own.as_ref();
+        let is_quick = !self.is_large && own.is_some_and(|it| it.rows_work <= ROWS_WORK_A_TICK);
+        let awaits_verdict = is_quick && self.dispute.is_none() && self.is_unhashed;
+        if is_due || awaits_verdict {
             self.doubts.overdue += passed;
         }
         self.age_round(passed, tick, members);
@@ -242,54 +269,58 @@ impl Comparison {
 
     /// Gives up a round that has no verdict in time.
     fn age_round(&mut self, passed: Duration, tick: &Tick<'_>, members: &[NodeId]) {
-        let Some(round) = self.round.as_mut().filter(|_| self.unfinished.is_none()) else {
+        if self.unfinished.is_some() {
+            return;
+        }
+        let Some(round) = &mut self.round else {
             return;
         };
         round.age += passed;
         let is_hashing =
             |node: &NodeId| tick.hears(*node) && !round.has(*node) && !round.spared.contains(&node.0);
-        let is_slow = round.has_many_rows || self.is_large && members.iter().any(is_hashing);
-        if round.age < if is_slow { LONGEST_PAUSE } else { ROUND_LIMIT } {
+        let is_slow = round.has_many_rows || (self.is_large && members.iter().any(is_hashing));
+        let limit = if is_slow { LONGEST_PAUSE } else { ROUND_LIMIT };
+        if round.age < limit {
             return;
         }
-        let mut pairs = round
-            .found
-            .iter()
-            .flat_map(|one| round.found.iter().map(move |other| (one, other)));
-        self.dispute = pairs
-            .find(|(one, other)| one.1.difference(&other.1).is_some())
-            .map(|(one, other)| {
-                format!(
-                    "detected that the states of {} and {} differ at entry {}; waiting for state hashes \
-                     from the other members",
-                    one.0, other.0, self.memory.check
-                )
-            });
+
+        self.dispute = round.differing_pair().map(|[one, other]| {
+            format!(
+                "detected that the states of {one} and {other} differ at entry {}; waiting for state hashes \
+                 from the other members",
+                self.memory.check
+            )
+        });
         // An idle cluster that lacks a member is compared again only if there is something to decide.
-        self.is_changed |= self.dispute.is_some() || round.found.len() * 2 <= members.len();
+        let lacks_majority = round.found.len() * 2 <= members.len();
+        self.is_changed |= self.dispute.is_some() || lacks_majority;
         self.round = None;
     }
 
     fn next_entry(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
         let Some(round) = &self.round else {
-            let wants_check = self.wants_check || self.doubts.is_reconciling;
-            let is_due = (wants_check || tick.is_leader && self.is_changed) && self.pause.is_zero();
-            let spared = is_due.then(|| self.to_spare(&tick.heard(members), members.len()))?;
-            return (!self.is_large || spared.len() <= 1).then_some(Own::Check(Check { spared }));
+            return self.due_check(tick, members).map(Own::Check);
         };
+
         let check = self.memory.check;
-        if let Some(own) = self.memory.own.as_ref().filter(|_| !round.has(tick.node)) {
+        if let Some(own) = &self.memory.own
+            && !round.has(tick.node)
+        {
             return Some(Own::Found(Found {
                 check,
                 members: vec![tick.node.0],
                 digest: own.clone().without_names(),
             }));
         }
+
         // A verdict judges only the members that have finished.
         let awaits_rows = round.has_many_rows
             && round.age < LONGEST_PAUSE / 2
             && tick.heard(members).iter().any(|node| !round.has(*node));
-        let (mut digest, members) = (tick.is_leader && !awaits_rows).then(|| round.verdict(members))??;
+        if !tick.is_leader || awaits_rows {
+            return None;
+        }
+        let (mut digest, members) = round.verdict(members)?;
         digest.outputs.clear();
         Some(Own::Verdict(Found {
             check,
@@ -298,18 +329,37 @@ impl Comparison {
         }))
     }
 
+    /// The check that this member is to propose, while no comparison is under way.
+    fn due_check(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Check> {
+        let is_requested = self.wants_check || self.doubts.is_reconciling;
+        let is_needed = is_requested || (tick.is_leader && self.is_changed);
+        if !is_needed || !self.pause.is_zero() {
+            return None;
+        }
+
+        let spared = self.to_spare(&tick.heard(members), members.len());
+        let spares_all = spared.len() > 1;
+        if self.is_large && spares_all {
+            return None;
+        }
+        Some(Check { spared })
+    }
+
     /// The members that the next check is to spare: none, one, or all if the others would be no majority.
     fn to_spare(&self, heard: &[NodeId], members: usize) -> Vec<u64> {
-        if members < 3 || self.dispute.is_some() && heard.len() == members {
+        let can_settle_dispute = self.dispute.is_some() && heard.len() == members;
+        if members < 3 || can_settle_dispute {
             return Vec::new();
         }
         let next = heard
             .iter()
             .find(|node| Some(**node) > self.spared)
             .or(heard.first());
-        match heard.len().saturating_sub(1) * 2 > members {
-            true => Vec::from_iter(next.map(|node| node.0)),
-            false => Vec::from_iter(heard.iter().map(|node| node.0)),
+        let others_are_majority = heard.len().saturating_sub(1) * 2 > members;
+        if others_are_majority {
+            Vec::from_iter(next.map(|node| node.0))
+        } else {
+            Vec::from_iter(heard.iter().map(|node| node.0))
         }
     }
 }
@@ -319,13 +369,28 @@ impl Round {
         self.found.iter().any(|(node, _)| *node == member)
     }
 
+    /// The first two members whose digests differ.
+    fn differing_pair(&self) -> Option<[NodeId; 2]> {
+        for (one, digest) in &self.found {
+            for (other, other_digest) in &self.found {
+                if digest.difference(other_digest).is_some() {
+                    return Some([*one, *other]);
+                }
+            }
+        }
+        None
+    }
+
     /// The digest that is right and the members that have it, if that can be decided yet.
     fn verdict(&self, members: &[NodeId]) -> Option<(StateDigest, Vec<u64>)> {
         let mut digests = self.found.iter().map(|(_, digest)| digest);
         let in_effect = digests.find(|it| !it.awaits_migration && !it.fields.is_empty());
         let supported = self.found.iter().map(|(_, digest)| {
-            let in_effect = in_effect.filter(|_| digest.awaits_migration && !digest.fields.is_empty());
-            let digest = in_effect.map_or_else(|| digest.clone(), |fields| digest.within(fields));
+            let may_have_new_fields = digest.awaits_migration && !digest.fields.is_empty();
+            let digest = match in_effect {
+                Some(in_effect) if may_have_new_fields => digest.within(in_effect),
+                _ => digest.clone(),
+            };
             let equal = self.found.iter().filter(|(_, other)| other.supports(&digest));
             let supporters = Vec::from_iter(equal.map(|(node, _)| node.0));
             (digest, supporters)
@@ -333,7 +398,8 @@ impl Round {
         // `max_by_key` takes the last of equals.
         let (digest, supporters) = supported.rev().max_by_key(|(_, supporters)| supporters.len())?;
         let is_complete = members.iter().all(|member| self.has(*member));
-        (is_complete || supporters.len() * 2 > members.len()).then_some((digest, supporters))
+        let is_majority = supporters.len() * 2 > members.len();
+        (is_complete || is_majority).then_some((digest, supporters))
     }
 }
 

@@ -14,6 +14,7 @@ use super::timers::Timers;
 use crate::application::encoding::fields::Fields;
 use crate::application::encoding::{self, Summary, hash_bytes, mix};
 use crate::clock::micros;
+use crate::contract::EncodeError;
 
 /// Provides the index, version, timestamp and random seed of the log entry being applied. These values are identical
 /// on all members. Also use the context to set timers and publish changes.
@@ -122,23 +123,25 @@ impl<S> Context<'_, S> {
     fn encode<T: Serialize + DeserializeOwned>(
         &mut self,
         what: fmt::Arguments<'_>,
-        (output, position): (&str, u64),
+        output: &str,
+        position: u64,
         value: &T,
     ) -> Option<bytes::Bytes> {
         let summary = match &mut self.effects.outputs {
             Some(outputs) => outputs.add_value(output, position, value),
             None => Summary::whole(value),
         };
-        let report = |error| {
-            let index = self.effects.id.index;
-            let detail = format!("dropped {what} at entry {index}: {error}. {NOT_COMPARED}");
-            self.effects
-                .notices
-                .set_trouble(Trouble::Unwritable, Some(detail));
+        let bytes = match encoding::encode_summarized(value, &summary) {
+            Ok(bytes) => bytes,
+            Err(EncodeError(error)) => {
+                let index = self.effects.id.index;
+                let detail = format!("dropped {what} at entry {index}: {error}. {NOT_COMPARED}");
+                self.effects
+                    .notices
+                    .set_trouble(Trouble::Unwritable, Some(detail));
+                return None;
+            }
         };
-        let bytes = encoding::encode_summarized(value, &summary)
-            .map_err(|error| report(error.0))
-            .ok()?;
         Some(bytes.into_boxed_slice().into())
     }
 }
@@ -153,7 +156,7 @@ impl<S: HasCommands> Context<'_, S> {
     pub fn set_timer(&mut self, name: impl Into<String>, after: Duration, command: S::Timed) {
         let name = name.into();
         let position = mix(self.index().0, hash_bytes(name.as_bytes()));
-        if let Some(bytes) = self.encode(format_args!("the timer {name:?}"), ("timer", position), &command) {
+        if let Some(bytes) = self.encode(format_args!("the timer {name:?}"), "timer", position, &command) {
             let due = self.effects.time.saturating_add(micros(after));
             self.effects.timers.set(name, due, bytes);
         }
@@ -167,7 +170,7 @@ impl<S: Publishes> Context<'_, S> {
     /// health finding.
     pub fn publish(&mut self, change: S::Change) {
         let position = self.effects.notices.last_change().saturating_add(1);
-        if let Some(bytes) = self.encode(format_args!("a published change"), ("change", position), &change) {
+        if let Some(bytes) = self.encode(format_args!("a published change"), "change", position, &change) {
             self.effects
                 .notices
                 .changes()

@@ -5,6 +5,7 @@
 //! and stopping would fix nothing.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_raft::NodeId;
@@ -36,13 +37,17 @@ impl Doubts {
     pub(super) fn compare(
         &mut self,
         own: &StateDigest,
-        (member, other): (NodeId, &StateDigest),
-        checks: [u64; 2],
+        member: NodeId,
+        other: &StateDigest,
+        checks: Range<u64>,
     ) {
         self.gaps.remove(&member);
-        self.gaps.extend(own.gap(other).map(|gap| (member, gap)));
+        if let Some(gap) = own.gap(other) {
+            self.gaps.insert(member, gap);
+        }
+
         if let Some(name) = fields::differing(&own.outputs, &other.outputs) {
-            let [from, to] = checks;
+            let Range { start: from, end: to } = checks;
             let text = format!(
                 "produced a different `{name}` than {member} between entries {from} and {to}; check \
                  whether `apply` depends on a clock, random numbers or hash map iteration order"
@@ -63,19 +68,19 @@ impl Doubts {
         self.gaps.retain(|node, _| is_peer(node));
         let mut is_new = false;
         for (node, program) in tick.programs {
-            if self
-                .programs
-                .insert(*node, *program)
-                .is_some_and(|last| last != *program)
-            {
+            let last = self.programs.insert(*node, *program);
+            if last.is_some_and(|last| last != *program) {
                 self.gaps.remove(node);
                 is_new = true;
             }
         }
-        self.outputs.take_if(|(_, age)| {
+
+        if let Some((_, age)) = &mut self.outputs {
             *age += tick.passed;
-            *age >= OUTPUTS_REPORTED_FOR
-        });
+            if *age >= OUTPUTS_REPORTED_FOR {
+                self.outputs = None;
+            }
+        }
         is_new
     }
 

@@ -115,7 +115,8 @@ impl<A: Application> Supervisor<A> {
                 "OLDEST_VERSION must not exceed VERSION"
             )
         };
-        let (commands, state) = (Shape::of::<A::Command>(), Shape::of::<A::State>());
+        let commands = Shape::of::<A::Command>();
+        let state = Shape::of::<A::State>();
         let program = Program {
             version: A::VERSION,
             commands: commands.hash(),
@@ -175,9 +176,11 @@ impl<A: Application> Supervisor<A> {
         let Some((value, stamp)) = Stamp::split(bytes) else {
             return unstamped();
         };
-        let command = match self.knows_its_commands && stamp.has_shape_of(self.program()) {
-            true => encoding::decode(value),
-            false => encoding::decode_except(value, stamp.blank),
+        let knows_all_fields = self.knows_its_commands && stamp.has_shape_of(self.program());
+        let command = if knows_all_fields {
+            encoding::decode(value)
+        } else {
+            encoding::decode_except(value, stamp.blank)
         };
         match command {
             Ok(command) => Ok((command, stamp)),
@@ -190,13 +193,15 @@ impl<A: Application> Supervisor<A> {
     }
 
     fn begin(&mut self, id: EntryId) {
-        (self.effects.id, self.effects.calls) = (id, 0);
+        self.effects.id = id;
+        self.effects.calls = 0;
     }
 
     /// Moves the time on, and fires the timers that are due. Those that they set wait for the next entry.
     fn advance(&mut self, time: u64) -> Result<(), EntryError> {
         if time > self.effects.time && self.effects.time >= self.settles_at {
-            (self.effects.time, self.waited) = (time, Duration::ZERO);
+            self.effects.time = time;
+            self.waited = Duration::ZERO;
         }
         let now = self.effects.time;
         if self.effects.timers.next_due().is_none_or(|due| due > now) {
@@ -309,11 +314,13 @@ impl<A: Application> Supervisor<A> {
             Own::Shift(Shift { from, .. }) if self.effects.time < from => {}
             Own::Shift(Shift { from, to }) if to < from => {
                 self.effects.timers.rewind(self.effects.time - to);
-                (self.effects.time, self.settles_at) = (to, to.saturating_add(micros(SETTLING)));
+                self.effects.time = to;
+                self.settles_at = to.saturating_add(micros(SETTLING));
             }
             Own::Time(time) | Own::Shift(Shift { to: time, .. }) => {
                 if matches!(own, Own::Shift(_)) && time > self.effects.time {
-                    (self.effects.time, self.waited) = (time, Duration::ZERO);
+                    self.effects.time = time;
+                    self.waited = Duration::ZERO;
                 }
                 self.timeout = Duration::ZERO;
                 self.advance(time)?;
@@ -328,9 +335,10 @@ impl<A: Application> Supervisor<A> {
                 }
                 return Ok(effect);
             }
-            Own::Turn(turn) => self
-                .turns
-                .on_turn(turn, self.node, !self.comparison.pauses_members()),
+            Own::Turn(turn) => {
+                let is_free = !self.comparison.pauses_members();
+                self.turns.on_turn(turn, self.node, is_free);
+            }
         }
         Ok(Effect::None)
     }
@@ -344,7 +352,8 @@ impl<A: Application> Supervisor<A> {
     /// Notes which members run another program. Returns the entry that records this one, if they all run it or a later
     /// version.
     fn due_upgrade(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
-        let (program, mut upgrade) = (self.program(), self.effects.notices.upgrade());
+        let program = self.program();
+        let mut upgrade = self.effects.notices.upgrade();
         let peers = || members.iter().copied().filter(|member| *member != tick.node);
         let differs = |it: &Program| {
             Program {
@@ -359,29 +368,43 @@ impl<A: Application> Supervisor<A> {
         upgrade.unheard = peers()
             .filter(|member| !tick.programs.contains_key(member))
             .collect();
+
         let is_later = |member: &NodeId| tick.programs[member].version > program.version;
         // A leader with a later version does not know the shapes of this one.
-        let may_propose = tick.is_leader || !upgrade.others.is_empty() && !tick.time_of_day.is_zero();
+        let may_propose = tick.is_leader || (!upgrade.others.is_empty() && !tick.time_of_day.is_zero());
         // Queries wait for the tables of a new store, and no earlier release has stores.
         let is_urgent = self.has_store && self.effects.version == 0;
         let is_oldest = (is_urgent || upgrade.unheard.is_empty()) && upgrade.others.iter().all(is_later);
-        (may_propose && is_oldest && !self.has_program_in_effect()).then(|| {
-            Own::Upgrade(Upgrade {
-                version: program.version,
-                commands: self.commands.encode(),
-                state: self.state.encode(),
-                time: self.effects.time.max(micros(tick.time_of_day)),
-            })
-        })
+        if !may_propose || !is_oldest || self.has_program_in_effect() {
+            return None;
+        }
+
+        Some(Own::Upgrade(Upgrade {
+            version: program.version,
+            commands: self.commands.encode(),
+            state: self.state.encode(),
+            time: self.effects.time.max(micros(tick.time_of_day)),
+        }))
     }
 
     /// The entry that moves the time on, if a timer needs it or no stamp can.
     fn due_time(&mut self, tick: &Tick<'_>) -> Option<Own> {
-        let (from, clock) = (self.effects.time, micros(tick.time_of_day));
-        let (due, entry): (_, &dyn Fn(_) -> _) = match from < self.settles_at {
-            true => (from + 1, &|to| Own::Shift(Shift { from, to })),
-            false => (self.effects.timers.next_due()?, &Own::Time),
+        let from = self.effects.time;
+        let clock = micros(tick.time_of_day);
+        let is_settling = from < self.settles_at;
+        let due = if is_settling {
+            from + 1
+        } else {
+            self.effects.timers.next_due()?
         };
+        let entry = |to| {
+            if is_settling {
+                Own::Shift(Shift { from, to })
+            } else {
+                Own::Time(to)
+            }
+        };
+
         self.waited += tick.passed;
         if from <= clock.saturating_add(micros(MAX_SKEW)) {
             return (due <= clock).then(|| entry(clock));
@@ -421,7 +444,10 @@ impl<A: Application> Supervise for Supervisor<A> {
 
     fn admit(&self, command: &[u8]) -> Result<(), TooNew> {
         let version = self.effects.version;
-        let Some((value, stamp)) = Stamp::split(command).filter(|_| version != 0) else {
+        if version == 0 {
+            return Ok(());
+        }
+        let Some((value, stamp)) = Stamp::split(command) else {
             return Ok(());
         };
         let other_shape = self
@@ -454,20 +480,23 @@ impl<A: Application> Supervise for Supervisor<A> {
 
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
         let mut entries: Vec<Own> = Vec::new();
-        let due = [
-            self.due_upgrade(tick, members),
-            self.due_time(tick).filter(|_| tick.is_leader),
-        ];
+        let upgrade = self.due_upgrade(tick, members);
+        // Followers call this too, because it measures how long the timers have waited.
+        let time = self.due_time(tick);
         self.effects.notices.set_log_time(self.effects.time);
         self.timeout = self.timeout.saturating_sub(tick.passed);
         if self.timeout.is_zero() {
-            entries.extend(due.into_iter().flatten());
+            entries.extend(upgrade);
+            if tick.is_leader {
+                entries.extend(time);
+            }
             self.timeout = if entries.is_empty() {
                 Duration::ZERO
             } else {
                 REPEAT_AFTER
             };
         }
+
         self.node = Some(tick.node);
         let notices = &self.effects.notices;
         notices.tick_pause(tick);
@@ -475,14 +504,15 @@ impl<A: Application> Supervise for Supervisor<A> {
         let serves = notices.pause().is_none();
         if self.compares {
             self.comparison.pass(tick, members);
-            if serves && self.recorded.is_some() && (self.comparison.is_under_way() || !self.turns.is_taken())
-            {
+            let waits_for_snapshot = self.turns.is_taken() && !self.comparison.is_under_way();
+            if serves && self.recorded.is_some() && !waits_for_snapshot {
                 entries.extend(self.comparison.tick(tick, members));
             }
             notices.set_trouble(Trouble::Comparison, self.comparison.dispute.clone());
             notices.set_trouble(Trouble::Outputs, self.comparison.doubts.of_outputs());
             notices.set_trouble(Trouble::NotCompared, self.comparison.doubts.of_coverage());
         }
+
         let is_free = serves && !self.comparison.pauses_members();
         entries.extend(self.turns.tick(tick, members, is_free).map(Own::Turn));
         entries.into_iter().map(Own::into_entry).collect()

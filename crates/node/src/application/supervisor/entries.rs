@@ -96,7 +96,8 @@ impl Own {
         // Release 0.2.0 stops at an entry of which it knows nothing, and ignores a `Found` of an unknown check. Of two fields of
         // one `oneof`, a reader takes the last that it knows.
         let filler = matches!(self, Self::Turn(_)).then(|| Self::Found(Found::default()));
-        let [filler, body] = [filler, Some(self)].map(|own| Wire { own }.encode_to_vec());
+        let filler = Wire { own: filler }.encode_to_vec();
+        let body = Wire { own: Some(self) }.encode_to_vec();
         [&[OWN_ENTRY_PREFIX, FORMAT][..], &filler, &body].concat().into()
     }
 

@@ -25,9 +25,15 @@ pub struct Notices {
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
     troubles: Mutex<BTreeMap<Trouble, String>>,
-    /// The pause, and the last entry that was committed meanwhile.
-    pause: Mutex<Option<(Pause, Option<Index>)>>,
+    pause: Mutex<Option<ActivePause>>,
     news: Mutex<Vec<String>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ActivePause {
+    reason: Pause,
+    /// The commit index at the first tick after the pause began. The pause ends when that entry is applied.
+    end: Option<Index>,
 }
 
 /// How far the upgrade to this member's program has come.
@@ -102,21 +108,24 @@ impl Notices {
     /// # Errors
     /// If a member may not be able to apply it.
     pub fn rewind(&self, time_of_day: Duration) -> Result<Bytes, TooNew> {
-        let (from, to, upgrade) = (micros(self.log_time()), micros(time_of_day), self.upgrade());
-        let reason = match list(upgrade.without_rewind.clone()) {
-            old if !old.is_empty() => {
-                format!("{old} must be reachable and run a Quorate release newer than 0.2.0")
-            }
-            _ if !upgrade.is_recorded => {
-                "the members are not all running the same application version yet".to_owned()
-            }
-            _ => return Ok(Own::Shift(Shift { from, to }).into_entry()),
-        };
-        let may_pass_soon = false;
-        Err(TooNew {
+        let from = micros(self.log_time());
+        let to = micros(time_of_day);
+        let upgrade = self.upgrade();
+        let refusal = |reason| TooNew {
             reason,
-            may_pass_soon,
-        })
+            may_pass_soon: false,
+        };
+
+        if !upgrade.without_rewind.is_empty() {
+            let old = list(upgrade.without_rewind.iter().copied());
+            let reason = format!("{old} must be reachable and run a Quorate release newer than 0.2.0");
+            return Err(refusal(reason));
+        }
+        if !upgrade.is_recorded {
+            let reason = "the members are not all running the same application version yet";
+            return Err(refusal(reason.to_owned()));
+        }
+        Ok(Own::Shift(Shift { from, to }).into_entry())
     }
 
     /// Writes the time and this member's program into an encoded command of `M`, before it is proposed.
@@ -183,17 +192,23 @@ impl Notices {
     /// The pause of this member. It lasts until the entries that have waited meanwhile are applied.
     #[must_use]
     pub fn pause(&self) -> Option<Pause> {
-        self.pause.lock().map(|(pause, _)| pause)
+        self.pause.lock().map(|pause| pause.reason)
     }
 
     pub(super) fn begin_pause(&self, pause: Pause) {
-        *self.pause.lock() = Some((pause, None));
+        *self.pause.lock() = Some(ActivePause {
+            reason: pause,
+            end: None,
+        });
     }
 
     pub(super) fn tick_pause(&self, tick: &Tick<'_>) {
-        self.pause
-            .lock()
-            .take_if(|(_, end)| tick.applied >= *end.get_or_insert(tick.committed));
+        let mut pause = self.pause.lock();
+        let Some(active) = pause.as_mut() else { return };
+        let end = *active.end.get_or_insert(tick.committed);
+        if tick.applied >= end {
+            *pause = None;
+        }
     }
 
     /// Takes the warnings that have arisen since the last call. The caller logs them for the operator.
@@ -229,11 +244,12 @@ impl Notices {
 impl Upgrade {
     /// Refuses a command that `needs` a version after the one in effect.
     pub(super) fn allows(&self, needs: u32, version: u32) -> Result<(), TooNew> {
-        match needs <= version {
-            true => Ok(()),
-            false => Err(self.refusal(&format!(
+        if needs <= version {
+            Ok(())
+        } else {
+            Err(self.refusal(&format!(
                 "it requires state machine version {needs}, but version {version} is in effect"
-            ))),
+            )))
         }
     }
 

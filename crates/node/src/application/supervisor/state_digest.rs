@@ -42,8 +42,11 @@ impl RowsDigest {
     /// A comparison commits the in-memory state to the store twice, as a mark of `mark_bytes`. That counts as work, so
     /// that large marks make comparisons rare.
     pub(super) fn new(mark_bytes: u64) -> Self {
-        let (tables, sum, work) = (Fields::default(), 0, mark_bytes / 5);
-        Self { tables, sum, work }
+        Self {
+            tables: Fields::default(),
+            sum: 0,
+            work: mark_bytes / 5,
+        }
     }
 
     /// Adds as many rows as one tick has time for. Returns true if none is left.
@@ -65,16 +68,19 @@ impl RowsDigest {
 impl StateDigest {
     pub(super) fn with_rows(mut self, mut rows: RowsDigest) -> Self {
         // It also covers a table that is empty on one member.
-        (rows.tables).add_hash("(the rows of all tables together)", 1, 0, rows.sum);
-        (self.fields).extend(rows.tables.finish().into_iter().filter(|it| !it.name.is_empty()));
+        rows.tables
+            .add_hash("(the rows of all tables together)", 1, 0, rows.sum);
+        let tables = rows.tables.finish().into_iter();
+        self.fields.extend(tables.filter(|it| !it.name.is_empty()));
         self.fields.sort_by_key(|field| field.id);
-        (self.digest.content, self.rows_work) = (mix(self.digest.content, rows.sum), rows.work);
+        self.digest.content = mix(self.digest.content, rows.sum);
+        self.rows_work = rows.work;
         self
     }
 
     /// True if the two can be compared, and do not differ.
     pub(super) fn supports(&self, other: &Self) -> bool {
-        self.equals(other) || self.has_fields_like(other) && self.difference(other).is_none()
+        self.equals(other) || (self.has_fields_like(other) && self.difference(other).is_none())
     }
 
     /// The words that name the field in which the two differ, if they do. They are empty if no field is known.
@@ -82,21 +88,26 @@ impl StateDigest {
         if self.equals(other) {
             return None;
         }
-        let field = fields::differing(&self.fields, &other.fields).filter(|_| self.has_fields_like(other));
-        field.or(self.is_whole_like(other).then_some("")).map(in_field)
+        if self.has_fields_like(other)
+            && let Some(field) = fields::differing(&self.fields, &other.fields)
+        {
+            return Some(in_field(field));
+        }
+        self.is_whole_like(other).then(String::new)
     }
 
     /// The words that name a part of this state for which `other` has nothing to compare, if there is one.
     pub(super) fn gap(&self, other: &Self) -> Option<String> {
-        if self.equals(other) || self.is_whole_like(other) || self.awaits_migration && other.awaits_migration
-        {
+        let both_await_migration = self.awaits_migration && other.awaits_migration;
+        if self.equals(other) || self.is_whole_like(other) || both_await_migration {
             return None;
         }
-        match other.fields.is_empty() {
-            true => Some("because that member has different fields and runs Quorate 0.2.0".to_owned()),
-            false => fields::unmatched(&self.fields, &other.fields).map(|name| {
+        if other.fields.is_empty() {
+            Some("because that member has different fields and runs Quorate 0.2.0".to_owned())
+        } else {
+            fields::unmatched(&self.fields, &other.fields).map(|name| {
                 format!("for the field `{name}`, which is missing or has a different type on that member")
-            }),
+            })
         }
     }
 
@@ -112,7 +123,9 @@ impl StateDigest {
 
     /// This digest as the log keeps it.
     pub(super) fn without_names(mut self) -> Self {
-        (self.fields.iter_mut().chain(&mut self.outputs)).for_each(|field| field.name.clear());
+        for field in self.fields.iter_mut().chain(&mut self.outputs) {
+            field.name.clear();
+        }
         self
     }
 
@@ -131,9 +144,8 @@ impl StateDigest {
     }
 
     fn has_fields_like(&self, other: &Self) -> bool {
-        !(self.fields.is_empty()
-            || other.fields.is_empty()
-            || self.awaits_migration && other.awaits_migration)
+        let both_await_migration = self.awaits_migration && other.awaits_migration;
+        !self.fields.is_empty() && !other.fields.is_empty() && !both_await_migration
     }
 }
 

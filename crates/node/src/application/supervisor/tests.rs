@@ -163,7 +163,8 @@ impl Cluster {
 
     fn commit(&mut self, entry: Bytes) -> Option<Outcome<u64>> {
         self.log.push(entry.clone());
-        let (id, mut last) = (id_at(self.log.len()), None);
+        let id = id_at(self.log.len());
+        let mut last = None;
         self.running
             .retain(|node, member| match member.take(id, entry.clone()) {
                 Ok(outcome) => {
@@ -179,7 +180,8 @@ impl Cluster {
     }
 
     fn propose(&mut self, node: u64, command: Command) -> Result<u64, TooNew> {
-        let (now, bytes) = (self.now, Typed::<Sum<2>>::encode(command).unwrap());
+        let now = self.now;
+        let bytes = Typed::<Sum<2>>::encode(command).unwrap();
         let stamped = self.member(node).notices().stamp::<Typed<Sum<2>>>(bytes, now)?;
         match self.commit(stamped).unwrap() {
             Outcome::Response(total) => Ok(total),
@@ -189,7 +191,9 @@ impl Cluster {
     }
 
     fn pass(&mut self, seconds: u64) {
-        (0..seconds * 20).for_each(|_| self.tick());
+        for _ in 0..seconds * 20 {
+            self.tick();
+        }
     }
 
     fn tick(&mut self) {
@@ -261,7 +265,9 @@ fn a_version_counts_from_the_entry_at_which_all_run_it() {
     );
     cluster.restart::<1>(2);
     cluster.pass(2);
-    (2..=3).for_each(|node| cluster.restart::<2>(node));
+    for node in 2..=3 {
+        cluster.restart::<2>(node);
+    }
     cluster.pass(2);
     assert_eq!(cluster.totals(), [2005; 3]);
     assert_eq!(cluster.propose(3, Command::Add(5)), Ok(2011));
@@ -389,12 +395,14 @@ fn a_timer_fires_once_at_its_time_across_restarts_and_leaders() {
 
 #[test]
 fn timers_keep_their_duration_while_the_time_is_ahead_and_when_it_goes_back() {
-    let (mut cluster, year) = (Cluster::settled(), Duration::from_secs(365 * 86_400));
+    let mut cluster = Cluster::settled();
+    let year = Duration::from_secs(365 * 86_400);
     cluster.now += year;
     cluster.propose(1, Command::Add(0)).unwrap();
     cluster.now -= year;
     cluster.pass(10);
-    let (seconds, amount) = (5, 1);
+    let seconds = 5;
+    let amount = 1;
     cluster.propose(1, Command::AddIn { seconds, amount }).unwrap();
     cluster.pass(2);
     let notices = cluster.member(2).notices();
@@ -404,14 +412,18 @@ fn timers_keep_their_duration_while_the_time_is_ahead_and_when_it_goes_back() {
     cluster.running.insert(NodeId(3), third);
     cluster.tick();
     // Two members call at once. The leader's next entry and a command that is stamped ahead are under way.
-    let (ahead, back) = (notices.log_time(), notices.rewind(cluster.now).unwrap());
+    let ahead = notices.log_time();
+    let back = notices.rewind(cluster.now).unwrap();
     let command = Typed::<Sum<1>>::encode(Command::Add(0)).unwrap();
     let late = notices.stamp::<Typed<Sum<1>>>(command, ahead).unwrap();
-    let (on, first) = (entries::Own::Time(micros(ahead) + 1), cluster.log.len());
+    let on = entries::Own::Time(micros(ahead) + 1);
+    let first = cluster.log.len();
     for entry in [back.clone(), on.into_entry(), late, back] {
         cluster.commit(entry);
         cluster.restart::<1>(3);
-        (0..10).for_each(|_| cluster.tick());
+        for _ in 0..10 {
+            cluster.tick();
+        }
     }
     check_golden("supervisor-shifts-v1.txt", &cluster.log[first..][..2]);
     assert!(notices.log_time() < cluster.now);
@@ -437,7 +449,9 @@ fn seeds_are_alike_on_all_members_and_differ_between_commands() {
 #[test]
 fn the_latest_changes_survive_a_restart() {
     let mut cluster = Cluster::settled();
-    (0..5).for_each(|_| drop(cluster.propose(1, Command::Add(10))));
+    for _ in 0..5 {
+        drop(cluster.propose(1, Command::Add(10)));
+    }
     cluster.restart::<1>(1);
     let notices = cluster.member(1).notices();
     assert_eq!(notices.change_after(1), Err(Forgotten));
@@ -447,7 +461,8 @@ fn the_latest_changes_survive_a_restart() {
 
 #[test]
 fn after_a_restore_no_number_of_a_lost_change_comes_again() {
-    let (mut member, gap) = (new::<1>(0), crate::tuning::RESTORE_GAP);
+    let mut member = new::<1>(0);
+    let gap = crate::tuning::RESTORE_GAP;
     for index in [1, gap + 2] {
         let command = Typed::<Sum<1>>::encode(Command::Add(1)).unwrap();
         member.take(EntryId::new(Index(index), Term(1)), command).unwrap();

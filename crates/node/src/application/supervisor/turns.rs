@@ -38,11 +38,11 @@ impl Turns {
     /// True if this member may pause now. Otherwise it asks for the turn.
     pub(super) fn take(&mut self) -> bool {
         let may = !self.has_peers || matches!(self.stage, Stage::Granted | Stage::Unused);
-        self.stage = match self.stage {
-            _ if may => Stage::Idle,
-            Stage::Idle => Stage::Asking(Duration::ZERO),
-            other @ (Stage::Asking(_) | Stage::Granted | Stage::Unused) => other,
-        };
+        if may {
+            self.stage = Stage::Idle;
+        } else if self.stage == Stage::Idle {
+            self.stage = Stage::Asking(Duration::ZERO);
+        }
         may
     }
 
@@ -74,10 +74,13 @@ impl Turns {
     pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId], is_free: bool) -> Option<Turn> {
         self.has_peers = tick.heard(members).len() > 1;
         self.repeat_in = self.repeat_in.saturating_sub(tick.passed);
-        self.holder.take_if(|(holder, age)| {
+        if let Some((holder, age)) = &mut self.holder {
             *age += tick.passed;
-            *age >= LONGEST_PAUSE || !tick.hears(*holder)
-        });
+            if *age >= LONGEST_PAUSE || !tick.hears(*holder) {
+                self.holder = None;
+            }
+        }
+
         let begins = self.holder.is_none();
         self.stage = match self.stage {
             Stage::Asking(waited) if waited >= WITHOUT_ANSWER => Stage::Granted,
@@ -91,10 +94,14 @@ impl Turns {
             (None, Stage::Asking(_)) => true,
             (Some((holder, _)), _) => holder == tick.node,
         };
-        (is_due && is_free && self.repeat_in.is_zero()).then(|| {
-            self.repeat_in = REPEAT_AFTER;
-            let member = tick.node.0;
-            Turn { member, begins }
+        if !is_due || !is_free || !self.repeat_in.is_zero() {
+            return None;
+        }
+
+        self.repeat_in = REPEAT_AFTER;
+        Some(Turn {
+            member: tick.node.0,
+            begins,
         })
     }
 }

@@ -15,9 +15,10 @@ impl Snapshots {
         if self.ids()?.last() == Some(&id) {
             self.shared.in_use.lock().wants_copy = lacks_copy;
         }
-        (!lacks_copy)
-            .then_some(outgoing)
-            .ok_or(StorageError::NoCopy { id })
+        if lacks_copy {
+            return Err(StorageError::NoCopy { id });
+        }
+        Ok(outgoing)
     }
 
     /// True if the snapshot only records that the store has synced.

@@ -16,12 +16,15 @@ impl<A: Application> Supervisor<A> {
         // A member that had the turn before this entry pauses already, so no other one may.
         let is_called_off = check.spared.len() > 1 || self.turns.is_taken();
         let is_spared = is_called_off || self.node.is_some_and(|node| check.spared.contains(&node.0));
-        let summary = match self.comparison.may_hash() {
-            true => self
-                .summary_if_small()
-                .or_else(|| (!is_spared).then(|| self.summary_in_pause())),
-            false => None,
-        };
+
+        let mut summary = None;
+        if self.comparison.may_hash() {
+            summary = self.summary_if_small();
+            if summary.is_none() && !is_spared {
+                summary = Some(self.summary_in_pause());
+            }
+        }
+
         let is_left_out = summary.is_none();
         let own = summary.map(|summary| StateDigest {
             outputs: outputs.map(Fields::finish).unwrap_or_default(),
@@ -52,7 +55,11 @@ impl<A: Application> Supervisor<A> {
     }
 
     fn summary_if_small(&mut self) -> Option<Summary> {
-        let summary = (!self.comparison.is_large).then(|| self.summary(QUICK_WORK))?;
+        if self.comparison.is_large {
+            return None;
+        }
+
+        let summary = self.summary(QUICK_WORK);
         self.comparison.is_large = summary.digest.work > QUICK_WORK;
         (!self.comparison.is_large).then_some(summary)
     }
@@ -66,7 +73,8 @@ impl<A: Application> Supervisor<A> {
 
     fn summary(&self, most_work: u64) -> Summary {
         // The time is not hashed, because a snapshot of an earlier release does not contain it.
-        let (timers, changes) = (self.effects.timers.schedule(), self.effects.notices.last_change());
+        let timers = self.effects.timers.schedule();
+        let changes = self.effects.notices.last_change();
         let all = (self.application.state(), timers, changes);
         let parts = &["", "(the timers)", "(the number of changes)"];
         let culprit = || "the state's `Serialize` implementation".to_owned();
@@ -74,7 +82,8 @@ impl<A: Application> Supervisor<A> {
     }
 
     fn digest_of(&self, summary: Summary) -> StateDigest {
-        let (own, is_complete) = (self.program(), self.state.is_complete());
+        let own = self.program();
+        let is_complete = self.state.is_complete();
         // Where the type hides its fields, those in the value must tell two programs apart.
         let names = if is_complete { 0 } else { summary.names };
         let is_recorded = self

@@ -24,15 +24,16 @@ use crate::contract::{ReadBack, RestoreError, SnapshotError};
 impl<A: Application> Supervisor<A> {
     pub(crate) fn begin_snapshot(&mut self) -> EncodedState {
         let state = self.application.state();
-        let encoded = match self.state.is_complete() {
-            true => encoding::write(state, ByteLists::Binary),
-            false => encoding::write(state, ByteLists::Numbers),
+        let encoded = if self.state.is_complete() {
+            encoding::write(state, ByteLists::Binary)
+        } else {
+            encoding::write(state, ByteLists::Numbers)
         };
         let summary = Summary::by_field(state);
         self.comparison.is_large = summary.digest.work > QUICK_WORK;
         // What another program has put into its own fields may be dropped, or no rollback would be possible.
         let is_binding =
-            self.has_program_in_effect() || self.recorded.is_none() && self.effects.version == A::VERSION;
+            self.has_program_in_effect() || (self.recorded.is_none() && self.effects.version == A::VERSION);
         let fields = if is_binding {
             summary.fields.clone()
         } else {
@@ -105,7 +106,8 @@ impl<A: Application> Supervisor<A> {
         // Serde would make a state of defaults out of any other machine's.
         let known = self.state.fields();
         if let Ok(found) = encoding::decode::<BTreeMap<String, IgnoredAny>>(state)
-            && let Some(name) = found.keys().next().filter(|_| !known.is_empty())
+            && let Some(name) = found.keys().next()
+            && !known.is_empty()
             && !known.iter().any(|field| found.contains_key(*field))
         {
             return Err(InvalidSnapshot::OtherMachine { field: name.clone() });
@@ -153,9 +155,12 @@ impl<A: Application> Supervisor<A> {
     }
 
     fn take_record(&mut self, record: Record) -> Result<(), InvalidSnapshot> {
-        (self.effects.version, self.effects.time) = (record.version, record.time);
+        self.effects.version = record.version;
+        self.effects.time = record.time;
         self.effects.notices.upgrade().version = (record.version != 0).then_some(record.version);
-        (self.recorded, self.waited, self.settles_at) = (None, Duration::ZERO, record.settles_at);
+        self.recorded = None;
+        self.waited = Duration::ZERO;
+        self.settles_at = record.settles_at;
         if !record.commands.is_empty() {
             self.record(record.commands, record.state)?;
         }
@@ -164,7 +169,8 @@ impl<A: Application> Supervisor<A> {
             self.effects.timers.set(timer.name, timer.due, timer.command);
         }
         *self.effects.notices.changes() = ChangeLog::new(record.forgotten_changes, record.changes);
-        (self.comparison, self.effects.outputs) = (Comparison::new(record.comparison), None);
+        self.comparison = Comparison::new(record.comparison);
+        self.effects.outputs = None;
         Ok(())
     }
 }

@@ -115,7 +115,8 @@ fn changes_that_differ_are_reported() {
 
 #[test]
 fn members_with_a_large_state_never_all_pause_and_each_is_compared() {
-    let (mut cluster, mut seen) = (books([0; 3]), std::collections::BTreeSet::new());
+    let mut cluster = books([0; 3]);
+    let mut seen = std::collections::BTreeSet::new();
     let mut owed = Vec::new();
     for round in 0..400 {
         cluster.propose(1, Command::Add(QUICK_WORK)).unwrap();
@@ -130,10 +131,14 @@ fn members_with_a_large_state_never_all_pause_and_each_is_compared() {
     }
     assert_eq!(seen.len(), 6, "{seen:?}");
     cluster.restart_as::<Books<Plain, 1, 1>>(3);
-    (0..8).for_each(|_| cluster.book(QUICK_WORK));
+    for _ in 0..8 {
+        cluster.book(QUICK_WORK);
+    }
     assert_eq!(Vec::from_iter(cluster.stopped.keys()), [&3]);
     // The last two would have to pause together.
-    (0..20).for_each(|_| cluster.book(QUICK_WORK));
+    for _ in 0..20 {
+        cluster.book(QUICK_WORK);
+    }
     let overdue = cluster.member(1).notices().not_compared().unwrap();
     assert!(overdue.contains("start any members that are down"), "{overdue}");
 }
@@ -142,7 +147,9 @@ fn members_with_a_large_state_never_all_pause_and_each_is_compared() {
 fn the_lowest_version_that_all_have_reached_takes_effect() {
     let mut cluster = Cluster::settled();
     cluster.restart::<3>(1);
-    (2..=3).for_each(|node| cluster.restart::<2>(node));
+    for node in 2..=3 {
+        cluster.restart::<2>(node);
+    }
     cluster.pass(3);
     assert_eq!(cluster.totals(), [2000; 3]);
 }
@@ -150,9 +157,9 @@ fn the_lowest_version_that_all_have_reached_takes_effect() {
 #[test]
 fn all_changes_of_one_command_reach_a_subscriber_that_is_up_to_date() {
     let mut log = changes::ChangeLog::default();
-    [1, 1, 1, 1, 2]
-        .into_iter()
-        .for_each(|index| log.push(Bytes::new(), Index(index), 100));
+    for index in [1, 1, 1, 1, 2] {
+        log.push(Bytes::new(), Index(index), 100);
+    }
     assert_eq!(log.after(0), Ok(Some((1, Bytes::new()))));
     log.push(Bytes::new(), Index(3), 100);
     assert_eq!(log.after(0), Err(Forgotten));
