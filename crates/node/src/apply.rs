@@ -1,6 +1,6 @@
 //! The apply side, which owns the state machine.
 //!
-//! - Entries are applied in the order of the log, each once, without a gap. Only a snapshot can take their place.
+//! - Entries are applied in the order of the log, each once, without a gap. Only a snapshot can replace them.
 //! - The caller that proposed a command is answered here, with the machine's response.
 //! - A query is answered once its index is applied (thesis §6.4), and never before.
 //! - A panic in a query fails that query, and nothing else.

@@ -14,7 +14,7 @@ use quorate_raft::Ticket;
 pub(crate) struct PendingRequests<W> {
     /// The number of the ticket of the first caller in `recent`.
     first: u64,
-    /// The latest callers; `None` in the places of those that were taken out.
+    /// The latest callers; `None` in the slots of those that were taken out.
     recent: VecDeque<Option<W>>,
     /// The number of callers in `recent`.
     waiting: usize,
@@ -47,10 +47,10 @@ impl<W> PendingRequests<W> {
     /// Takes out the caller with this ticket. `None` if it was taken before, or the ticket was never given.
     pub(crate) fn take(&mut self, ticket: Ticket) -> Option<W> {
         // Callers with lower tickets were moved to the map, or taken out.
-        let Some(place) = ticket.0.checked_sub(self.first) else {
+        let Some(slot) = ticket.0.checked_sub(self.first) else {
             return self.old.remove(&ticket);
         };
-        let waiting = self.recent.get_mut(usize::try_from(place).ok()?)?.take()?;
+        let waiting = self.recent.get_mut(usize::try_from(slot).ok()?)?.take()?;
         self.waiting -= 1;
         while let Some(None) = self.recent.front() {
             self.recent.pop_front();
@@ -69,9 +69,9 @@ impl<W> PendingRequests<W> {
             .collect()
     }
 
-    /// Moves old callers to the map, so that the queue is not mostly empty places.
+    /// Moves old callers to the map, so that the queue is not mostly empty slots.
     fn retire(&mut self) {
-        // Then more than half of the places are empty.
+        // Then more than half of the slots are empty.
         while self.recent.len() > FEW + 2 * self.waiting {
             if let Some(Some(waiting)) = self.recent.pop_front() {
                 self.old.insert(Ticket(self.first), waiting);
@@ -82,7 +82,7 @@ impl<W> PendingRequests<W> {
     }
 }
 
-/// The number of empty places that are not worth removing.
+/// The number of empty slots that are not worth removing.
 const FEW: usize = 64;
 
 #[cfg(test)]

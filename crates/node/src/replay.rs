@@ -9,10 +9,10 @@ use crate::apply::{Applier, ApplyFailure, ApplyTask, Respond, SnapshotPolicy};
 use crate::contract::Machine;
 use crate::storage::Snapshots;
 
-/// A machine with its place in a log.
+/// A machine with its position in a log.
 pub struct Replay<M: Machine> {
     applier: Applier<M, Nobody>,
-    /// The members at that place.
+    /// The members at that position.
     pub members: Arc<Configuration>,
     snapshots: Option<Snapshots>,
     /// The segments of a machine that has no snapshots.

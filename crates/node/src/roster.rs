@@ -69,7 +69,7 @@ impl Roster {
         self.changed(|roster| roster.configuration = configuration)
     }
 
-    /// The same roster with these addresses in the place of those in the log.
+    /// The same roster with these addresses instead of those in the log.
     #[must_use]
     pub fn with_moved(&self, moved: &BTreeMap<NodeId, String>) -> Self {
         self.changed(|roster| roster.moved.clone_from(moved))
@@ -220,7 +220,7 @@ fn contact(node: NodeId, configuration: &Configuration, settings: Option<&Contac
     Some(Contact { name, address })
 }
 
-/// True if another member has the address of `node`: one of them is about to take the other's place.
+/// True if another member has the address of `node`: one of them is about to replace the other.
 #[must_use]
 pub fn shares_address(members: &Configuration, node: NodeId) -> bool {
     let address = |node| address_of(members, node);

@@ -181,7 +181,7 @@ fn a_snapshot_is_of_one_index_while_commands_go_on() {
 }
 
 #[test]
-fn a_received_snapshot_takes_the_place_of_the_state_and_of_one_being_made() {
+fn a_received_snapshot_replaces_the_state_and_a_snapshot_in_progress() {
     let snapshots = snapshots();
     let mut applier = applier(&snapshots);
     applier.process(entries(1..=3)).unwrap();

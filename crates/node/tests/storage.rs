@@ -492,7 +492,7 @@ fn what_is_committed_is_kept_with_the_next_write_and_counts_none_of_it() {
     assert_eq!(open(&disk).1.committed, Index(5));
 }
 
-/// The end of the log, as zeros in the place of what the last frame wrote.
+/// The end of the log, as zeros instead of what the last frame wrote.
 fn lose_end(disk: &MemDisk) {
     let path = Path::new("wal/00000001.wal");
     let file = disk.open(path, OpenMode::ReadWrite).unwrap();

@@ -1,6 +1,6 @@
 //! A state machine whose values are too many for memory.
 //!
-//! The state is a serde type, as with [`StateMachine`](crate::StateMachine). In place of each large value it has a
+//! The state is a serde type, as with [`StateMachine`](crate::StateMachine). Instead of each large value it has a
 //! handle of eight bytes, a [`Stored`]. The values are in segments, and snapshots do not copy them.
 
 use std::cell::OnceCell;
@@ -141,9 +141,10 @@ impl Values {
     /// # Errors
     /// Fails if no member has an intact copy, or if the value cannot be deserialized as `T`.
     pub fn get<T: DeserializeOwned>(&self, stored: &Stored<T>) -> io::Result<T> {
-        let place = self.noted(self.segments.place(Position::new(stored.number, 0)))?;
-        let place = self.noted(place.ok_or("the `Stored` handle refers to a value that has been removed"))?;
-        self.noted(rmp_serde::from_slice(&self.noted(place.read())?))
+        let location = self.noted(self.segments.place(Position::new(stored.number, 0)))?;
+        let location =
+            self.noted(location.ok_or("the `Stored` handle refers to a value that has been removed"))?;
+        self.noted(rmp_serde::from_slice(&self.noted(location.read())?))
     }
 
     /// Removes a value. Its disk space is reclaimed in the background.

@@ -88,8 +88,8 @@ impl<S: StateMachine> Machine for Typed<S> {
     }
 
     fn kind(&self) -> Option<String> {
-        let place = if self.0.has_store { " in a store" } else { "" };
-        Some(format!("a state machine{place}"))
+        let suffix = if self.0.has_store { " in a store" } else { "" };
+        Some(format!("a state machine{suffix}"))
     }
 
     fn supervisor(&mut self) -> Option<&mut dyn Supervise> {

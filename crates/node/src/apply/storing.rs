@@ -208,7 +208,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         self.is_owed |= is_due == Some(true);
     }
 
-    /// True while the newest snapshot has a copy that has not been fetched yet, so that no other may take its place.
+    /// True while the newest snapshot has a copy that has not been fetched yet, so that no other may replace it.
     pub(super) fn has_unfetched_copy(&self) -> bool {
         let copy = self.storing.as_ref().and_then(|it| it.copy);
         let newest = || self.snapshots.ids().ok()?.pop();

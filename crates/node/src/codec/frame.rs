@@ -21,7 +21,7 @@
 //! know. Version 1 has no pings. Version 3 adds snapshots with lists of segments, whose receiver asks for their parts,
 //! and copies of damaged records. Version 4 adds the stream of signals with its reports, receipts, and lost records in snapshots.
 //! Version 5 adds requests between the programs on two members, on a bulk stream, and the question for the
-//! [status](crate::managed::ProcessStatus) of a process, which is a request in the place of a [`Hello`]. It also lets
+//! [status](crate::managed::ProcessStatus) of a process, which is a request sent instead of a [`Hello`]. It also lets
 //! a snapshot have [changes](crate::Machine::begin_changes).
 
 mod body;
@@ -251,7 +251,7 @@ fn put(kind: u8, body: &impl prost::Message, out: &mut BytesMut) {
     out.put_u8(kind);
     out.put_bytes(0, 3);
     out.put_u32_le(length);
-    // The place of the checksum, which covers the body and so comes last.
+    // A placeholder for the checksum, which covers the body and so comes last.
     out.put_u32_le(0);
     body.encode(out).expect("a BytesMut grows as needed");
     let checksum = crc32c::crc32c(&out[start..start + CHECKED_HEADER_BYTES]);

@@ -638,8 +638,8 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
     ) {
         let mut bytes = example().encode().to_vec();
-        for (place, byte) in changes {
-            *place.get_mut(&mut bytes) = byte;
+        for (offset, byte) in changes {
+            *offset.get_mut(&mut bytes) = byte;
         }
         let mut cluster = Cluster::of(3);
         cluster.deliver(1, 2, &bytes);

@@ -38,13 +38,13 @@ impl Archived {
     pub fn read(disk: &dyn Disk) -> Option<Self> {
         let text = whole_file::read(disk, FILE, MAX_BYTES).ok()??;
         let lines = whole_file::unsealed(&text, TITLE, 1).ok()?;
-        let [place, safe, began, current] = numbers(lines.first()?)?;
+        let [url_checksum, safe, began, current] = numbers(lines.first()?)?;
         let points = lines[1..]
             .iter()
             .map(|line| numbers(line))
             .collect::<Option<_>>()?;
         Some(Self {
-            place: place.try_into().ok()?,
+            place: url_checksum.try_into().ok()?,
             safe,
             began,
             current,

@@ -11,7 +11,7 @@ use super::StorageError;
 /// Damage to a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The problem, and its place.
+    /// The problem, and its location.
     pub problem: String,
     /// The remedy.
     pub remedy: Remedy,

@@ -11,7 +11,7 @@
 //!
 //! The file is read before anything else in the directory is touched, so that a wrong setting does no harm.
 //!
-//! The incarnation distinguishes a directory from an empty one that took its place. Each node keeps the
+//! The incarnation distinguishes a directory from an empty one that replaced it. Each node keeps the
 //! incarnations of its peers in `PEERS`, and refuses a peer that comes with another: it has forgotten its votes.
 
 use std::str::FromStr;

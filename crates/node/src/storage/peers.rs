@@ -37,7 +37,7 @@ impl KnownPeers {
     /// Reads the file. Without a file no peer is known.
     ///
     /// # Errors
-    /// If the file is damaged, of a newer version, or cannot be read. `directory` is its place in the error.
+    /// If the file is damaged, of a newer version, or cannot be read. `directory` names the data directory in errors.
     pub fn open(disk: Arc<dyn Disk>, directory: &str) -> Result<Self, StorageError> {
         let known = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
             None => BTreeMap::new(),

@@ -17,7 +17,7 @@ use crate::codec::frame::ClusterId;
 /// The name of the file.
 pub const FILE: &str = "PREDECESSOR";
 
-/// The cluster that a restored one takes the place of.
+/// The cluster that a restored one replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Predecessor {
     /// Its id.

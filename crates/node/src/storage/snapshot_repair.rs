@@ -28,7 +28,7 @@ pub struct SnapshotRepair {
     pub identity: Identity,
     /// The record of this start, which peers compare with their memory.
     pub progress: ProgressFile,
-    /// The place for the other snapshot.
+    /// The snapshot directory, which receives the replacement.
     pub snapshots: Snapshots,
     /// The newest members that the directory names, or else those of the settings. They are asked for a snapshot.
     pub members: Arc<Configuration>,

@@ -13,7 +13,7 @@
 //!
 //! - The receiver's core hears of a snapshot once all of it is durable.
 //! - A transfer that breaks is resumed, but only from the same file of the same sender.
-//! - A newer offer takes the place of the transfer under way, so nobody waits for a sender that is gone. The
+//! - A newer offer replaces the transfer under way, so nobody waits for a sender that is gone. The
 //!   exception is a member that does not vote yet: it finishes a former leader's transfer while that makes progress.
 //! - A damaged file is replaced by a new snapshot. A record that no member has holds up nothing: it travels as lost.
 //!

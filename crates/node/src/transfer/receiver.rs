@@ -111,7 +111,7 @@ impl Receiver {
     /// Takes the next frame of a stream.
     ///
     /// # Errors
-    /// If the sender refuses or breaks the protocol, a newer offer has taken the place of its own, or the disk fails.
+    /// If the sender refuses or breaks the protocol, a newer offer has replaced its own, or the disk fails.
     pub fn on_frame(&mut self, stream: Stream, frame: Frame) -> Result<Received, TransferError> {
         let received = match frame {
             Frame::SnapshotOffer(offer) => self.on_offer(stream, offer, false),

@@ -75,7 +75,12 @@ impl Machine for Shelf {
     fn apply(&mut self, _id: EntryId, mut command: Bytes) -> Result<(), ApplyError> {
         let (last, kept) = (command.get_u64(), command.get_u64());
         if kept == 0 {
-            let read = self.0.place(at(last)).ok().flatten().map(|place| place.read());
+            let read = self
+                .0
+                .place(at(last))
+                .ok()
+                .flatten()
+                .map(|location| location.read());
             return read
                 .transpose()
                 .map(drop)

@@ -126,7 +126,7 @@ fn a_transfer_is_resumed_by_its_sender_even_if_the_old_stream_is_not_closed() {
 }
 
 #[test]
-fn a_later_leader_takes_the_place_of_an_earlier_one_and_begins_anew() {
+fn a_later_leader_replaces_an_earlier_transfer_and_restarts_it() {
     let sender = Member::with(&HISTORY);
     let (_member, mut receiver) = empty();
     let mut earlier = Line::offer(&sender.snapshots, (1, 1), 1, 2);

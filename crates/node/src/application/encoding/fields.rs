@@ -1,7 +1,7 @@
 //! A hash for each field of a serde value. Two programs can compare the fields that both have, and name one that differs.
 //!
 //! - A field is known by its path of names. All its instances share one hash: `accounts.balance` covers every account.
-//! - An instance is hashed with its position, which is made of the keys of maps and the places in lists and tuples.
+//! - An instance is hashed with its position, which is made of the keys of maps and the indexes in lists and tuples.
 //! - The hash of a field leaves out the fields within it, so a new field changes the hash of no other.
 //! - The hash of a field that is empty everywhere is zero.
 
@@ -85,7 +85,7 @@ pub(crate) struct Fields {
 struct Node {
     field: Field,
     depth: usize,
-    /// The step to each field within it, and the place of that field's node.
+    /// The step to each field within it, and the index of that field's node.
     children: Vec<(u64, usize)>,
 }
 
@@ -108,7 +108,7 @@ impl Spot {
         self.node != Self::UNTRACKED.node
     }
 
-    /// The element that has this key or place.
+    /// The element that has this key or index.
     #[inline]
     pub(super) fn at(mut self, key: u64) -> Self {
         if self.is_tracked() {

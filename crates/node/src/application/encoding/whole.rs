@@ -101,8 +101,8 @@ fn lost_field(given: &ValueRef<'_>, kept: &ValueRef<'_>, blank: Blank) -> Option
     match (given, kept) {
         (ValueRef::Map(given), ValueRef::Map(kept)) => lost_of_map(given, kept, blank),
         (ValueRef::Array(given), ValueRef::Array(kept)) => {
-            given.iter().zip(kept).find_map(|(element, at_its_place)| {
-                let lost = lost_field(element, at_its_place, blank)?;
+            given.iter().zip(kept).find_map(|(element, at_same_index)| {
+                let lost = lost_field(element, at_same_index, blank)?;
                 // A set comes back in another order.
                 kept.iter()
                     .all(|other| !is_same_kind(element, other) || lost_field(element, other, blank).is_some())

@@ -211,7 +211,7 @@ impl Comparison {
         };
         self.doubts.overdue = Duration::ZERO;
         self.doubts.is_too_slow = false;
-        if let Some(place) = own.difference(&verdict.digest) {
+        if let Some(in_field) = own.difference(&verdict.digest) {
             let since = match agreed {
                 0 => "no earlier comparison matched".to_owned(),
                 _ => format!("the states last matched at entry {agreed}"),
@@ -219,7 +219,7 @@ impl Comparison {
             let members = Vec::from_iter(verdict.members.iter().copied().map(NodeId));
             let others = list(members.iter().copied());
             let text = format!(
-                "this member's state at entry {check} differs{place} from the state of {others}; {since}"
+                "this member's state at entry {check} differs{in_field} from the state of {others}; {since}"
             );
             // A member that goes on needs the next verdict soon.
             self.pause = LEAST_PAUSE;

@@ -22,7 +22,7 @@ pub(super) struct Turns {
     repeat_in: Duration,
 }
 
-/// The place of this member in the line.
+/// The progress of this member's request for the turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
