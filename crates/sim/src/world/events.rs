@@ -7,10 +7,11 @@ use quorate_node::driver::DriverInput;
 use quorate_node::transfer;
 use quorate_raft::{NodeId, ReadLog};
 
-use super::bulk::{End, PipeId, TransferId};
-use super::comeback::Comeback;
-use super::health::DiskCall;
-use super::{World, damage, managed};
+use super::cluster::health::DiskCall;
+use super::corruption::Overwrite;
+use super::faults::leader_partition::Comeback;
+use super::transfers::{End, PipeId, TransferId};
+use super::{World, managed};
 use crate::history::OperationId;
 use crate::invariant::Violation;
 use crate::marks::Mark;
@@ -64,7 +65,7 @@ pub(super) enum ScheduledEvent {
     /// A process dies, and starts again at once.
     Bounce(NodeId, Death),
     /// The leader replaces what a damaged node still needs.
-    Overwrite(damage::Overwrite),
+    Overwrite(Overwrite),
     /// A fault strikes.
     Strike,
     /// A second operator asks for other members, after the strike with this number.

@@ -11,8 +11,9 @@ use quorate_node::driver::DriverInput;
 use quorate_node::link::Backlog;
 use quorate_raft::{Message, NodeId};
 
-use super::bulk::{End, PipeId};
-use super::{ScheduledEvent, World};
+use super::World;
+use super::events::ScheduledEvent;
+use super::transfers::{End, PipeId};
 use crate::invariant::Violation;
 use crate::network::{Arrival, Packet};
 use crate::rng::Rng;

@@ -11,33 +11,23 @@
 //! Limping runs add [`limping`], [`links`], [`probes`] and [`health`]; runs on small disks add [`filling`], and
 //! healing runs [`managed`].
 
-mod apply;
-mod bulk;
-mod comeback;
-mod copies;
-mod damage;
-mod disk;
+mod amnesia;
+mod client_workload;
+mod cluster;
+mod convergence;
+mod corruption;
+mod disk_filler;
 mod events;
 #[cfg(test)]
-mod failover;
+mod failover_tests;
 mod faults;
-mod filling;
-mod healing;
-mod health;
 mod keyspace;
-mod limping;
 mod links;
 mod managed;
-mod members;
-mod operator_files;
+mod operator;
 mod probes;
-mod saving;
-mod segments;
-mod service;
-mod settle;
-mod space_alarms;
-mod start;
-mod turns;
+mod sequences;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,17 +35,22 @@ use std::time::Duration;
 
 use quorate_raft::{Configuration, NodeId};
 
-use self::copies::AmnesiaState;
-use self::damage::DamageState;
+use self::amnesia::AmnesiaState;
+use self::cluster::first_members;
+pub(crate) use self::cluster::health::Health;
+use self::convergence::Phase;
+use self::corruption::DamageState;
+use self::disk_filler::{CAPACITY, Filling};
 use self::events::ScheduledEvent;
-use self::filling::Filling;
-pub(crate) use self::health::Health;
+pub(crate) use self::faults::external_files::OperatorFiles;
 use self::keyspace::KeyspaceRun;
 use self::links::Links;
+pub(crate) use self::managed::HealingMark;
 use self::managed::Managed;
-pub(crate) use self::managed::{HealingMark, manage};
-pub(crate) use self::operator_files::OperatorFiles;
+pub(crate) use self::managed::admin::manage;
+use self::managed::checker::records::has_records;
 use self::probes::Probes;
+use self::transfers::Transfers;
 use crate::clients::{Clients, RetryPolicy};
 use crate::digest::Digest;
 use crate::executions::Executions;
@@ -72,9 +67,6 @@ use crate::schedule::{Schedule, Time};
 use crate::server::{Life, Process, Server};
 use crate::spec_trace::SpecTrace;
 use crate::trace::Trace;
-use bulk::Transfers;
-use settle::Phase;
-use start::first_members;
 
 /// The way in which the simulated parts are connected. All but one are wrong on purpose, to show that the
 /// simulator notices it.
@@ -150,11 +142,11 @@ impl World {
         let has_keyspace = match scenario {
             Scenario::Ordinary => options.kind == Kind::Keyspace,
             Scenario::Limping => false,
-            Scenario::Healing | Scenario::Backup => managed::has_records(seed),
+            Scenario::Healing | Scenario::Backup => has_records(seed),
             Scenario::Filling => {
                 servers
                     .values_mut()
-                    .for_each(|server| server.limit_disk(filling::CAPACITY));
+                    .for_each(|server| server.limit_disk(CAPACITY));
                 true
             }
         };

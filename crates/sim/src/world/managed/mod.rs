@@ -22,19 +22,12 @@
 //!
 //! Left out: leases, and members that move to another address.
 
+pub(super) mod admin;
 mod backup;
-mod ending;
-mod faults;
-mod judge;
-mod links;
-mod manual;
+pub(super) mod checker;
+mod convergence;
+mod hosts;
 mod mark;
-mod mistakes;
-mod process;
-mod records;
-mod replacement;
-mod restoring;
-mod volume;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -45,13 +38,18 @@ use quorate_node::managed::{Assignment, Lifecycle, Next, Wanted};
 use quorate_raft::{Configuration, NodeId};
 use quorate_wal::MemDisk;
 
-pub(crate) use self::faults::manage;
+use self::admin::Person;
+use self::backup::{Bucket, Part};
+use self::checker::Ledger;
+use self::convergence::Ending;
+use self::hosts::Round;
+use self::hosts::connections::Peers;
+use self::hosts::recovery::Look;
+use self::hosts::volume::{Data, Volume};
 pub(crate) use self::mark::HealingMark;
-pub(super) use self::records::has_records;
-use self::{backup::Bucket, backup::Part, ending::Ending, faults::Person, judge::Ledger, restoring::Look};
-use self::{links::Peers, process::Round, volume::Data, volume::Volume};
-use super::settle::Phase;
-use super::{ScheduledEvent, World};
+use super::World;
+use super::convergence::Phase;
+use super::events::ScheduledEvent;
 use crate::clock::Direction;
 use crate::digest::Digest;
 use crate::invariant::Violation;

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::{Checked, Event, HealingMark, World, letter, machine};
+use super::relocation::is_planned;
 use super::store::BucketContents;
 use crate::clock::Direction;
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
+use crate::world::World;
+use crate::world::managed::{Checked, Event, HealingMark, letter, machine};
 
 impl World {
     /// Adds a fault of the backup to a strike. Outside the profile `backup` the bucket only fails.
@@ -18,7 +20,7 @@ impl World {
         shared.lock().now = now;
         shared.lock().land();
         self.judge_changes()?;
-        if super::relocation::is_planned(self.seed, self.scenario) && self.keyspace.is_none() {
+        if is_planned(self.seed, self.scenario) && self.keyspace.is_none() {
             self.begin_relocation();
         }
         // Each run has some kinds of trouble, so that most of them keep the promises that harm ends.

@@ -12,8 +12,8 @@
 //! between its calls. The retention is 20 seconds, and all intervals follow from that as in production.
 //! Runs that move the backup keep it for an hour, because frequent bases would hide a broken log.
 
+mod checker;
 mod faults;
-mod judge;
 mod problems;
 mod relocation;
 mod restores;
@@ -36,14 +36,17 @@ use quorate_node::supervisor::ClusterClock;
 use quorate_raft::{EntryId, NodeId, Status};
 use quorate_wal::locks::Mutex;
 
-use self::judge::{Claims, Ledger};
+use self::checker::{Claims, Ledger};
 use self::problems::Problems;
+use self::relocation::{Relocation, is_planned};
 use self::store::{Client, MEANWHILE, Store};
-use super::{Checked, HealingMark, Local, World, has_records, host_of, machine};
+use super::checker::records::has_records;
+use super::{Checked, HealingMark, Local, host_of, machine};
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::server::Death;
+use crate::world::World;
 
 /// The backup of a run.
 pub(super) struct Bucket {
@@ -55,7 +58,7 @@ pub(super) struct Bucket {
     /// The steps of how many loops in a hundred other steps interrupt.
     interleaving: Chance,
     ledger: Ledger,
-    relocation: Option<relocation::Relocation>,
+    relocation: Option<Relocation>,
     rng: Rng,
 }
 
@@ -125,7 +128,7 @@ impl Bucket {
             policy: Policy {
                 object_bytes: *rng.pick(&[200, 4_000, 1 << 20]) * if has_records(seed) { 20 } else { 1 },
                 base_after_bytes: *rng.pick(&[1, 1 << 20]),
-                retention: if relocation::is_planned(seed, scenario) {
+                retention: if is_planned(seed, scenario) {
                     Duration::from_secs(3600)
                 } else {
                     RETENTION

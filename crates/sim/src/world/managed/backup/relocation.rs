@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use super::super::{HealingMark, World};
 use super::store::BucketContents;
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
 use crate::schedule::Time;
+use crate::world::World;
+use crate::world::managed::HealingMark;
 
 /// A move that is in progress.
 pub(super) struct Relocation {

@@ -13,9 +13,8 @@ use quorate_raft::{Index, NodeId};
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, MemDisk};
 
-use super::super::{Checked, HealingMark, World};
 use super::RETENTION;
-use super::judge::PRECISION;
+use super::checker::PRECISION;
 use super::store::{Store, lineage_of, log_number};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
@@ -23,6 +22,8 @@ use crate::liveness::ServiceRule;
 use crate::registers::{MachineFlaw, Registers};
 use crate::replicated::Replicated;
 use crate::schedule::Time;
+use crate::world::World;
+use crate::world::managed::{Checked, HealingMark};
 
 /// The state that a restore has given.
 #[derive(Clone, Copy, Debug)]

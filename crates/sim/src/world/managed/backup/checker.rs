@@ -1,0 +1,421 @@
+//! The rules for what health calls safe, for who changes the bucket, and for the time after the faults.
+//!
+//! The machine's hash covers all writes so far, also those of the clusters that it was restored from. So a state has a
+//! write exactly if it descends from the state after that write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::health::{Cause, Verdict};
+use quorate_raft::{Index, NodeId, RoleKind, Status, Term};
+
+use super::problems::Problems;
+use super::restores::Restored;
+use super::store::{Change, lineage_of, log_number};
+use crate::clock::FIRST_DAY;
+use crate::digest::Digest;
+use crate::liveness::ServiceRule;
+use crate::scenario::Scenario;
+use crate::schedule::Time;
+use crate::world::World;
+use crate::world::managed::{Checked, HealingMark, machine};
+
+/// The writes of all clusters, and what has happened to the bucket.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// Each by the hash of the state after it.
+    pub(super) writes: BTreeMap<u64, Write>,
+    /// The writes that a restore has. `None` if the bucket has changed since that was tried.
+    restorable: Option<BTreeSet<u64>>,
+    /// The results of those restores.
+    pub(super) restored: Vec<Restored>,
+    /// The time since which the bucket has objects.
+    filled: Option<Time>,
+    /// The last time at which a fault or the person has changed the bucket.
+    pub(super) harmed_at: Option<Time>,
+    pub(super) is_swapped: bool,
+    /// The time at which each cluster that may continue another one's backup was made, and whether from that backup.
+    pub(super) heirs: BTreeMap<ClusterId, (Time, bool)>,
+    /// True once a majority of some cluster's clocks was wrong.
+    pub(super) has_wrong_time: bool,
+    /// True once a copy of a member has led.
+    pub(super) has_copy: bool,
+    /// The time at which the person last acted on a finding.
+    helped: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Write {
+    pub(super) before: u64,
+    pub(super) cluster: ClusterId,
+    pub(super) index: Index,
+    /// The first time at which any member has applied it, and that of its acknowledgment.
+    pub(super) applied: Time,
+    pub(super) acknowledged: Option<Time>,
+}
+
+/// What the judge knows of the verdicts that were made on one disk.
+#[derive(Default)]
+pub(in crate::world::managed) struct Claims {
+    node: Option<NodeId>,
+    /// Each state at the first verdict that has dated it.
+    seen: Vec<(u64, Time)>,
+    /// The time of the last verdict.
+    last: Time,
+    /// The term in which its leader has reported without a pause, and the time since which it has.
+    led: Option<(Term, Time)>,
+    /// The index that is called safe, and the findings about the backup.
+    said: (Index, String),
+    /// The meaning of those findings.
+    problems: Problems,
+}
+
+impl Claims {
+    fn note_leader(&mut self, status: &Status, verdict: &Verdict, now: Time) {
+        let leader = status.leader.and_then(|it| verdict.members.get(&it));
+        let steady = self
+            .led
+            .filter(|(term, _)| *term == status.term && now < self.last + PRECISION);
+        let led = steady.or(Some((status.term, now)));
+        (self.led, self.last) = (led.filter(|_| leader.is_some_and(|it| it.has_report)), now);
+    }
+
+    /// Forgets the times that a member need not have saved.
+    pub(super) fn end_life(&mut self) {
+        self.seen.retain(|(_, at)| *at + SAVED_WITHIN < self.last);
+        self.led = None;
+    }
+}
+
+impl Ledger {
+    /// The writes in a state, the newest first.
+    pub(super) fn history(&self, state: u64) -> impl Iterator<Item = (u64, Write)> {
+        let find = |state| Some((state, *self.writes.get(&state)?));
+        std::iter::successors(find(state), move |(_, write)| find(write.before))
+    }
+}
+
+impl World {
+    pub(in crate::world) fn note_applied(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        [before, after]: [Digest; 2],
+    ) {
+        if self.managed.bucket.exists() {
+            let write = Write {
+                before: before.value(),
+                cluster: self.servers[&node].owner.0,
+                index,
+                applied: self.now(),
+                acknowledged: None,
+            };
+            let ledger = &mut self.managed.bucket.ledger;
+            ledger.writes.entry(after.value()).or_insert(write);
+        }
+    }
+
+    pub(in crate::world::managed) fn date_acknowledgment(&mut self, cluster: ClusterId, index: Index) {
+        let (now, writes) = (self.now(), self.managed.bucket.ledger.writes.values_mut());
+        let found = writes.filter(|it| (it.cluster, it.index) == (cluster, index));
+        found.for_each(|write| _ = write.acknowledged.get_or_insert(now));
+    }
+
+    /// The time since which the bucket has objects, if it has any.
+    pub(in crate::world::managed) fn filled_since(&self) -> Option<Time> {
+        self.managed.bucket.ledger.filled
+    }
+
+    pub(super) fn note_harm(&mut self, mark: HealingMark, name: &str) {
+        self.reach(mark);
+        self.note(format!("{} {name}", HealingMark::NAMES[mark as usize]));
+        let (now, ledger) = (self.now(), &mut self.managed.bucket.ledger);
+        (ledger.harmed_at, ledger.filled) = (Some(now), None);
+        self.note_contents();
+    }
+
+    fn note_contents(&mut self) {
+        let (now, bucket) = (self.now(), &mut self.managed.bucket);
+        let is_filled = !bucket.store.lock().places[0].objects.is_empty();
+        bucket.ledger.filled = bucket.ledger.filled.or(Some(now)).filter(|_| is_filled);
+        bucket.ledger.restorable = None;
+    }
+
+    /// Judges what the clusters have done to the bucket.
+    pub(super) fn judge_changes(&mut self) -> Checked {
+        let changes = std::mem::take(&mut self.managed.bucket.store.lock().changes);
+        for change in changes {
+            self.note(format!("backup bucket was modified: {change:?}"));
+            self.note_contents();
+            self.judge_change(&change)?;
+        }
+        Ok(())
+    }
+
+    fn judge_change(&mut self, change: &Change) -> Checked {
+        let (Change { name, by, .. }, number, bucket) =
+            (change, log_number(&change.name), &self.managed.bucket);
+        let overwrites = bucket.store.lock().overwrites;
+        ServiceRule::BackupHasOwner.require(!overwrites, || {
+            format!(
+                "backup object {name} was modified, although the cluster must not write to a bucket that \
+                 does not prevent overwrites"
+            )
+        })?;
+        let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
+            change.is_deletion.then(|| self.reach(HealingMark::Expired));
+            return Ok(());
+        };
+        // The parts of a base that is never finished only take room.
+        if !change.is_deletion && name.contains(".part-") {
+            return Ok(());
+        }
+        let is_lively = |host: usize| {
+            let led = self.host(host).part.claims.led.filter(|_| self.leads(host));
+            let since = led.map(|(_, since)| since.max(bucket.store.lock().outage.0));
+            self.cluster_of(host) == Some(owner) && since.is_some_and(|since| since + 3 * LEASE < self.now())
+        };
+        let is_calm = bucket.ledger.harmed_at.is_none() && !self.may_bucket_fail();
+        let is_living = self.now() < heard + LEASE || is_calm && self.hosts().any(is_lively);
+        let closes = !change.is_deletion && number.is_some() && bucket.ledger.heirs.contains_key(by);
+        self.reach(HealingMark::LineageTakenOver);
+        ServiceRule::BackupHasOwner.require(closes && !is_living, || {
+            format!(
+                "cluster {by} modified backup object {name}, which belongs to cluster {owner} (last active \
+                 at {heard})"
+            )
+        })
+    }
+
+    fn may_bucket_fail(&self) -> bool {
+        self.managed.bucket.store.lock().failures != crate::rng::Chance::NEVER
+    }
+
+    fn leads(&self, host: usize) -> bool {
+        self.node(host).is_some_and(|it| it.role() == RoleKind::Leader)
+            && self.pause_of(machine(host)).is_zero()
+    }
+
+    /// A restore has all writes that a verdict calls safe, by their index or by the lag. `time` is the cluster's.
+    pub(super) fn judge_verdict(
+        &mut self,
+        host: usize,
+        status: &Status,
+        verdict: &Verdict,
+        problems: Problems,
+        time: Option<Duration>,
+    ) -> Checked {
+        let (now, cluster) = (self.now(), self.servers[&machine(host)].owner.0);
+        let applier = &self.running(machine(host)).apply.applier;
+        let state = applier.machine().machine().state().value();
+        let is_wrong = |time: Duration| time.abs_diff(FIRST_DAY + now.since(Time::START)) > PRECISION;
+        let (own, ledger) = (&mut self.managed.hosts[host], &mut self.managed.bucket.ledger);
+        ledger.has_wrong_time |= time.is_some_and(is_wrong);
+        ledger.has_copy |= own.is_copy && !own.part.is_staging && status.role == RoleKind::Leader;
+        let claims = &mut own.part.claims;
+        if claims.node.replace(status.id) != Some(status.id) || self.servers[&machine(host)].is_full {
+            claims.seen.clear();
+        }
+        if time.is_some() && claims.seen.iter().all(|it| it.0 != state) {
+            claims.seen.push((state, now));
+        }
+        claims.note_leader(status, verdict, now);
+
+        let safe = verdict
+            .members
+            .get(&status.id)
+            .map_or(Index::ZERO, |own| own.archived_index);
+        let findings = verdict
+            .findings
+            .iter()
+            .filter(|it| matches!(it.cause, Cause::BackupBehind | Cause::BackupGap));
+        let said = (safe, String::from_iter(findings.map(|it| &*it.detail)));
+        let is_safe = |write: &Write| safe > Index::ZERO && (write.cluster != cluster || write.index <= safe);
+        let by_index = ledger
+            .history(state)
+            .find(|(_, write)| is_safe(write))
+            .map(|(it, _)| it);
+        let lag = verdict.backup_lag;
+        ServiceRule::SafeMeansRestorable.require_of(host, lag.is_some() || time.is_none(), || {
+            "did not report its backup lag although the cluster time needed to calculate the lag is \
+                 available"
+        })?;
+        let by_lag = claims
+            .seen
+            .iter()
+            .rfind(|(_, at)| lag.is_some_and(|lag| *at + lag + PRECISION < now) && !ledger.has_wrong_time);
+        let by_lag = by_lag
+            .map(|(it, _)| *it)
+            .filter(|it| ledger.writes.contains_key(it));
+        let led = claims.led.map(|(_, since)| since);
+        claims.problems = problems;
+        if std::mem::replace(&mut claims.said, said.clone()) != said {
+            self.tell(host, || {
+                format!("reported backup lag {lag:?} (last backed-up index and health findings: {said:?})")
+            });
+        }
+        if self.host(host).part.place != 0 {
+            return Ok(());
+        }
+        for claimed in by_index.into_iter().chain(by_lag) {
+            let is_true = self.can_restore(claimed)? || self.excuses_claim(state, led, problems.warns);
+            ServiceRule::SafeMeansRestorable.require(is_true, || {
+                let write = self.managed.bucket.ledger.writes[&claimed];
+                format!(
+                    "{} reported index {safe} as backed up (lag {lag:?}), but restoring the backup does not \
+                     recover the write {write:?}",
+                    machine(host)
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    fn can_restore(&mut self, write: u64) -> Checked<bool> {
+        if self.managed.bucket.ledger.restorable.is_none() {
+            let states = self.restore_latest()?;
+            let ledger = &mut self.managed.bucket.ledger;
+            let writes = states.iter().flat_map(|it| ledger.history(it.state));
+            ledger.restorable = Some(writes.map(|it| it.0).collect());
+            ledger.restored.extend(states);
+        }
+        let ledger = &self.managed.bucket.ledger;
+        Ok(ledger.restorable.iter().any(|all| all.contains(&write)))
+    }
+
+    /// After harm, a member that has a leader and writes must have a finding within 30 seconds.
+    fn excuses_claim(&mut self, state: u64, led: Option<Time>, has_finding: bool) -> bool {
+        let bucket = &self.managed.bucket;
+        let Some(harmed) = bucket.ledger.harmed_at else {
+            return false;
+        };
+        let later = bucket
+            .ledger
+            .history(state)
+            .take_while(|(_, it)| it.applied > harmed);
+        let since = later
+            .last()
+            .zip(led)
+            .map(|((_, write), led)| write.applied.max(led));
+        let is_hidden = self.has_hidden_damage();
+        has_finding.then(|| self.reach(HealingMark::LossReported));
+        has_finding || is_hidden || since.is_none_or(|since| self.now() < since + NOTICED_WITHIN)
+    }
+
+    /// True if a flipped bit may be why a restore fails. Only `verify` finds that in an object that was read back before.
+    fn has_hidden_damage(&self) -> bool {
+        let bucket = &self.managed.bucket;
+        let place = &bucket.store.lock().places[0];
+        let is_still_rotten = |name: &String| {
+            let object = place.objects.get(name);
+            object.is_some_and(|(_, made)| Some(*made) <= bucket.ledger.harmed_at)
+        };
+        let is_refused = bucket.ledger.restorable.iter().all(BTreeSet::is_empty);
+        is_refused && place.rotten.iter().any(is_still_rotten)
+    }
+
+    /// Long after the last fault, a backup that is reported as current can be restored, even if the cluster is idle.
+    fn judge_repair(&mut self, leader: usize, safe: Index) -> Checked {
+        let applier = &self.running(machine(leader)).apply.applier;
+        let state = applier.machine().machine().state().value();
+        let newest = self
+            .managed
+            .bucket
+            .ledger
+            .history(state)
+            .find(|(_, write)| write.index <= safe);
+        let Some((claimed, write)) = newest else {
+            return Ok(());
+        };
+        let is_true = self.can_restore(claimed)? || self.has_hidden_damage();
+        ServiceRule::SafeMeansRestorable.require_of(leader, is_true, || {
+            format!(
+                "still reports index {safe} as backed up after fault injection ended, but restoring the \
+                 backup does not recover the write {write:?}"
+            )
+        })
+    }
+
+    /// True once the backup has caught up with a cluster that has been whole since `since`, and has let old bases go.
+    pub(in crate::world::managed) fn is_backup_whole(&mut self, leader: usize, since: Time) -> Checked<bool> {
+        let now = self.now();
+        let ledger = &self.managed.bucket.ledger;
+        let cluster = self.servers[&machine(leader)].owner.0;
+        let since = since.max(ledger.helped.unwrap_or_default());
+        let (safe, findings) = self.host(leader).part.claims.said.clone();
+        let problems = self.host(leader).part.claims.problems;
+        let mut due = ledger
+            .writes
+            .values()
+            .filter(|it| it.cluster == cluster && it.applied + 5 * PRECISION < now);
+        let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !problems.is_failing;
+        if !self.managed.bucket.exists() || is_whole && self.scenario != Scenario::Backup {
+            return Ok(true);
+        } else if now < since + CAUGHT_UP_WITHIN {
+            return Ok(false);
+        } else if is_whole {
+            self.judge_repair(leader, safe)?;
+            self.judge_bases(cluster)?;
+            return self.judge_bucket().map(|()| true);
+        }
+        let place = self.managed.bucket.store.lock().places[0].clone();
+        let restored = ledger.heirs.get(&cluster).filter(|(_, is_restore)| *is_restore);
+        let is_rival =
+            |(owner, heard): &(_, Time)| *owner != cluster && restored.is_none_or(|(made, _)| heard >= made);
+        let has_reason = ledger.harmed_at.is_some()
+            || ledger.has_copy
+            || ledger.heirs.len() > 1
+            || place.owners.values().any(is_rival);
+        let asks = problems.needs_operator;
+        if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster) {
+            // The remains of another cluster still run, and were the first at the new folder too.
+            return self.judge_bucket().map(|()| true);
+        }
+        let needs_help =
+            asks && has_reason || problems.bucket_overwrites && self.managed.bucket.store.lock().overwrites;
+        ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
+            format!(
+                "did not bring the continuous backup up to date in time (last backed-up index {safe}); \
+                 health findings: {findings}"
+            )
+        })?;
+        self.judge_bucket()?;
+        self.managed.bucket.ledger.helped = Some(now);
+        self.renew_bucket();
+        Ok(false)
+    }
+
+    /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
+    fn judge_bases(&self, cluster: ClusterId) -> Checked {
+        let (ledger, store) = (&self.managed.bucket.ledger, self.managed.bucket.store.lock());
+        let retention = self.managed.bucket.policy.retention;
+        let (place, is_old) = (&store.places[0], |made: Time| made + 2 * retention < self.now());
+        let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
+        let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && self.now() < *heard + LEASE;
+        let is_alive = !is_plain || place.owners.values().any(is_heard);
+        ServiceRule::BackupHasOwner.require(is_alive, || {
+            format!(
+                "cluster {cluster} let its ownership lease on the backup location expire by not writing to \
+                 the location in time"
+            )
+        })?;
+        let is_own = |name: &str| place.owners[&lineage_of(name)].0 == cluster;
+        let old = place
+            .objects
+            .iter()
+            .filter(|(name, (_, made))| is_plain && name.contains(".end-") && is_old(*made) && is_own(name));
+        let old = Vec::from_iter(old.map(|(name, _)| name));
+        ServiceRule::BackupCatchesUp.require(old.len() < 2, || {
+            format!("full backups were not deleted after the retention period: {old:?}")
+        })
+    }
+}
+
+/// The time by which a date or a lag may be wrong.
+pub(super) const PRECISION: Duration = Duration::from_millis(1_500);
+/// The time for which a writer may be silent, with the retention of a run.
+const LEASE: Duration = Duration::from_secs(4);
+const SAVED_WITHIN: Duration = Duration::from_secs(3);
+const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(30);

@@ -1,0 +1,173 @@
+//! The data directories on a host's disk, as the judge knows them. It finds each by its identity, wherever that has moved.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::storage::{Opened, Options, SET_ASIDE, Storage, StorageError, identity};
+use quorate_raft::{Configuration, EntryId, MemberKind, NodeId};
+use quorate_wal::{Disk, Folder, MemDisk};
+
+use crate::liveness::ServiceRule;
+use crate::world::World;
+use crate::world::managed::{Checked, HealingMark, machine};
+
+/// Every directory that a disk has ever had, the oldest first.
+#[derive(Clone, Default)]
+pub(in crate::world::managed) struct Volume(pub(in crate::world::managed) Vec<Data>);
+
+/// The data of one id.
+#[derive(Clone)]
+pub(in crate::world::managed) struct Data {
+    pub(in crate::world::managed) cluster: ClusterId,
+    pub(in crate::world::managed) node: NodeId,
+    pub(in crate::world::managed) kind: MemberKind,
+    /// The end of its log, and the members there.
+    pub(in crate::world::managed) last: EntryId,
+    pub(in crate::world::managed) members: Arc<Configuration>,
+    pub(in crate::world::managed) condition: Condition,
+    /// Its folder, which is empty for the directory itself. `None` unless it is on the disk.
+    pub(in crate::world::managed) path: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::world::managed) enum Condition {
+    Sound,
+    /// It is an old copy, which only the simulator knows.
+    Stale,
+    /// No node starts from it, because it is damaged or retired.
+    Refused,
+    /// The same, and not even its cluster can be read.
+    Nameless,
+}
+
+impl Volume {
+    /// The data in the directory itself.
+    pub(in crate::world::managed) fn data(&self) -> Option<&Data> {
+        self.0.iter().find(|data| data.is_in_use())
+    }
+
+    pub(in crate::world::managed) fn data_mut(&mut self) -> Option<&mut Data> {
+        self.0.iter_mut().find(|data| data.is_in_use())
+    }
+
+    pub(in crate::world::managed) fn all(&self) -> impl DoubleEndedIterator<Item = &Data> {
+        self.0.iter().filter(|data| data.path.is_some())
+    }
+
+    pub(in crate::world::managed) fn aside(&self) -> impl Iterator<Item = &Data> {
+        self.all().filter(|data| !data.is_in_use())
+    }
+}
+
+impl Data {
+    pub(in crate::world::managed) fn new((cluster, node): (ClusterId, NodeId), kind: MemberKind) -> Self {
+        Self {
+            cluster,
+            node,
+            kind,
+            last: EntryId::ZERO,
+            members: Arc::new(Configuration::unknown()),
+            condition: Condition::Sound,
+            path: None,
+        }
+    }
+
+    /// True if it has the command of this committed entry.
+    pub(in crate::world::managed) fn has(&self, id: EntryId) -> bool {
+        self.kind == MemberKind::Full && self.last.index >= id.index && self.last.term >= id.term
+    }
+
+    /// Notes that no node starts from it any more. Returns its condition before.
+    pub(in crate::world::managed) fn refuse(&mut self) -> Condition {
+        let after = self.condition.max(Condition::Refused);
+        std::mem::replace(&mut self.condition, after)
+    }
+
+    pub(in crate::world::managed) fn is_in_use(&self) -> bool {
+        self.path.as_deref() == Some("")
+    }
+}
+
+impl World {
+    /// Finds out where the data of a host is, and judges what has moved or gone.
+    pub(super) fn survey(&mut self, host: usize) -> Checked {
+        let disk = self.servers[&machine(host)].disk.clone();
+        let mut names = disk.list(Path::new(SET_ASIDE)).unwrap_or_default();
+        names.retain(|name| !["deleting", "abandoning", "scratch", "recovered"].contains(&name.as_str()));
+        let paths = names
+            .iter()
+            .map(|name| format!("{SET_ASIDE}/{name}"))
+            .chain([String::new()]);
+        let found = Vec::from_iter(paths.filter_map(|path| Some((node_in(&disk, &path)?, path))));
+        let mut gone = Vec::new();
+        for at in 0..self.host(host).volume.0.len() {
+            let mut data = self.host(host).volume.0[at].clone();
+            let path = found
+                .iter()
+                .find(|(node, _)| *node == data.node)
+                .map(|(_, path)| path.clone());
+            let has_moved = std::mem::replace(&mut data.path, path) != data.path;
+            match data.path.clone() {
+                // A power cut can take back the first move of a recovery's result. The next start repeats it.
+                None if node_in(&disk, "set-aside/recovered") == Some(data.node) => {}
+                None if has_moved => gone.push(data.clone()),
+                Some(path) if path.is_empty() && self.node(host).is_none() => {
+                    _ = self.read(host, &disk, &mut data)
+                }
+                Some(path) if has_moved && path.ends_with(char::is_numeric) => {
+                    self.reach(HealingMark::SetAside);
+                    let read = self.read(host, &disk, &mut data);
+                    ServiceRule::LastCopyStays.require(
+                        read.is_ok() || data.condition != Condition::Sound,
+                        || {
+                            format!(
+                                "the data of member {} is unreadable after being moved to {path}: {read:?}",
+                                data.node
+                            )
+                        },
+                    )?;
+                }
+                Some(_) | None => {}
+            }
+            self.host_mut(host).volume.0[at] = data;
+        }
+        gone.iter().try_for_each(|data| self.judge_deletion(host, data))
+    }
+
+    /// The options of a storage that belongs to the id of `data`.
+    pub(super) fn storage_options(&mut self, host: usize, data: &Data) -> Options {
+        let profile = self.profile.node.clone();
+        let mut options = self.server(machine(host)).storage_options(&profile);
+        (options.identity.cluster, options.identity.node) = (data.cluster, data.node);
+        options
+    }
+
+    /// Opens the storage of `data` on a copy of its disk, and notes what it holds.
+    pub(in crate::world::managed) fn read(
+        &mut self,
+        host: usize,
+        disk: &MemDisk,
+        data: &mut Data,
+    ) -> Result<(Storage, Opened), StorageError> {
+        let mut options = self.storage_options(host, data);
+        options.configuration = Configuration::unknown();
+        let disk = disk.fork();
+        disk.clear_faults();
+        let folder = Folder::of(&(Arc::new(disk) as _), data.path.clone().unwrap_or_default());
+        let (storage, opened) = Storage::open(folder, options)?;
+        let newest = opened.stored.configurations.last().map(|(_, members)| members);
+        data.members = Arc::clone(newest.unwrap_or(&opened.stored.snapshot.configuration));
+        data.last = opened.stored.last;
+        Ok((storage, opened))
+    }
+}
+
+/// The node whose data a folder has. The damage of a run spares that line.
+fn node_in(disk: &MemDisk, path: &str) -> Option<NodeId> {
+    let text = disk.contents(&Path::new(path).join(identity::FILE)).ok()?;
+    let text = String::from_utf8_lossy(&text);
+    text.lines()
+        .find_map(|line| line.strip_prefix("node ")?.parse().ok())
+        .map(NodeId)
+}

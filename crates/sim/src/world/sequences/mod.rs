@@ -1,0 +1,4 @@
+//! The sequences of steps that involve several components.
+
+mod apply;
+mod snapshots;
