@@ -331,7 +331,7 @@ mod tests {
         let world = World::new(7, &Options::default(), (Scenario::Ordinary, Wiring::Sound));
         let failure = Failure {
             seed: 7,
-            profile: Box::new(world.profile.clone()),
+            profile: Box::new(world.env().profile().clone()),
             invariant: violation.invariant,
             detail: violation.detail,
             time: Time(1_500_000),

@@ -10,7 +10,6 @@ use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::incident::Incident;
 use crate::invariant::{Invariant, Violation};
-use crate::linearizable;
 use crate::liveness::ServiceRule;
 use crate::marks::Marks;
 use crate::profile::{Options, Profile, Size};
@@ -110,9 +109,13 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
 /// If an invariant does not hold.
 pub fn spec_trace(seed: u64, options: &Options, most_lines: usize) -> Result<String, Box<Failure>> {
     let mut world = World::new(seed, options, (Scenario::Ordinary, Wiring::Sound));
-    world.record_for_spec(most_lines);
+    world.env_mut().record_for_spec(most_lines);
     run_world(&mut world, seed, options)?;
-    Ok(world.spec_trace.map(|trace| trace.module()).unwrap_or_default())
+    Ok(world
+        .env()
+        .spec_trace()
+        .map(|trace| trace.module())
+        .unwrap_or_default())
 }
 
 /// Runs a cluster that is assembled as `wiring` says, in a scenario.
@@ -128,53 +131,34 @@ fn run_world(world: &mut World, seed: u64, options: &Options) -> Result<Report, 
     // A failed assertion of the code under test is a finding like any other: it must be reported with its seed.
     let ran = catch_unwind(AssertUnwindSafe(|| world.run(options.duration)));
     let verdict = match ran {
-        Ok(verdict) => verdict.and_then(|()| check_history(world)),
+        Ok(verdict) => verdict.and_then(|()| world.check_history()),
         Err(panic) => Err(Invariant::Assertion.violation(message_of(panic.as_ref()))),
     };
-    let lines = world.trace.lines().map(str::to_owned).collect();
+    let lines = world.env().trace().lines().map(str::to_owned).collect();
     match verdict {
         Ok(()) => Ok(Report {
             seed,
-            profile: Box::new(world.profile.clone()),
-            time: world.now(),
-            events: world.trace.events(),
-            faults: world.faults(),
-            marks: world.marks.clone(),
-            operations: world.clients.counts(),
-            hash: world.trace.hash(),
+            profile: Box::new(world.env().profile().clone()),
+            time: world.env().now(),
+            events: world.env().trace().events(),
+            faults: world.fault_counts(),
+            marks: world.env().marks().clone(),
+            operations: world.operation_counts(),
+            hash: world.env().trace().hash(),
             lines,
         }),
         Err(Violation { invariant, detail }) => Err(Box::new(Failure {
             seed,
-            profile: Box::new(world.profile.clone()),
+            profile: Box::new(world.env().profile().clone()),
             invariant,
             detail,
-            time: world.now(),
-            hash: world.trace.hash(),
-            incidents: world.incidents(),
+            time: world.env().now(),
+            hash: world.env().trace().hash(),
+            incidents: world.all_incidents(),
             lines,
-            replay: replay(seed, options, world.scenario),
+            replay: replay(seed, options, world.env().scenario()),
         })),
     }
-}
-
-fn check_history(world: &World) -> Result<(), Violation> {
-    let history = world.clients.history();
-    if world.has_several_histories() {
-        return Ok(());
-    }
-    if world.have_guarantees_ended() {
-        // A member that had forgotten something took part (ADR 0022). A lost write is then excused if a member has
-        // reported it, or if no member could notice it.
-        return match linearizable::check(history) {
-            Err(error) if !(world.is_loss_reported() || world.is_loss_undetectable()) => {
-                Err(Invariant::SilentLoss.violation(error.to_string()))
-            }
-            Err(_) | Ok(()) => Ok(()),
-        };
-    }
-    world.executions.check_answers(history)?;
-    linearizable::check(history).map_err(|error| Invariant::Linearizable.violation(error.to_string()))
 }
 
 /// The command that runs `seed` again with the same options.

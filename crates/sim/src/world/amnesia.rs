@@ -14,22 +14,24 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::codec::StartRecord;
-use quorate_raft::{Event, Index, NodeId, RoleKind, Term};
+use quorate_raft::{Event, Index, NodeId, Term};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
-use super::World;
+use super::client_workload::ClientWorkload;
+use super::cluster::Cluster;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
+use super::operator::can_lose;
+use super::oracle::Oracle;
 use crate::cut::Cut;
 use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
-use crate::network::NetworkFaultId;
 use crate::rng::Rng;
-use crate::safety::Safety;
 use crate::server::{Death, Life};
 
 /// The directories of a run that have forgotten something, and what followed from it.
 #[derive(Debug, Default)]
-pub(super) struct AmnesiaState {
+pub(super) struct Amnesia {
     /// The nodes whose directories were replaced or shortened.
     changed: BTreeSet<NodeId>,
     /// True if one of them takes part.
@@ -57,118 +59,96 @@ pub(super) struct AmnesiaState {
     must_reach: Option<(NodeId, Index)>,
 }
 
-impl World {
-    /// Copies a node's directory, and later puts the copy in its place. In half of the cases another node is cut
-    /// off in between, and is then the only one that the old copy meets.
-    pub(super) fn copy_directory(&mut self, node: NodeId, lasts: Duration, rng: &mut Rng) {
-        let server = self.server(node);
-        server.copy = Some(server.disk.fork());
-        let others: Vec<NodeId> = self
-            .everyone()
-            .into_iter()
-            .filter(|other| *other != node)
-            .collect();
-        let behind = (rng.coin() && !others.is_empty()).then(|| {
-            let behind = *rng.pick(&others);
-            let cut = Cut::around(behind, &self.everyone());
-            (behind, self.network.cut(cut))
-        });
-        self.schedule.after(lasts, ScheduledEvent::PutBack(node, behind));
-    }
+/// The result of exchanging start records.
+pub(super) enum Handshake {
+    Accepted,
+    /// `peer` runs on an outdated directory, and must stop permanently.
+    Rejected {
+        peer: NodeId,
+        reason: String,
+    },
+}
 
-    pub(super) fn put_back(&mut self, node: NodeId, behind: Option<(NodeId, NetworkFaultId)>) {
-        if let Some((_, cut)) = behind {
-            self.network.mend(cut);
-        }
-        let copy = self.server(node).copy.take();
-        let Some(copy) = copy.filter(|_| !self.are_faults_over() && self.may_forget(node)) else {
-            return;
-        };
-        self.note(format!(
-            "replaced the data directory of {node} with an older copy"
-        ));
-        self.die(node, Death::Killed);
-        self.server(node).disk = copy;
-        self.schedule.after(Duration::ZERO, ScheduledEvent::Restart(node));
-        let Some((behind, _)) = behind else { return };
-        for other in self.everyone() {
-            if other != node && other != behind {
-                self.restart(other, Death::Killed, self.profile.strike_lasts);
-            }
-        }
-    }
-
-    /// Cuts off the end of a node's log while the node does not run.
-    pub(super) fn lose_end(&mut self, node: NodeId, rng: &mut Rng) {
-        if !self.may_forget(node) {
-            return;
-        }
-        self.note(format!("discarding the tail of the WAL on {node}"));
+impl Amnesia {
+    /// Draws how a node stops before its log is cut, and records the entries whose loss it must then detect.
+    pub(super) fn plan_lost_tail(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        rng: &mut Rng,
+    ) -> Death {
+        env.note(format!("discarding the tail of the WAL on {node}"));
         let death = *rng.pick(&[Death::Killed, Death::Stopped]);
-        let server = &self.servers[&node];
+        let server = cluster.server(node);
         let is_orderly = death == Death::Stopped && !server.is_full && !server.is_armed;
-        self.forgetting.must_reach = server.process.as_ref().filter(|_| is_orderly).map(|process| {
+        self.must_reach = server.process.as_ref().filter(|_| is_orderly).map(|process| {
             let status = process.driver.status();
             (node, status.commit_index.min(status.durable_index))
         });
-        self.die(node, death);
-        cut_end(&self.server(node).disk, rng);
+        death
     }
 
     /// True if this directory may forget something: the others can go on without the node, no other case is open,
     /// and none has gone unnoticed.
-    fn may_forget(&mut self, node: NodeId) -> bool {
-        let is_pending = !self.forgetting.changed.is_empty();
-        let may = !is_pending && !self.forgetting.unnoticed && self.can_lose(node);
+    pub(super) fn may_forget(
+        &mut self,
+        cluster: &Cluster,
+        oracle: &Oracle,
+        clients: &ClientWorkload,
+        node: NodeId,
+    ) -> bool {
+        let is_pending = !self.changed.is_empty();
+        let may = !is_pending && !self.unnoticed && can_lose(cluster, oracle, clients, node);
         if may {
-            self.forgetting.changed.insert(node);
-            self.forgetting.commit_indexes.remove(&node);
+            self.changed.insert(node);
+            self.commit_indexes.remove(&node);
         }
         may
     }
 
     /// True if this node's directory was replaced or shortened, and the node has not started since.
     pub(super) fn has_forgotten(&self, node: NodeId) -> bool {
-        self.forgetting.changed.contains(&node)
-    }
-
-    /// True if Raft's promises have ended, because a member that has forgotten something takes part.
-    pub(crate) fn have_guarantees_ended(&self) -> bool {
-        self.forgetting.unnoticed || self.has_several_histories()
+        self.changed.contains(&node)
     }
 
     /// True if a member has refused something because of what was forgotten, and said why.
-    pub(crate) fn is_loss_reported(&self) -> bool {
+    pub(super) fn is_loss_reported(&self, cluster: &Cluster) -> bool {
         let refuses = |status: quorate_raft::Status| status.refuses.is_some();
-        let mut running = self.processes();
-        self.forgetting.named || running.any(|process| refuses(process.driver.status()))
+        let mut running = cluster.processes();
+        self.named || running.any(|process| refuses(process.driver.status()))
     }
 
     /// True if one of the losses has happened that no member can notice (ADR 0022).
-    pub(crate) fn is_loss_undetectable(&self) -> bool {
-        self.forgetting.replaced || self.forgetting.alike || self.forgetting.commit_forgotten
+    pub(super) fn is_loss_undetectable(&self) -> bool {
+        self.replaced || self.alike || self.commit_forgotten
     }
 
     /// True if two leaders of one term have written entries with equal ids.
     pub(super) fn has_ambiguous_entries(&self) -> bool {
-        self.forgetting.alike
+        self.alike
     }
 
     /// Checks that a node that has refused a leader keeps its log, also after a restart.
-    pub(super) fn check_dispute(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
-        let (server, state) = (&self.servers[&node], &mut self.forgetting);
+    pub(super) fn check_dispute(
+        &mut self,
+        cluster: &Cluster,
+        node: NodeId,
+        event: &Event,
+    ) -> Result<(), Violation> {
+        let server = cluster.server(node);
         // As in production, a disk that refuses this write does not end the node.
         if let (Event::LeaderLacksCommitted(lacking), Some(process)) = (event, &server.process)
             && process.progress.dispute(lacking.to).is_ok()
             && !server.is_full
         {
-            state.disputes.insert(node, lacking.to);
+            self.disputes.insert(node, lacking.to);
         }
         if let Event::Committed { index } = event {
-            state.disputes.retain(|of, own| *of != node || *own >= *index);
+            self.disputes.retain(|of, own| *of != node || *own >= *index);
         }
-        let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !state.changed.contains(&node);
-        Invariant::SilentLoss.require(!(is_replaced && state.disputes.contains_key(&node)), || {
+        let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !self.changed.contains(&node);
+        Invariant::SilentLoss.require(!(is_replaced && self.disputes.contains_key(&node)), || {
             format!(
                 "{node} replaced its log with a snapshot (\"{event}\") although it had detected that the \
                  leader was missing committed entries, so those entries may be lost"
@@ -177,48 +157,34 @@ impl World {
     }
 
     /// Records what an event of a node means for a loss: it reports it, or it hides it.
-    pub(super) fn note_for_losses(&mut self, node: NodeId, event: &Event) {
-        let state = &mut self.forgetting;
-        state.named |= matches!(event, Event::SecondLeader { .. } | Event::LeaderLacksCommitted(_));
-        state.replaced |= state.unnoticed && matches!(event, Event::SnapshotInstalled { .. });
+    pub(super) fn note_for_losses(
+        &mut self,
+        cluster: &Cluster,
+        oracle: &Oracle,
+        node: NodeId,
+        event: &Event,
+    ) {
+        self.named |= matches!(event, Event::SecondLeader { .. } | Event::LeaderLacksCommitted(_));
+        self.replaced |= self.unnoticed && matches!(event, Event::SnapshotInstalled { .. });
         if let Event::BecameLeader { term } = event {
-            let leader = (node, self.servers[&node].life);
-            let first = *state.leaders.entry(*term).or_insert(leader);
-            state.alike |= state.unnoticed && first != leader;
+            let leader = (node, cluster.server(node).life);
+            let first = *self.leaders.entry(*term).or_insert(leader);
+            self.alike |= self.unnoticed && first != leader;
         }
         // Later commits may be of other entries than those that were forgotten.
-        if let (Event::Committed { index }, false) = (event, state.unnoticed) {
-            let known = state.commit_indexes.entry(node).or_default();
+        if let (Event::Committed { index }, false) = (event, self.unnoticed) {
+            let known = self.commit_indexes.entry(node).or_default();
             *known = (*known).max(*index);
         }
         if let Event::LogTruncated { from } = event {
-            let is_known = state.commit_indexes.values().any(|known| known >= from);
-            state.commit_forgotten |= state.unnoticed && !is_known && *from <= self.safety.commit_index();
+            let is_known = self.commit_indexes.values().any(|known| known >= from);
+            self.commit_forgotten |= self.unnoticed && !is_known && *from <= oracle.safety().commit_index();
         }
-    }
-
-    /// Makes a check that relies on Raft's promises, unless these have ended. It gets the id of the machine's node.
-    pub(super) fn check_safety(
-        &mut self,
-        machine: NodeId,
-        check: impl FnOnce(&mut Safety, NodeId) -> Result<(), Violation>,
-    ) -> Result<(), Violation> {
-        match self.have_guarantees_ended() || self.is_copy(machine) {
-            true => Ok(()),
-            false => check(&mut self.safety, self.servers[&machine].owner.1),
-        }
-    }
-
-    /// Checks that a node that refuses its own directory has reason to.
-    pub(super) fn refused_to_start(&mut self, node: NodeId, detail: String) -> Result<(), Violation> {
-        Invariant::Recovery.require(self.forgetting.changed.contains(&node), || detail.clone())?;
-        self.retire(node, &detail);
-        Ok(())
     }
 
     /// Checks that a log that is opened after an orderly stop has all entries that were synced and committed.
     pub(super) fn check_opened_log(&mut self, node: NodeId, last: Index) -> Result<(), Violation> {
-        let Some((_, had)) = self.forgetting.must_reach.take_if(|(of, _)| *of == node) else {
+        let Some((_, had)) = self.must_reach.take_if(|(of, _)| *of == node) else {
             return Ok(());
         };
         Invariant::SilentLoss.require(had <= last, || {
@@ -229,73 +195,75 @@ impl World {
         })
     }
 
-    /// Ends a node whose log lacks what it has acknowledged, as production does, and checks that it has forgotten
-    /// something.
-    pub(super) fn noticed_own_loss(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
-        let has_forgotten = self.forgetting.changed.contains(&node) || self.forgetting.unnoticed;
+    /// Checks that a node reports data loss only if some was injected.
+    pub(super) fn check_reported_loss(&self, node: NodeId, event: &Event) -> Result<(), Violation> {
+        let has_forgotten = self.changed.contains(&node) || self.unnoticed;
         Invariant::Recovery.require(has_forgotten, || {
             format!("{node} reported data loss (\"{event}\") although no data loss was injected")
-        })?;
-        self.retire(node, &format!("detected local data loss (\"{event}\")"));
-        Ok(())
+        })
     }
 
-    /// Lets a node that has started meet all others that it reaches. Returns false if it must not go on.
-    pub(super) fn call_all(&mut self, node: NodeId) -> Result<bool, Violation> {
-        for peer in self.everyone() {
-            let is_cut = !self.network.connects(node, peer);
-            if peer != node && !is_cut && self.pause_of(peer).is_zero() {
-                self.meet(node, peer)?;
-            }
+    /// Records that no peer has rejected a restarted node. If that node has lost data, Raft's guarantees end.
+    pub(super) fn note_rejoined(&mut self, env: &mut Environment, oracle: &mut Oracle, node: NodeId) {
+        if self.changed.remove(&node) {
+            env.note(format!("no node detected the data loss on {node}"));
+            env.reach(Mark::ForgottenUnnoticed);
+            self.unnoticed = true;
+            oracle.note_undetected_loss();
         }
-        let goes_on = self.servers[&node].process.is_some();
-        if goes_on && self.forgetting.changed.remove(&node) {
-            self.note(format!("no node detected the data loss on {node}"));
-            self.marks.reach(Mark::ForgottenUnnoticed);
-            self.forgetting.unnoticed = true;
-        }
-        Ok(goes_on)
     }
 
-    /// Lets two nodes tell each other the record of their last start, once. Returns false if they must not talk.
-    pub(super) fn meet(&mut self, a: NodeId, b: NodeId) -> Result<bool, Violation> {
-        let lives = |node: NodeId| (node, self.servers[&node].life);
+    /// Exchanges the start records of two processes, once, and checks the result.
+    pub(super) fn handshake(
+        &mut self,
+        cluster: &mut Cluster,
+        a: NodeId,
+        b: NodeId,
+    ) -> Result<Handshake, Violation> {
+        let lives = |node: NodeId| (node, cluster.server(node).life);
         let pair = (lives(a.min(b)), lives(a.max(b)));
-        if self.forgetting.met.contains(&pair) {
-            return Ok(true);
+        if self.met.contains(&pair) {
+            return Ok(Handshake::Accepted);
         }
         for (node, peer) in [(a, b), (b, a)] {
-            let start = self.servers[&peer]
+            let start = cluster
+                .server(peer)
                 .process
                 .as_ref()
                 .and_then(|it| it.progress.start());
-            let (Some(start), Some(process)) = (start, self.server(node).process.as_mut()) else {
-                return Ok(true);
+            let (Some(start), Some(process)) = (start, cluster.server_mut(node).process.as_mut()) else {
+                return Ok(Handshake::Accepted);
             };
             if let Err(found) = process.admission.starts.meet(peer, &start) {
-                let was_changed = self.forgetting.changed.contains(&peer) || self.forgetting.unnoticed;
+                let was_changed = self.changed.contains(&peer) || self.unnoticed;
                 Invariant::Recovery.require(was_changed, || {
                     format!(
                         "{node} mistook the intact data directory of {peer} for an outdated copy: {found}"
                     )
                 })?;
-                self.retire(peer, &format!("rejected by {node}: {found}"));
-                return Ok(false);
+                let reason = format!("rejected by {node}: {found}");
+                return Ok(Handshake::Rejected { peer, reason });
             }
             if let Some(unsaved) = process.admission.starts.unsaved() {
                 // If the disk refuses this write, no promise is broken.
                 let _ = unsaved.write();
             }
-            self.check_admitted(node, peer, start)?;
+            self.check_admitted(cluster, node, peer, start)?;
         }
-        self.forgetting.met.insert(pair);
-        Ok(true)
+        self.met.insert(pair);
+        Ok(Handshake::Accepted)
     }
 
     /// Checks that the starts of a peer that one process admits never go back.
-    fn check_admitted(&mut self, node: NodeId, peer: NodeId, start: StartRecord) -> Result<(), Violation> {
-        let key = (node, self.servers[&node].life, peer);
-        let before = self.forgetting.admitted.insert(key, start).unwrap_or(start);
+    fn check_admitted(
+        &mut self,
+        cluster: &Cluster,
+        node: NodeId,
+        peer: NodeId,
+        start: StartRecord,
+    ) -> Result<(), Violation> {
+        let key = (node, cluster.server(node).life, peer);
+        let before = self.admitted.insert(key, start).unwrap_or(start);
         let is_same = (before.number, before.name()) == (start.number, start.name());
         Invariant::SilentLoss.require(is_same || before.number < start.number, || {
             format!(
@@ -306,28 +274,41 @@ impl World {
         })
     }
 
-    /// Records what the others have acknowledged to a leader, as production does at each tick.
-    pub(super) fn note_acknowledged(&mut self, node: NodeId) {
-        let process = self.server(node).process.as_mut();
-        if let Some(process) = process.filter(|process| process.role() == RoleKind::Leader) {
-            process.admission.note_status(&process.driver.status());
-        }
-    }
-
-    /// Ends a node for good, for the reason `why`.
-    fn retire(&mut self, node: NodeId, why: &str) {
-        self.note(format!("{node} stopped permanently: {why}"));
-        self.marks.reach(Mark::ForgottenNoticed);
-        self.forgetting.named = true;
-        self.forgetting.changed.remove(&node);
-        self.kill(node);
-        self.server(node).is_lost = true;
-        self.clients.know(self.everyone());
+    /// Records that the data loss of a node was detected.
+    pub(super) fn note_detected(&mut self, env: &mut Environment, node: NodeId, why: &str) {
+        env.note(format!("{node} stopped permanently: {why}"));
+        env.reach(Mark::ForgottenNoticed);
+        self.named = true;
+        self.changed.remove(&node);
     }
 }
 
+/// Copies a node's directory, and later puts the copy in its place. In half of the cases another node is cut
+/// off in between, and is then the only one that the old copy meets.
+pub(super) fn copy_directory(
+    env: &mut Environment,
+    cluster: &mut Cluster,
+    node: NodeId,
+    lasts: Duration,
+    rng: &mut Rng,
+) {
+    let server = cluster.server_mut(node);
+    server.copy = Some(server.disk.fork());
+    let others: Vec<NodeId> = cluster
+        .everyone()
+        .into_iter()
+        .filter(|other| *other != node)
+        .collect();
+    let behind = (rng.coin() && !others.is_empty()).then(|| {
+        let behind = *rng.pick(&others);
+        let cut = Cut::around(behind, &cluster.everyone());
+        (behind, cluster.network_mut().cut(cut))
+    });
+    env.schedule(lasts, ScheduledEvent::PutBack(node, behind));
+}
+
 /// Removes the newest file of the log, or overwrites its last sectors with zeros.
-fn cut_end(disk: &MemDisk, rng: &mut Rng) {
+pub(super) fn cut_end(disk: &MemDisk, rng: &mut Rng) {
     let log = Path::new("wal");
     let mut files = disk.list(log).unwrap_or_default();
     files.retain(|name| name.len() == "0000002a.wal".len());

@@ -1,190 +1,302 @@
-//! The requests of clients to nodes, and the nodes' answers.
+//! The requests of the register clients, and the responses of the nodes.
 //!
-//! Between a client and a node nothing takes time and nothing is lost. A node that does not run refuses requests;
-//! when a node dies, the requests under way there are lost.
+//! [`Clients`] chooses the operations and records their history. This component connects it to the cluster:
+//!
+//! 1. A `Wake` event lets a client choose a request ([`ClientWorkload::next_submission`]).
+//! 2. [`ClientWorkload::submit`] turns the request into an input for the node's driver.
+//! 3. The node puts its response into its outbox, which is emptied after each turn and each apply task.
+//! 4. [`ClientWorkload::on_reply`] checks the response, and schedules the client's next `Wake`.
+//!
+//! There is no latency or message loss between a client and a node. A node that is down refuses requests. When a node
+//! stops, its pending requests get no response.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_node::apply::Reading;
 use quorate_node::driver::DriverInput;
 use quorate_node::machine::Machine;
 use quorate_raft::{Consistency, MemberKind, NodeId, RoleKind};
 
+use super::Wiring;
+use super::cluster::Cluster;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
-use super::{Wiring, World};
-use crate::clients::{Call, OperatorRequest, RequestId, SessionReply, Submission, Wake};
+use super::oracle::Oracle;
+use crate::clients::{
+    Call, Clients, OperatorRequest, RequestId, RetryPolicy, SessionReply, Submission, Wake,
+};
 use crate::digest::Digest;
-use crate::history::Key;
+use crate::history::{Key, OperationId};
 use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
-use crate::ports::{Caller, Outbox, Reply};
+use crate::ports::{Caller, Input, Outbox, Reply};
+use crate::profile::Options;
 use crate::replicated::Replicated;
 use crate::server::Life;
 
-impl World {
-    pub(super) fn wake_later(&mut self, wake: Wake) {
-        self.schedule.after(wake.after, ScheduledEvent::Wake(wake.client));
-    }
+/// The clients of the registers, and the requests that are waiting for a response.
+pub(super) struct ClientWorkload {
+    clients: Clients,
+}
 
-    pub(super) fn wake(&mut self, client: u64) -> Result<(), Violation> {
-        let Some(submission) = self.clients.wake(client) else {
-            return Ok(());
+/// The result of sending a request to a node.
+pub(super) enum Submitted {
+    /// The node is down, and the client has been told.
+    Refused,
+    /// The response is already in the node's outbox. Only [`Wiring::StaleReads`] does this.
+    Answered,
+    /// The node's driver must receive this input.
+    Accepted(Input),
+}
+
+impl ClientWorkload {
+    pub(super) fn new(env: &Environment, options: &Options) -> Self {
+        let retries = if env.wiring() == Wiring::RepeatedWrites {
+            RetryPolicy::Repeat
+        } else {
+            RetryPolicy::NeverRepeat
         };
-        let is_auditor = client == self.clients.auditor();
-        if let Some(operation) = submission.begins.filter(|_| !is_auditor) {
-            let timeout = self.profile.client.patience;
-            self.schedule
-                .after(timeout, ScheduledEvent::TimedOut(client, operation));
-        }
-        self.submit(submission)
+        let profile = env.profile();
+        let clients = Clients::new(
+            env.seed(),
+            profile.nodes,
+            profile.client.clone(),
+            options.edits.operations,
+            retries,
+        );
+        Self { clients }
     }
 
-    fn submit(&mut self, submission: Submission) -> Result<(), Violation> {
+    /// Schedules the first operation of each client.
+    pub(super) fn start_clients(&mut self, env: &mut Environment) {
+        for wake in self.clients.start() {
+            wake_later(env, wake);
+        }
+    }
+
+    /// Sets the nodes to which clients may send requests.
+    pub(super) fn set_endpoints(&mut self, nodes: Vec<NodeId>) {
+        self.clients.know(nodes);
+    }
+
+    pub(super) fn set_retry_delay(&mut self, delay: Duration) {
+        self.clients.retry_after = delay;
+    }
+
+    /// Lets the clients finish their current operations, but begin no new ones.
+    pub(super) fn finish_up(&mut self) {
+        self.clients.finish_up();
+    }
+
+    /// Starts the auditor, the client that checks at the end of a run that no write was lost.
+    pub(super) fn start_audit(&mut self, env: &mut Environment, members: &BTreeSet<NodeId>) {
+        let wake = self.clients.audit(members);
+        wake_later(env, wake);
+    }
+
+    /// Registers a request for whose response no client waits.
+    pub(super) fn internal_request(&mut self, node: NodeId) -> RequestId {
+        self.clients.nobody_asks(node)
+    }
+
+    /// Registers a request of an operator.
+    pub(super) fn operator_request(&mut self, node: NodeId, request: OperatorRequest) -> RequestId {
+        self.clients.operator_asks(node, request)
+    }
+
+    /// Lets a client begin an operation or retry one. Returns the request that it sends, if any.
+    pub(super) fn next_submission(&mut self, env: &mut Environment, client: u64) -> Option<Submission> {
+        let submission = self.clients.wake(client)?;
+
+        // The auditor has no timeout: the run cannot end until its reads succeed.
+        if let Some(operation) = submission.begins
+            && client != self.clients.auditor()
+        {
+            let timeout = env.profile().client.patience;
+            env.schedule(timeout, ScheduledEvent::TimedOut(client, operation));
+        }
+        Some(submission)
+    }
+
+    /// The history, the counts and the pending requests.
+    pub(super) fn state(&self) -> &Clients {
+        &self.clients
+    }
+
+    /// Sends a client's request to its node.
+    pub(super) fn submit(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        submission: Submission,
+    ) -> Submitted {
         let Submission {
             request, node, call, ..
         } = submission;
-        let life = self.servers[&node].life;
-        if let Call::Read(key) = &call {
-            self.read_locally(node, life, *key)?;
-        }
-        let stale = self.wiring == Wiring::StaleReads;
-        // Half of the reads accept a lease. They must be as current as the others.
-        let content = self.profile.node.leases.is_some() && request.0.is_multiple_of(2);
-        let consistency = if content {
-            Consistency::Lease
-        } else {
-            Consistency::Linearizable
+        let Some(process) = &mut cluster.server_mut(node).process else {
+            if let Some(wake) = self.clients.refused(request) {
+                wake_later(env, wake);
+            }
+            return Submitted::Refused;
         };
-        let Some(process) = self.process(node, life) else {
-            let wake = self.clients.refused(request);
-            wake.into_iter().for_each(|wake| self.wake_later(wake));
-            return Ok(());
-        };
+
         let caller = Caller {
             request,
             outbox: process.outbox.clone(),
         };
-        let input = match call {
-            Call::Propose(command) => DriverInput::Propose {
+        match call {
+            Call::Propose(command) => Submitted::Accepted(DriverInput::Propose {
                 command: Replicated::encode(command).expect("clients propose no reads"),
                 proposer: caller,
-            },
+            }),
             Call::Read(key) => {
-                let reading = Reading {
+                let reader = Reading {
                     query: key,
                     responder: caller,
                 };
-                if stale {
-                    process.apply.applier.read_local(reading);
-                    return self.answer(node, life);
+                if env.wiring() == Wiring::StaleReads {
+                    process.apply.applier.read_local(reader);
+                    return Submitted::Answered;
                 }
-                DriverInput::Read {
-                    reader: reading,
-                    consistency,
-                }
+                let consistency = read_consistency(env, request);
+                Submitted::Accepted(DriverInput::Read { reader, consistency })
             }
-        };
-        self.give(node, life, input)
-    }
-
-    /// Reads a key from the node's own state, before the read that asks the others. The value may be old, but the
-    /// key must have had it.
-    fn read_locally(&mut self, node: NodeId, life: Life, key: Key) -> Result<(), Violation> {
-        if self.servers[&node].kind == MemberKind::Witness || !self.pause_of(node).is_zero() {
-            return Ok(());
-        }
-        let Some(process) = self.process(node, life).filter(|process| process.serves()) else {
-            return Ok(());
-        };
-        let outbox = Outbox::default();
-        let responder = Caller {
-            request: RequestId(0),
-            outbox: outbox.clone(),
-        };
-        process.apply.applier.read_local(Reading {
-            query: key,
-            responder,
-        });
-        let replies = outbox.take();
-        let [Reply::Read(_, found)] = replies[..] else {
-            return Err(Invariant::AnsweredOnce.violation(format!(
-                "expected exactly one result for a local read on {node}, got {replies:?}"
-            )));
-        };
-        match self.have_guarantees_ended() {
-            true => Ok(()),
-            false => self.executions.read_locally((node, life), key, found),
         }
     }
 
-    /// Hands a node's answers to the clients.
-    pub(super) fn answer(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
-        let Some(process) = self.process(node, life) else {
-            return Ok(());
-        };
-        let replies = std::mem::take(&mut *process.outbox.borrow_mut());
-        replies.into_iter().try_for_each(|reply| self.reply(node, reply))
-    }
-
-    fn reply(&mut self, node: NodeId, reply: Reply) -> Result<(), Violation> {
+    /// Adds a response to the trace, and counts the coverage marks that it reaches.
+    pub(super) fn trace_reply(&self, env: &mut Environment, cluster: &Cluster, node: NodeId, reply: Reply) {
         let digest = Digest::EMPTY.display(&format_args!("{reply:?}"));
-        self.trace.add(self.schedule.now(), digest, || {
-            format!("{node} sent client response {reply:?}")
-        });
-        self.mark_reply(node, reply);
-        self.note_answer(node, reply);
+        env.record(digest, || format!("{node} sent client response {reply:?}"));
+
+        if let Reply::Responded(request, _) = reply
+            && self.clients.repeats(request)
+        {
+            env.reach(Mark::CommandRepeated);
+        }
+
+        let process = cluster.server(node).process.as_ref();
+        let is_follower = process.is_some_and(|process| process.role() != RoleKind::Leader);
+        let mark = match reply {
+            Reply::Responded(..) => is_follower.then_some(Mark::WriteAtFollower),
+            Reply::Read(..) => is_follower.then_some(Mark::ReadAtFollower),
+            Reply::Session(_, SessionReply::Refused(refusal)) => Mark::of_refusal(refusal),
+            Reply::Failed(_, failure) | Reply::Operator(_, Err(failure)) => Mark::of_failure(failure),
+            Reply::Session(..) | Reply::Operator(_, Ok(())) => None,
+        };
+        if let Some(mark) = mark {
+            env.reach(mark);
+        }
+    }
+
+    /// Checks a response, passes it to its client, and schedules that client's next step.
+    pub(super) fn on_reply(
+        &mut self,
+        env: &mut Environment,
+        oracle: &Oracle,
+        reply: Reply,
+    ) -> Result<(), Violation> {
+        let guarantees_hold = !oracle.have_guarantees_ended();
         let wake = match reply {
             Reply::Responded(request, response) => {
-                self.check_safety(node, |safety, _| safety.acknowledged(response.id))?;
-                self.note_write(node, response.id);
-                if !self.have_guarantees_ended()
-                    && let Some(wanted) = self.clients.wanted(request)
-                {
-                    self.executions.answered(wanted, response.id.index)?;
+                if guarantees_hold && let Some(value) = self.clients.wanted(request) {
+                    oracle.executions().answered(value, response.id.index)?;
                 }
                 match self.clients.responded(request, response) {
-                    Err(_) if self.have_guarantees_ended() => None,
+                    // After committed entries are lost, a later write can have a lower revision.
+                    Err(_) if !guarantees_hold => None,
                     outcome => outcome?,
                 }
             }
-            Reply::Read(request, value) => self.clients.read(request, value)?,
-            Reply::Session(request, word) => match self.clients.told(request, word) {
-                // Sessions are named by indexes. After a loss, two clients can have got the same one.
-                Err(_) if self.have_guarantees_ended() => None,
+            Reply::Session(request, reply) => match self.clients.told(request, reply) {
+                // A session ID is a log index. After committed entries are lost, two clients can get the same one.
+                Err(_) if !guarantees_hold => None,
                 outcome => outcome?,
             },
+            Reply::Read(request, value) => self.clients.read(request, value)?,
             Reply::Failed(request, failure) => self.clients.failed(request, failure)?,
             Reply::Operator(request, result) => {
-                let operator_request = self.clients.operator_answered(request)?;
+                let kind = self.clients.operator_answered(request)?;
+                let mark = if kind == Some(OperatorRequest::Members) {
+                    Mark::ChangeDone
+                } else {
+                    Mark::TransferDone
+                };
                 if result.is_ok() {
-                    self.marks
-                        .reach(if operator_request == Some(OperatorRequest::Members) {
-                            Mark::ChangeDone
-                        } else {
-                            Mark::TransferDone
-                        });
+                    env.reach(mark);
                 }
                 None
             }
         };
-        wake.into_iter().for_each(|wake| self.wake_later(wake));
+
+        if let Some(wake) = wake {
+            wake_later(env, wake);
+        }
         Ok(())
     }
 
-    fn mark_reply(&mut self, node: NodeId, reply: Reply) {
-        let process = self.servers[&node].process.as_ref();
-        let follows = process.is_some_and(|process| process.role() != RoleKind::Leader);
-        let mark = match reply {
-            Reply::Responded(request, _) => {
-                if self.clients.repeats(request) {
-                    self.marks.reach(Mark::CommandRepeated);
-                }
-                follows.then_some(Mark::WriteAtFollower)
-            }
-            Reply::Session(_, SessionReply::Refused(refusal)) => Mark::of_refusal(refusal),
-            Reply::Session(..) => None,
-            Reply::Read(..) => follows.then_some(Mark::ReadAtFollower),
-            Reply::Operator(_, Ok(())) => None,
-            Reply::Failed(_, failure) | Reply::Operator(_, Err(failure)) => Mark::of_failure(failure),
-        };
-        mark.into_iter().for_each(|mark| self.marks.reach(mark));
+    /// Aborts an operation whose client has waited too long.
+    pub(super) fn on_timeout(&mut self, env: &mut Environment, client: u64, operation: OperationId) {
+        if let Some(wake) = self.clients.timed_out(client, operation) {
+            wake_later(env, wake);
+        }
+    }
+
+    /// Ends the requests that were pending on a node that has stopped.
+    pub(super) fn on_node_down(&mut self, env: &mut Environment, node: NodeId) {
+        for wake in self.clients.node_died(node) {
+            wake_later(env, wake);
+        }
+    }
+}
+
+fn wake_later(env: &mut Environment, wake: Wake) {
+    env.schedule(wake.after, ScheduledEvent::Wake(wake.client));
+}
+
+/// Reads a key from the node's own state machine, in addition to the client's linearizable read. The value may be
+/// stale, but the key must have had it (H5).
+pub(super) fn read_locally(
+    env: &Environment,
+    cluster: &mut Cluster,
+    oracle: &mut Oracle,
+    node: NodeId,
+    life: Life,
+    key: Key,
+) -> Result<(), Violation> {
+    if cluster.server(node).kind == MemberKind::Witness || !cluster.pause_of(env, node).is_zero() {
+        return Ok(());
+    }
+    let Some(process) = cluster.process(node, life).filter(|process| process.serves()) else {
+        return Ok(());
+    };
+
+    // A separate outbox keeps this response away from the clients.
+    let outbox = Outbox::default();
+    let responder = Caller {
+        request: RequestId(0),
+        outbox: outbox.clone(),
+    };
+    process.apply.applier.read_local(Reading {
+        query: key,
+        responder,
+    });
+
+    let replies = outbox.take();
+    let [Reply::Read(_, found)] = replies[..] else {
+        return Err(Invariant::AnsweredOnce.violation(format!(
+            "expected exactly one result for a local read on {node}, got {replies:?}"
+        )));
+    };
+    oracle.check_local_read(node, life, key, found)
+}
+
+/// If the run has leader leases, half of the reads use them. Those reads must be linearizable too.
+fn read_consistency(env: &Environment, request: RequestId) -> Consistency {
+    if env.profile().node.leases.is_some() && request.0.is_multiple_of(2) {
+        Consistency::Lease
+    } else {
+        Consistency::Linearizable
     }
 }

@@ -5,18 +5,30 @@ use std::time::Duration;
 
 use quorate_raft::{Index, MemberKind, NodeId, RoleKind, Status, Term};
 
-use super::disk_filler::Filling;
+use super::client_workload::ClientWorkload;
+use super::cluster::Cluster;
+use super::disk_filler::DiskFiller;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
-use super::{Wiring, World};
+use super::managed::HealingMark;
+use super::oracle::Oracle;
+use super::probes::Probes;
 use crate::digest::Digest;
 use crate::invariant::{Invariant, Violation};
 use crate::marks::Mark;
 use crate::replicated::content;
 use crate::schedule::Time;
 
+/// Tracks the phase of a run, and checks that the cluster converges after the faults.
+pub(super) struct Convergence {
+    phase: Phase,
+    /// True if the remaining nodes were certainly able to converge at some time since the faults ended.
+    could_settle: bool,
+}
+
 /// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+enum Phase {
     /// Faults happen, and clients ask.
     Faults,
     /// Everything is healed, and clients finish what they began.
@@ -33,7 +45,7 @@ pub(super) enum Phase {
 
 /// The counts that must not grow while nothing can be decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Done {
+struct Done {
     commit: Index,
     answered: u64,
 }
@@ -50,226 +62,158 @@ struct Look {
     state: Option<Digest>,
 }
 
-impl World {
-    pub(super) fn are_faults_over(&self) -> bool {
-        self.phase != Phase::Faults
+impl Convergence {
+    pub(super) fn new() -> Self {
+        Self {
+            phase: Phase::Faults,
+            could_settle: false,
+        }
     }
 
-    /// Ends every fault. From now on clients begin nothing new.
-    pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.note("fault injection ended".to_owned());
-        self.phase = Phase::Healing { since: self.now() };
-        if self.is_managed() {
-            self.undo_mistakes()?;
-        } else {
-            self.clients.finish_up();
-            self.schedule.after(LOOK_EVERY, ScheduledEvent::Look);
-        }
-        if self.wiring == Wiring::EndlessFaults {
-            self.network.break_down();
-            return Ok(());
-        }
-        self.network.heal();
-        let now = self.now();
-        for node in self.everyone() {
-            let server = self.server(node);
-            server.paused_until = now;
-            server.stalled_until = now;
-            server.slow_until = now;
-            server.clock.strobe_until = now;
-            server.make_room();
-            self.start(node)?;
-        }
-        Ok(())
+    /// Ends the run without a failure.
+    pub(super) fn end(&mut self, env: &mut Environment, mark: HealingMark) {
+        env.reach_healing(mark);
+        env.note(format!(
+            "simulation finished with outcome \"{}\"",
+            HealingMark::NAMES[mark as usize]
+        ));
+        self.phase = Phase::Settled;
     }
 
-    /// Checks if the cluster has come to rest, and goes on to the next phase if so.
-    pub(super) fn look(&mut self) -> Result<(), Violation> {
-        self.schedule.after(LOOK_EVERY, ScheduledEvent::Look);
-        if self.have_guarantees_ended() && (self.is_loss_reported() || self.has_ambiguous_entries()) {
-            // The cluster need not come to rest: which of the differing logs is right is for an operator to
-            // decide.
-            self.phase = Phase::Settled;
-            return Ok(());
-        }
-        let unsettled_reason = self.settle_members()?.or_else(|| self.unsettled_reason());
+    /// Enters the next phase if the current one is complete. Returns the members once they have passed the audit.
+    pub(super) fn advance(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        oracle: &Oracle,
+        clients: &mut ClientWorkload,
+        unsettled_reason: Option<String>,
+    ) -> Result<Option<BTreeSet<NodeId>>, Violation> {
         let (since, next) = match self.phase {
-            Phase::Faults | Phase::Settled => return Ok(()),
-            Phase::Halting { since } => return self.look_at_halting(since),
-            Phase::Halted { since, done } => return self.look_at_halted(since, done),
-            Phase::Healing { since } => (since, Phase::Audit { since: self.now() }),
+            Phase::Faults | Phase::Settled => return Ok(None),
+            Phase::Halting { since } => {
+                return self
+                    .look_at_halting(env, cluster, oracle, clients, since)
+                    .map(|()| None);
+            }
+            Phase::Halted { since, done } => {
+                return self
+                    .look_at_halted(env, cluster, oracle, clients, since, done)
+                    .map(|()| None);
+            }
+            Phase::Healing { since } => (since, Phase::Audit { since: env.now() }),
             Phase::Audit { since } => (since, Phase::Settled),
         };
-        match unsettled_reason {
-            Some(what) => self.check_progress(since, &what),
-            None => {
-                self.phase = next;
-                let members = self.leader().map(|leader| leader.configuration.members());
-                let mut members = members.unwrap_or_default();
-                if next != Phase::Settled {
-                    members.retain(|node| self.servers[node].kind == MemberKind::Full);
-                    let wake = self.clients.audit(&members);
-                    self.wake_later(wake);
-                    return Ok(());
-                }
-                self.audit_keyspaces(members)
-            }
+        if let Some(reason) = unsettled_reason {
+            self.check_progress(env, cluster, oracle, clients, since, &reason)?;
+            return Ok(None);
         }
+
+        self.phase = next;
+        let members = cluster.leader().map(|leader| leader.configuration.members());
+        let mut members = members.unwrap_or_default();
+        if next != Phase::Settled {
+            members.retain(|node| cluster.server(*node).kind == MemberKind::Full);
+            clients.start_audit(env, &members);
+            return Ok(None);
+        }
+        Ok(Some(members))
     }
 
     /// Checks a cluster that is not at rest. Only disks that are lost for good excuse that for long.
-    fn check_progress(&mut self, since: Time, what: &str) -> Result<(), Violation> {
-        let has_losses = self.servers.values().any(|server| server.is_lost);
-        if has_losses && !self.could_settle && !self.can_elect() {
-            self.note("permanent quorum loss: the remaining nodes cannot elect a leader".to_owned());
-            self.phase = Phase::Halting { since: self.now() };
+    fn check_progress(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        oracle: &Oracle,
+        clients: &ClientWorkload,
+        since: Time,
+        what: &str,
+    ) -> Result<(), Violation> {
+        let has_losses = cluster.servers().any(|server| server.is_lost);
+        if has_losses && !self.could_settle && !can_elect(cluster, oracle) {
+            env.note("permanent quorum loss: the remaining nodes cannot elect a leader".to_owned());
+            self.phase = Phase::Halting { since: env.now() };
             return Ok(());
         }
         // Everything under way has arrived, and every possible configuration has a quorum: from now on no loss is
         // an excuse.
-        let is_still = self.now().since(since) >= MESSAGES_GONE_AFTER && self.clients.operators() == 0;
-        self.could_settle |= is_still && self.safety.can_bear(|node| self.is_left(node));
-        let is_overdue = self.now().since(since) >= TIMEOUT;
+        let is_still = env.now().since(since) >= MESSAGES_GONE_AFTER && clients.state().operators() == 0;
+        self.could_settle |= is_still && oracle.safety().can_bear(|node| cluster.is_left(node));
+        let is_overdue = env.now().since(since) >= TIMEOUT;
         Invariant::Progress.require(!is_overdue, || {
             format!("the cluster did not converge within {TIMEOUT:?} after fault injection ended: {what}")
         })
     }
 
-    fn can_elect(&self) -> bool {
-        self.safety.can_elect(|node| self.is_left(node))
-    }
-
-    fn is_left(&self, node: NodeId) -> bool {
-        self.servers.get(&node).is_some_and(|server| !server.is_lost)
-    }
-
-    fn done(&self) -> Done {
-        Done {
-            commit: self.safety.commit_index(),
-            answered: self.clients.counts().answered,
-        }
-    }
-
     /// Waits until a leader that hears from nobody has given up: messages sent before the loss may still decide
     /// something.
-    fn look_at_halting(&mut self, since: Time) -> Result<(), Violation> {
-        if self.now().since(since) < MESSAGES_GONE_AFTER {
+    fn look_at_halting(
+        &mut self,
+        env: &Environment,
+        cluster: &Cluster,
+        oracle: &Oracle,
+        clients: &ClientWorkload,
+        since: Time,
+    ) -> Result<(), Violation> {
+        if env.now().since(since) < MESSAGES_GONE_AFTER {
             return Ok(());
         }
-        let since = self.now();
-        self.phase = if self.can_elect() {
+        let since = env.now();
+        self.phase = if can_elect(cluster, oracle) {
             Phase::Healing { since }
         } else {
-            let done = self.done();
+            let done = progress_counts(oracle, clients);
             Phase::Halted { since, done }
         };
         Ok(())
     }
 
     /// Checks that nodes that cannot have a quorum do not go on as if they had one.
-    fn look_at_halted(&mut self, since: Time, done: Done) -> Result<(), Violation> {
+    fn look_at_halted(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        oracle: &Oracle,
+        clients: &ClientWorkload,
+        since: Time,
+        done: Done,
+    ) -> Result<(), Violation> {
         // Witnesses may elect a node that has data but is no longer a voter. It commits nothing.
         let can_commit = |leader: &Status| {
             let mut voters = leader.configuration.voters().iter();
-            voters.any(|voter| self.is_left(*voter) && self.servers[voter].kind == MemberKind::Full)
+            voters.any(|voter| cluster.is_left(*voter) && cluster.server(*voter).kind == MemberKind::Full)
         };
-        let leader = self.leader().filter(can_commit);
+        let leader = cluster.leader().filter(can_commit);
         Invariant::FalseProgress.require(leader.is_none(), || {
             format!("the cluster has a leader despite permanent quorum loss: {leader:?}")
         })?;
-        let now_done = self.done();
+        let now_done = progress_counts(oracle, clients);
         Invariant::FalseProgress.require(done == now_done, || {
             format!(
                 "the cluster made progress despite permanent quorum loss (progress before: {done:?}; now: \
                  {now_done:?})"
             )
         })?;
-        if self.now().since(since) >= SILENCE {
-            self.marks.reach(Mark::LossTooGreat);
+        if env.now().since(since) >= SILENCE {
+            env.reach(Mark::LossTooGreat);
             self.phase = Phase::Settled;
         }
         Ok(())
     }
 
-    /// The progress of all peers, according to the leaders.
-    fn progress(&self) -> String {
-        let statuses = self.processes().map(|process| process.driver.status());
-        let leaders = statuses.filter(|status| status.role == RoleKind::Leader);
-        let shown = leaders.map(|status| {
-            format!(
-                "replication progress on leader {} (log compacted up to {}): {:?}",
-                status.id, status.base, status.progress
-            )
-        });
-        shown.collect::<Vec<_>>().join("; ")
+    /// Starts the time within which the cluster must converge.
+    pub(super) fn begin_healing(&mut self, env: &Environment) {
+        self.phase = Phase::Healing { since: env.now() };
     }
 
-    /// The reason why the cluster is not at rest; none if it is.
-    fn unsettled_reason(&self) -> Option<String> {
-        if self.filling.is_some_and(|filling| filling != Filling::Over) {
-            return Some("disk space has not been reclaimed yet".to_owned());
-        }
-        if self.probes.is_some() {
-            return Some("availability probes are still running".to_owned());
-        }
-        let Some(leader) = self.leader() else {
-            return Some("there is no leader".to_owned());
-        };
-        // Nodes that are not members receive nothing, and must not hinder the others.
-        let members = leader.configuration.members();
-        if let Some(what) = self.unsettled_reason_of(&members) {
-            return Some(what);
-        }
-        let owing = self
-            .servers
-            .values()
-            .filter(|server| members.contains(&server.id) || server.knows_its_removal());
-        let owing = owing.map(|server| server.id).collect();
-        let unanswered = self.clients.unanswered(&owing);
-        (unanswered > 0).then(|| {
-            let waiting = self
-                .clients
-                .waiting()
-                .flat_map(|node| &self.servers[&node].process);
-            let statuses = waiting.map(|process| process.driver.status());
-            let nodes: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
-            format!(
-                "{unanswered} requests have not received a response; node status: {}",
-                nodes.join("; ")
-            )
-        })
+    /// Ends the run.
+    pub(super) fn finish(&mut self) {
+        self.phase = Phase::Settled;
     }
 
-    /// The reason why `members` are not equal or have not applied everything; none if all is well.
-    pub(super) fn unsettled_reason_of(&self, members: &BTreeSet<NodeId>) -> Option<String> {
-        let mut looks = Vec::new();
-        for node in members {
-            let server = self.servers.get(node);
-            let Some((server, process)) = server.and_then(|server| Some((server, server.process.as_ref()?)))
-            else {
-                return Some(format!("{node} is down"));
-            };
-            let keeps_state = server.kind == MemberKind::Full;
-            let state = keeps_state.then(|| content(process.apply.applier.machine()));
-            looks.push(Look::new(&process.driver.status(), state));
-        }
-        let Some(first) = looks.iter().find(|look| look.state.is_some()) else {
-            return Some(format!(
-                "none of the members {members:?} stores data, because all of them are witnesses"
-            ));
-        };
-        if first.leader.is_none() || looks.iter().any(|look| !look.agrees(first)) {
-            return Some(format!(
-                "the nodes have different states or no leader: {looks:?}; {}",
-                self.progress()
-            ));
-        }
-        if first.commit != first.last || first.applied != first.last {
-            return Some(format!(
-                "the nodes have not committed and applied all log entries: {first:?}"
-            ));
-        }
-        None
+    pub(super) fn is_finished(&self) -> bool {
+        self.phase == Phase::Settled
     }
 }
 
@@ -291,6 +235,106 @@ impl Look {
             state,
         }
     }
+}
+
+fn can_elect(cluster: &Cluster, oracle: &Oracle) -> bool {
+    oracle.safety().can_elect(|node| cluster.is_left(node))
+}
+
+fn progress_counts(oracle: &Oracle, clients: &ClientWorkload) -> Done {
+    Done {
+        commit: oracle.safety().commit_index(),
+        answered: clients.state().counts().answered,
+    }
+}
+
+/// The progress of all peers, according to the leaders.
+fn progress(cluster: &Cluster) -> String {
+    let statuses = cluster.processes().map(|process| process.driver.status());
+    let leaders = statuses.filter(|status| status.role == RoleKind::Leader);
+    let shown = leaders.map(|status| {
+        format!(
+            "replication progress on leader {} (log compacted up to {}): {:?}",
+            status.id, status.base, status.progress
+        )
+    });
+    shown.collect::<Vec<_>>().join("; ")
+}
+
+/// The reason why the cluster is not at rest; none if it is.
+pub(super) fn unsettled_reason(
+    cluster: &Cluster,
+    clients: &ClientWorkload,
+    probes: &Probes,
+    filler: &DiskFiller,
+) -> Option<String> {
+    if filler.is_unfinished() {
+        return Some("disk space has not been reclaimed yet".to_owned());
+    }
+    if probes.are_active() {
+        return Some("availability probes are still running".to_owned());
+    }
+    let Some(leader) = cluster.leader() else {
+        return Some("there is no leader".to_owned());
+    };
+    // Nodes that are not members receive nothing, and must not hinder the others.
+    let members = leader.configuration.members();
+    if let Some(what) = unsettled_reason_of(cluster, &members) {
+        return Some(what);
+    }
+    let owing = cluster
+        .servers()
+        .filter(|server| members.contains(&server.id) || server.knows_its_removal());
+    let owing = owing.map(|server| server.id).collect();
+    let unanswered = clients.state().unanswered(&owing);
+    (unanswered > 0).then(|| {
+        let waiting = clients
+            .state()
+            .waiting()
+            .flat_map(|node| &cluster.server(node).process);
+        let statuses = waiting.map(|process| process.driver.status());
+        let nodes: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
+        format!(
+            "{unanswered} requests have not received a response; node status: {}",
+            nodes.join("; ")
+        )
+    })
+}
+
+/// The reason why `members` are not equal or have not applied everything; none if all is well.
+pub(super) fn unsettled_reason_of(cluster: &Cluster, members: &BTreeSet<NodeId>) -> Option<String> {
+    let mut looks = Vec::new();
+    for node in members {
+        let server = cluster.find_server(*node);
+        let Some((server, process)) = server.and_then(|server| Some((server, server.process.as_ref()?)))
+        else {
+            return Some(format!("{node} is down"));
+        };
+        let keeps_state = server.kind == MemberKind::Full;
+        let state = keeps_state.then(|| content(process.apply.applier.machine()));
+        looks.push(Look::new(&process.driver.status(), state));
+    }
+    let Some(first) = looks.iter().find(|look| look.state.is_some()) else {
+        return Some(format!(
+            "none of the members {members:?} stores data, because all of them are witnesses"
+        ));
+    };
+    if first.leader.is_none() || looks.iter().any(|look| !look.agrees(first)) {
+        return Some(format!(
+            "the nodes have different states or no leader: {looks:?}; {}",
+            progress(cluster)
+        ));
+    }
+    if first.commit != first.last || first.applied != first.last {
+        return Some(format!(
+            "the nodes have not committed and applied all log entries: {first:?}"
+        ));
+    }
+    None
+}
+
+pub(super) fn schedule_look(env: &mut Environment) {
+    env.schedule(LOOK_EVERY, ScheduledEvent::Look);
 }
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);

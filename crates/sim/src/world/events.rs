@@ -10,7 +10,8 @@ use quorate_raft::{NodeId, ReadLog};
 use super::cluster::health::DiskCall;
 use super::corruption::Overwrite;
 use super::faults::leader_partition::Comeback;
-use super::transfers::{End, PipeId, TransferId};
+use super::faults::{mend, mend_when_behind};
+use super::transfers::{End, PipeId, TransferId, stream_closed};
 use super::{World, managed};
 use crate::history::OperationId;
 use crate::invariant::Violation;
@@ -97,7 +98,7 @@ pub(super) enum ScheduledEvent {
 impl World {
     pub(super) fn happen(&mut self, happening: ScheduledEvent) -> Result<(), Violation> {
         if let Some(wait) = self.standing_still(&happening).max(self.hanging(&happening)) {
-            self.schedule.after(wait, happening);
+            self.env.schedule(wait, happening);
             return Ok(());
         }
         match happening {
@@ -111,14 +112,15 @@ impl World {
             ScheduledEvent::Dial(transfer) => self.dial(transfer)?,
             ScheduledEvent::Bulk(pipe, end) => self.frame_arrives(pipe, end)?,
             ScheduledEvent::StreamBroke(transfer) => self.stream_broke(transfer, None)?,
-            ScheduledEvent::StreamClosed(node, life, stream) => self.stream_closed(node, life, stream),
+            ScheduledEvent::StreamClosed(node, life, stream) => {
+                stream_closed(&mut self.cluster, node, life, stream)
+            }
             ScheduledEvent::Wake(client) => self.wake(client)?,
             ScheduledEvent::TimedOut(client, operation) => {
-                let wake = self.clients.timed_out(client, operation);
-                wake.into_iter().for_each(|wake| self.wake_later(wake));
+                self.clients.on_timeout(&mut self.env, client, operation)
             }
             ScheduledEvent::Gone(node, life, peer) => {
-                self.marks.reach(Mark::PeerGone);
+                self.env.reach(Mark::PeerGone);
                 self.give(node, life, DriverInput::PeerGone(peer))?;
             }
             ScheduledEvent::Keyspace => self.keyspace_step()?,
@@ -126,28 +128,29 @@ impl World {
             ScheduledEvent::Overwrite(step) => self.overwrite(step)?,
             ScheduledEvent::Probe => self.probe()?,
             ScheduledEvent::Verdict(node, life) => self.make_verdict(node, life)?,
-            ScheduledEvent::Report(from, to, report) => self.report_arrives(from, to, &report),
-            ScheduledEvent::DiskProbed(node, life) => self.end_call(node, life, DiskCall::Probe),
-            ScheduledEvent::Transmitted(node) => self.transmitted(node),
+            ScheduledEvent::Report(from, to, report) => {
+                self.cluster.report_arrives(&self.env, from, to, &report)
+            }
+            ScheduledEvent::DiskProbed(node, life) => {
+                self.cluster.end_call(&self.env, node, life, DiskCall::Probe)
+            }
+            ScheduledEvent::Transmitted(node) => {
+                self.links.transmitted(&mut self.env, &mut self.cluster, node)
+            }
             ScheduledEvent::Bounce(node, death) => self.restart(node, death, Duration::ZERO),
             ScheduledEvent::Strike => self.strike()?,
             ScheduledEvent::SecondOperator(strike) => self.ask_once_more(strike)?,
-            ScheduledEvent::Mend(damage) => {
-                if self.network.is_cut_by(damage) {
-                    self.note("network partition healed".to_owned());
-                }
-                self.network.mend(damage);
-            }
+            ScheduledEvent::Mend(damage) => mend(&mut self.env, &mut self.cluster, damage),
             ScheduledEvent::MendWhenBehind(node, latest, damage) => {
-                self.mend_when_behind(node, latest, damage)
+                mend_when_behind(&mut self.env, &mut self.cluster, node, latest, damage)
             }
             ScheduledEvent::ComeBack(comeback) => self.come_back_if_due(comeback),
             ScheduledEvent::DieAgain(node) => self.die_again(node),
             ScheduledEvent::PutBack(node, behind) => self.put_back(node, behind),
             ScheduledEvent::Restart(node) => self.start(node)?,
             ScheduledEvent::Room(node) => {
-                self.note(format!("restored free disk space on {node}"));
-                self.server(node).make_room();
+                self.env.note(format!("restored free disk space on {node}"));
+                self.cluster.server_mut(node).make_room();
             }
             ScheduledEvent::Managed(event) => self.on_managed(event)?,
             ScheduledEvent::Heal => self.heal()?,
@@ -196,7 +199,7 @@ impl World {
             | ScheduledEvent::Heal
             | ScheduledEvent::Look => return None,
         };
-        let wait = self.pause_of(node);
+        let wait = self.cluster.pause_of(&self.env, node);
         (!wait.is_zero()).then_some(wait)
     }
 
@@ -213,7 +216,7 @@ impl World {
             ScheduledEvent::Bulk(pipe, end) => self.transfers.node_at(*pipe, *end)?,
             _ => return None,
         };
-        let wait = self.servers[&node].hung_until.since(self.now());
+        let wait = self.cluster.server(node).hung_until.since(self.env.now());
         (!wait.is_zero()).then_some(wait)
     }
 }

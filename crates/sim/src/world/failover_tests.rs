@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use quorate_raft::{NodeId, RoleKind, Term};
 
-use super::cluster::first_members;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
 use super::{Wiring, World};
 use crate::cut::Cut;
-use crate::network::Network;
 use crate::profile::{Kind, Load, Options, Profile, Size};
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
@@ -78,7 +77,7 @@ fn a_pause_that_was_taken_for_a_failure_is_waited_for_the_next_time() {
     let mut world = World::quiet(1, Timeouts::Learned, |_| {});
     let first = world.term();
     for _ in 0..4 {
-        let leader = world.leader().expect("the cluster is at rest").id;
+        let leader = world.cluster.leader().expect("the cluster is at rest").id;
         world.pause(leader, millis(600));
         world.run_for(Duration::from_secs(5));
     }
@@ -126,17 +125,23 @@ fn check_elections(strain: Strain, more: u64) {
 fn outages(timeouts: Timeouts, failure: Failure, change: impl Fn(&mut Profile)) -> Vec<Duration> {
     let outage = |seed| {
         let mut world = World::quiet(seed, timeouts, &change);
-        let old = world.leader().expect("the cluster is at rest");
+        let old = world.cluster.leader().expect("the cluster is at rest");
         match failure {
             Failure::Freezes => world.pause(old.id, Duration::from_secs(60)),
-            Failure::IsCutOff => drop(world.network.cut(Cut::around(old.id, &world.everyone()))),
+            Failure::IsCutOff => {
+                let cut = Cut::around(old.id, &world.cluster.everyone());
+                world.cluster.network_mut().cut(cut);
+            }
         }
-        let began = world.now();
+        let began = world.env.now();
         while !world.has_committed_after(old.term) {
-            assert!(world.now().since(began) < Duration::from_secs(10), "seed {seed}");
+            assert!(
+                world.env.now().since(began) < Duration::from_secs(10),
+                "seed {seed}"
+            );
             world.run_for(millis(5));
         }
-        world.now().since(began)
+        world.env.now().since(began)
     };
     let mut outages = Vec::from_iter((0..if IS_LONG { 200 } else { 3 }).map(outage));
     outages.sort_unstable();
@@ -148,15 +153,18 @@ fn outages(timeouts: Timeouts, failure: Failure, change: impl Fn(&mut Profile)) 
 /// The terms that begin under a strain. It sets in without warning, when the timeout is shortest.
 fn elections(seed: u64, timeouts: Timeouts, strain: Strain, lasts: Duration) -> u64 {
     let mut world = World::quiet(seed, timeouts, |_| {});
-    let (first, end) = (world.term(), world.now() + lasts);
+    let (first, end) = (world.term(), world.env.now() + lasts);
     let rng = &mut Rng::new(seed, Stream::Faults);
     match strain {
-        Strain::Jitter => world.profile.node.turn = millis(100),
-        Strain::LongTail => world.network.set_jitter(Duration::from_micros(12_500)),
+        Strain::Jitter => world.env.profile_mut().node.turn = millis(100),
+        Strain::LongTail => world
+            .cluster
+            .network_mut()
+            .set_jitter(Duration::from_micros(12_500)),
         Strain::Overload | Strain::Throttling => {}
     }
-    while world.now() < end {
-        for node in world.everyone() {
+    while world.env.now() < end {
+        for node in world.cluster.everyone() {
             match strain {
                 Strain::Overload if rng.coin() => world.pause(node, rng.tail(Duration::ZERO, millis(10))),
                 Strain::Throttling => world.pause(node, rng.span(millis(70), millis(95))),
@@ -177,18 +185,17 @@ impl World {
             load: Load::Moderate,
             ..Options::default()
         };
-        let mut world = Self::new(seed, &options, (Scenario::Ordinary, Wiring::Sound));
-        let profile = &mut world.profile;
+        let mut env = Environment::new(seed, &options, Scenario::Ordinary, Wiring::Sound);
+        let profile = env.profile_mut();
         (profile.node.election_ticks, profile.node.leases) = (20, None);
         (profile.witnesses, profile.wanted) = (Chance::NEVER, Chance::NEVER);
         (profile.network.latency, profile.network.jitter) = (millis(1) / 4, millis(1) / 20);
         (profile.disk.latency, profile.disk.jitter) = (millis(2), millis(1) / 10);
         profile.node.turn = millis(1) / 2;
         change(profile);
-        (world.servers, world.safety) = first_members(seed, &world.profile);
-        world.network = Network::new(seed, world.profile.network.clone(), world.incidents.clone());
-        for server in world.servers.values_mut() {
-            server.learns_timeout = timeouts == Timeouts::Learned;
+        let mut world = Self::in_environment(env, &options);
+        for node in world.cluster.everyone() {
+            world.cluster.server_mut(node).learns_timeout = timeouts == Timeouts::Learned;
         }
         world.begin(Duration::from_secs(86_400)).unwrap();
         while !world.has_committed_after(Term::ZERO) {
@@ -199,28 +206,32 @@ impl World {
     }
 
     fn run_for(&mut self, span: Duration) {
-        let end = self.now() + span;
+        let end = self.env.now() + span;
         // An event without effect, so that the time stops exactly there.
-        self.schedule.after(span, ScheduledEvent::Room(NodeId(1)));
-        while self.now() < end {
-            let happening = self.schedule.next().expect("clocks tick");
+        self.env.schedule(span, ScheduledEvent::Room(NodeId(1)));
+        while self.env.now() < end {
+            let happening = self.env.next_event();
             self.happen(happening).unwrap();
         }
     }
 
     fn pause(&mut self, node: NodeId, span: Duration) {
-        let until = self.now() + span;
-        let server = self.server(node);
+        let until = self.env.now() + span;
+        let server = self.cluster.server_mut(node);
         server.paused_until = server.paused_until.max(until);
     }
 
     fn term(&self) -> Term {
-        self.processes().map(|process| process.view().term).max().unwrap()
+        self.cluster
+            .processes()
+            .map(|process| process.view().term)
+            .max()
+            .unwrap()
     }
 
     /// True if the leader of a term after `term` has committed an entry of its own.
     fn has_committed_after(&self, term: Term) -> bool {
-        self.processes().any(|process| {
+        self.cluster.processes().any(|process| {
             let view = process.view();
             let committed = process.driver.node().term_at(view.commit_index);
             view.role == RoleKind::Leader && view.term > term && committed == Some(view.term)

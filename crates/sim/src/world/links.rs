@@ -6,15 +6,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_node::driver::DriverInput;
+use bytes::{Bytes, BytesMut};
+use quorate_node::codec::frame;
 use quorate_node::link::Backlog;
-use quorate_raft::{Message, NodeId};
+use quorate_raft::message::{PreVerdict, Verdict};
+use quorate_raft::{Envelope, Message, NodeId};
 
-use super::World;
+use super::Wiring;
+use super::cluster::Cluster;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
+use super::managed::hosts::Hosts;
 use super::transfers::{End, PipeId};
-use crate::invariant::Violation;
 use crate::network::{Arrival, Packet};
 use crate::rng::Rng;
 use crate::scenario::Scenario;
@@ -71,43 +74,77 @@ struct Connection {
     is_partial: bool,
 }
 
-impl World {
+/// The ends of a connection that know that data is still in transit.
+#[derive(Default)]
+pub(super) struct BusyEnds {
+    /// The sender has a large backlog.
+    pub(super) sender: bool,
+    /// The receiver has a partial frame.
+    pub(super) receiver: bool,
+}
+
+impl Links {
     /// Narrows the uplink of one node or of all, to between 1 and 6 Mbit/s for each peer.
-    pub(super) fn narrow_links(&mut self, node: NodeId, until: Time, rng: &mut Rng) {
-        let bandwidth = (self.profile.nodes.max(2) - 1) * rng.log_between(125_000, 750_000);
-        let nodes = if rng.coin() { vec![node] } else { self.everyone() };
-        self.note(format!(
+    pub(super) fn narrow_links(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        until: Time,
+        rng: &mut Rng,
+    ) {
+        let bandwidth = (env.profile().nodes.max(2) - 1) * rng.log_between(125_000, 750_000);
+        let nodes = if rng.coin() {
+            vec![node]
+        } else {
+            cluster.everyone()
+        };
+        env.note(format!(
             "limited the outbound bandwidth of {nodes:?} to {bandwidth} bytes/s until {until}"
         ));
         for node in nodes {
-            self.links.narrow.insert(node, (bandwidth, until));
+            self.narrow.insert(node, (bandwidth, until));
         }
     }
 
     /// The bytes a second that a node can send; none if its link is not narrow.
-    pub(super) fn bandwidth_of(&self, node: NodeId) -> Option<u64> {
-        let (bandwidth, until) = self.links.narrow.get(&node)?;
-        (*until > self.now()).then_some(*bandwidth)
+    pub(super) fn bandwidth_of(&self, env: &Environment, node: NodeId) -> Option<u64> {
+        let (bandwidth, until) = self.narrow.get(&node)?;
+        (*until > env.now()).then_some(*bandwidth)
     }
 
     /// Sends the packet that holds `message`.
-    pub(super) fn send_packet(&mut self, message: &Message, packet: Packet) {
-        let (from, to) = (packet.from, packet.to);
-        if self.scenario != Scenario::Limping {
-            return self.put_on_wire(from, to, Cargo::Message(packet));
+    fn send_packet(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        message: &Message,
+        packet: Packet,
+    ) {
+        let from = packet.from;
+        let to = packet.to;
+        if env.scenario() != Scenario::Limping {
+            return put_on_wire(env, cluster, from, to, Cargo::Message(packet));
         }
-        let backlog = &mut self.connection(from, to).backlog;
+        let backlog = &mut self.connection(env, from, to).backlog;
         let frame = if backlog.lets_overtake(message, 0) {
             Cargo::Signal(packet)
         } else {
             backlog.on_sent(packet.bytes.len() as u64);
             Cargo::Message(packet)
         };
-        self.transmit(from, to, frame);
+        self.transmit(env, cluster, from, to, frame);
     }
 
     /// Sends a frame, after all that its stream holds.
-    pub(super) fn transmit(&mut self, from: NodeId, to: NodeId, frame: Cargo) {
+    pub(super) fn transmit(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        from: NodeId,
+        to: NodeId,
+        frame: Cargo,
+    ) {
         let (lane, bytes) = match &frame {
             Cargo::Message(packet) => (Lane::Messages, packet.bytes.len() as u64),
             Cargo::Signal(packet) => (Lane::Signals, packet.bytes.len() as u64),
@@ -115,112 +152,165 @@ impl World {
             Cargo::Bulk { bytes, .. } => (Lane::Snapshots, *bytes),
         };
         let stream = (to, lane);
-        if let Some(busy) = self.links.busy.get_mut(&from) {
+        if let Some(busy) = self.busy.get_mut(&from) {
             busy.uplink.push(stream, bytes, frame);
-        } else if self.bandwidth_of(from).is_some() {
+        } else if self.bandwidth_of(env, from).is_some() {
             let mut uplink = Uplink::default();
             uplink.push(stream, bytes, frame);
-            self.begin_slice(from, uplink);
+            self.begin_slice(env, from, uplink);
         } else {
             let frame = Some(frame);
-            self.carry(from, Slice { stream, bytes, frame });
+            self.carry(env, cluster, from, Slice { stream, bytes, frame });
         }
     }
 
     /// A slice has left a node.
-    pub(super) fn transmitted(&mut self, node: NodeId) {
-        if let Some(Busy { uplink, slice }) = self.links.busy.remove(&node) {
-            self.begin_slice(node, uplink);
-            slice.into_iter().for_each(|slice| self.carry(node, slice));
-        }
-    }
-
-    /// Gives a node the receipts for its streams, and tells both ends of those on which a large backlog moves.
-    pub(super) fn tick_links(&mut self, node: NodeId) -> Result<(), Violation> {
-        if self.scenario != Scenario::Limping {
-            return Ok(());
-        }
-        for peer in self.everyone().into_iter().filter(|peer| *peer != node) {
-            let is_reading = self.can_ask(node, peer);
-            let connection = self.connection(node, peer);
-            connection.backlog.on_tick();
-            if !is_reading {
-                continue;
-            }
-            connection.backlog.on_receipt(connection.carried);
-            let busy = [
-                (connection.backlog.is_large(), node, peer),
-                (connection.is_partial, peer, node),
-            ];
-            for (_, at, other) in busy.into_iter().filter(|(is_busy, ..)| *is_busy) {
-                self.give(at, self.servers[&at].life, DriverInput::PeerBusy(other))?;
+    pub(super) fn transmitted(&mut self, env: &mut Environment, cluster: &mut Cluster, node: NodeId) {
+        if let Some(Busy { uplink, slice }) = self.busy.remove(&node) {
+            self.begin_slice(env, node, uplink);
+            if let Some(slice) = slice {
+                self.carry(env, cluster, node, slice);
             }
         }
-        Ok(())
     }
 
     /// Drops what a process that has died was still to send.
     pub(super) fn drop_unsent(&mut self, node: NodeId) {
-        self.links.connections.retain(|(from, _), _| *from != node);
-        if let Some(busy) = self.links.busy.get_mut(&node) {
+        self.connections.retain(|(from, _), _| *from != node);
+        if let Some(busy) = self.busy.get_mut(&node) {
             (busy.uplink, busy.slice) = (Uplink::default(), None);
         }
     }
 
-    fn connection(&mut self, from: NodeId, to: NodeId) -> &mut Connection {
-        let timeout = self.profile.node.election_ticks;
-        self.links
-            .connections
-            .entry((from, to))
-            .or_insert_with(|| Connection {
-                backlog: Backlog::new(timeout),
-                carried: 0,
-                is_partial: false,
-            })
+    fn connection(&mut self, env: &Environment, from: NodeId, to: NodeId) -> &mut Connection {
+        let timeout = env.profile().node.election_ticks;
+        self.connections.entry((from, to)).or_insert_with(|| Connection {
+            backlog: Backlog::new(timeout),
+            carried: 0,
+            is_partial: false,
+        })
     }
 
-    fn begin_slice(&mut self, node: NodeId, mut uplink: Uplink<(NodeId, Lane), Cargo>) {
-        let bandwidth = self.bandwidth_of(node).unwrap_or(u64::MAX);
+    fn begin_slice(
+        &mut self,
+        env: &mut Environment,
+        node: NodeId,
+        mut uplink: Uplink<(NodeId, Lane), Cargo>,
+    ) {
+        let bandwidth = self.bandwidth_of(env, node).unwrap_or(u64::MAX);
         let Some(slice) = uplink.next_slice(bandwidth / SLICES_PER_SECOND) else {
             return;
         };
         let takes = Duration::from_micros(slice.bytes * 1_000_000 / bandwidth);
         let slice = Some(slice);
-        self.links.busy.insert(node, Busy { uplink, slice });
-        self.schedule.after(takes, ScheduledEvent::Transmitted(node));
+        self.busy.insert(node, Busy { uplink, slice });
+        env.schedule(takes, ScheduledEvent::Transmitted(node));
     }
 
-    fn carry(&mut self, from: NodeId, slice: Slice<(NodeId, Lane), Cargo>) {
+    fn carry(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        from: NodeId,
+        slice: Slice<(NodeId, Lane), Cargo>,
+    ) {
         let (to, lane) = slice.stream;
         if lane == Lane::Messages {
-            let connection = self.connection(from, to);
+            let connection = self.connection(env, from, to);
             connection.carried += slice.bytes;
             connection.is_partial = slice.frame.is_none();
         }
         if let Some(frame) = slice.frame {
-            self.put_on_wire(from, to, frame);
+            put_on_wire(env, cluster, from, to, frame);
         }
     }
 
-    fn put_on_wire(&mut self, from: NodeId, to: NodeId, frame: Cargo) {
-        let now = self.schedule.now();
-        let schedule = &mut self.schedule;
-        match frame {
-            Cargo::Message(packet) | Cargo::Signal(packet) => {
-                self.network.send(now, packet, |Arrival { after, packet }| {
-                    schedule.after(after, ScheduledEvent::Arrive(packet));
-                });
+    pub(super) fn send(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        hosts: &Hosts,
+        from: NodeId,
+        mut envelope: Envelope,
+    ) {
+        if env.wiring() == Wiring::ForgedVotes && is_granted(&envelope.message) {
+            let to = envelope.to;
+            for node in (1..=env.profile().nodes).map(NodeId).filter(|node| *node != to) {
+                envelope.from = node;
+                self.pass_on(env, cluster, hosts, node, &envelope);
             }
-            Cargo::Bulk { id, end, after, .. } => schedule.after(after, ScheduledEvent::Bulk(id, end)),
-            Cargo::Report(_) if self.network.is_cut(from, to) => {}
-            Cargo::Report(report) => {
-                schedule.after(
-                    self.profile.network.latency,
-                    ScheduledEvent::Report(from, (to, self.servers[&to].life), report),
-                );
-            }
+            return;
+        }
+        self.pass_on(env, cluster, hosts, from, &envelope);
+    }
+
+    fn pass_on(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        hosts: &Hosts,
+        from: NodeId,
+        envelope: &Envelope,
+    ) {
+        let Some(to) = hosts.route(env, from, envelope.to) else {
+            return;
+        };
+        let mut bytes = BytesMut::new();
+        frame::encode_message(envelope, &mut bytes);
+        let packet = Packet::new(from, to, bytes.freeze());
+        self.send_packet(env, cluster, &envelope.message, packet);
+    }
+
+    /// Ticks the connection from `node` to `peer`, and delivers its receipt.
+    pub(super) fn tick_connection(
+        &mut self,
+        env: &Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        peer: NodeId,
+    ) -> BusyEnds {
+        let is_reading = cluster.can_ask(env, node, peer);
+        let connection = self.connection(env, node, peer);
+        connection.backlog.on_tick();
+        if !is_reading {
+            return BusyEnds::default();
+        }
+
+        connection.backlog.on_receipt(connection.carried);
+        BusyEnds {
+            sender: connection.backlog.is_large(),
+            receiver: connection.is_partial,
         }
     }
+}
+
+fn put_on_wire(env: &mut Environment, cluster: &mut Cluster, from: NodeId, to: NodeId, frame: Cargo) {
+    let now = env.now();
+
+    match frame {
+        Cargo::Message(packet) | Cargo::Signal(packet) => {
+            cluster
+                .network_mut()
+                .send(now, packet, |Arrival { after, packet }| {
+                    env.schedule(after, ScheduledEvent::Arrive(packet));
+                });
+        }
+        Cargo::Bulk { id, end, after, .. } => env.schedule(after, ScheduledEvent::Bulk(id, end)),
+        Cargo::Report(_) if cluster.network().is_cut(from, to) => {}
+        Cargo::Report(report) => {
+            env.schedule(
+                env.profile().network.latency,
+                ScheduledEvent::Report(from, (to, cluster.server(to).life), report),
+            );
+        }
+    }
+}
+
+fn is_granted(message: &Message) -> bool {
+    let in_vote = matches!(message, Message::VoteResponse(Verdict::Granted));
+    let in_pre_vote =
+        matches!(message, Message::PreVoteResponse(answer) if answer.verdict == PreVerdict::Granted);
+    in_vote || in_pre_vote
 }
 
 const SLICES_PER_SECOND: u64 = 100;

@@ -1,15 +1,36 @@
-//! The simulated cluster: its whole state, and the loop that runs it.
+//! One simulation: the components that hold its state, and the loop that runs them.
 //!
-//! - Everything happens through a [`ScheduledEvent`] that is taken from the schedule.
-//! - An event of a process carries the process's [`Life`], and is dropped if that has ended.
-//! - An event of a process that stands still waits until the process goes on.
+//! - Everything happens through a [`ScheduledEvent`], which [`events`] dispatches.
+//! - An event of a process carries the [`Life`](crate::server::Life) of that process, and is dropped if it has ended.
+//! - An event of a paused process waits until the process resumes.
+//! - A seed determines the run. Reordering random draws, or events that are due at the same time, changes the run.
 //!
-//! [`events`] has the events, [`turns`] the loop of a process and its messages, [`start`] its start, [`disk`] its log,
-//! [`apply`] its state machine and [`saving`] its own snapshots. [`bulk`] has snapshots on their way, [`healing`] those
-//! that a node asks for, [`service`] the clients, [`faults`] the faults, [`copies`] directories that forget, [`members`]
-//! changes of the members, and [`settle`] the end. Runs of the keyspace add [`keyspace`], [`segments`] and [`damage`].
-//! Limping runs add [`limping`], [`links`], [`probes`] and [`health`]; runs on small disks add [`filling`], and
-//! healing runs [`managed`].
+//! | Component | Simulates or checks |
+//! |---|---|
+//! | [`Environment`] | settings, virtual time, the event queue, the trace and coverage marks |
+//! | [`Cluster`] | servers, their disks and processes, and the network |
+//! | [`Links`] | connections and bandwidth limits |
+//! | [`Transfers`] | snapshot transfers |
+//! | [`Oracle`] | the safety invariants, for as long as Raft's guarantees hold |
+//! | [`ClientWorkload`] | clients of the registers |
+//! | [`KeyspaceWorkload`] | clients of the keyspace, and its model |
+//! | [`Probes`] | availability probes and liveness rules |
+//! | [`DiskFiller`] | a workload that fills and empties small disks |
+//! | [`FaultInjector`] | the time, kind and target of each fault |
+//! | [`Corruption`] | corrupt files and interrupted storage operations |
+//! | [`Amnesia`] | data directories that lose acknowledged writes |
+//! | [`Operator`] | membership changes |
+//! | [`Convergence`] | progress after the faults have ended |
+//!
+//! [`managed`] describes the five components that runs with managed members add.
+//!
+//! The fields of a component are private to its module. Its methods take the other components that they need as
+//! arguments, and never the [`World`]. Logic that has no state of its own is a free function with such arguments.
+//!
+//! Delivering an input can run a whole turn of a node, and a turn can crash the node, which affects most components.
+//! So a component never starts or stops a process, or delivers an input. It returns its decision, and one of the
+//! [`sequences`] carries it out. The records of single machines (`Server`, `Process` and `Host`) are plain data, which
+//! their component lends out.
 
 mod amnesia;
 mod client_workload;
@@ -17,6 +38,7 @@ mod cluster;
 mod convergence;
 mod corruption;
 mod disk_filler;
+mod environment;
 mod events;
 #[cfg(test)]
 mod failover_tests;
@@ -25,48 +47,73 @@ mod keyspace;
 mod links;
 mod managed;
 mod operator;
+mod oracle;
 mod probes;
 mod sequences;
 mod transfers;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_raft::{Configuration, NodeId};
+use quorate_raft::NodeId;
 
-use self::amnesia::AmnesiaState;
-use self::cluster::first_members;
+use self::amnesia::Amnesia;
+use self::client_workload::ClientWorkload;
+use self::cluster::Cluster;
 pub(crate) use self::cluster::health::Health;
-use self::convergence::Phase;
-use self::corruption::DamageState;
-use self::disk_filler::{CAPACITY, Filling};
+use self::convergence::Convergence;
+use self::corruption::Corruption;
+use self::disk_filler::DiskFiller;
+use self::environment::Environment;
 use self::events::ScheduledEvent;
+use self::faults::FaultInjector;
 pub(crate) use self::faults::external_files::OperatorFiles;
-use self::keyspace::KeyspaceRun;
+use self::keyspace::KeyspaceWorkload;
 use self::links::Links;
 pub(crate) use self::managed::HealingMark;
-use self::managed::Managed;
-pub(crate) use self::managed::admin::manage;
-use self::managed::checker::records::has_records;
+use self::managed::admin::Admin;
+use self::managed::backup::ContinuousBackup;
+use self::managed::checker::ManagedChecker;
+use self::managed::convergence::ManagedConvergence;
+use self::managed::hosts::Hosts;
+pub(crate) use self::managed::profile::manage;
+use self::operator::Operator;
+use self::oracle::Oracle;
 use self::probes::Probes;
 use self::transfers::Transfers;
-use crate::clients::{Clients, RetryPolicy};
-use crate::digest::Digest;
-use crate::executions::Executions;
+use crate::clients::Counts;
 use crate::fault::Fault;
 use crate::incident::{Incident, Incidents};
-use crate::invariant::Violation;
-use crate::marks::Marks;
-use crate::network::Network;
-use crate::profile::{Kind, Options, Profile};
-use crate::rng::{Rng, Stream};
-use crate::safety::Safety;
+use crate::invariant::{Invariant, Violation};
+use crate::linearizable;
+use crate::profile::Options;
 use crate::scenario::Scenario;
-use crate::schedule::{Schedule, Time};
-use crate::server::{Life, Process, Server};
-use crate::spec_trace::SpecTrace;
-use crate::trace::Trace;
+use crate::schedule::Time;
+
+/// One simulation: its components, and the loop that runs them.
+pub(crate) struct World {
+    env: Environment,
+    cluster: Cluster,
+    links: Links,
+    transfers: Transfers,
+    oracle: Oracle,
+    clients: ClientWorkload,
+    keyspace: KeyspaceWorkload,
+    probes: Probes,
+    filler: DiskFiller,
+    injector: FaultInjector,
+    corruption: Corruption,
+    amnesia: Amnesia,
+    operator: Operator,
+    convergence: Convergence,
+
+    // These are idle unless the members are managed.
+    hosts: Hosts,
+    admin: Admin,
+    checker: ManagedChecker,
+    review: ManagedConvergence,
+    backup: ContinuousBackup,
+}
 
 /// The way in which the simulated parts are connected. All but one are wrong on purpose, to show that the
 /// simulator notices it.
@@ -90,115 +137,44 @@ pub(crate) enum Wiring {
     EndlessFaults,
 }
 
-/// The simulated cluster.
-pub(crate) struct World {
-    pub(crate) scenario: Scenario,
-    pub(crate) profile: Profile,
-    wiring: Wiring,
-    schedule: Schedule<ScheduledEvent>,
-    servers: BTreeMap<NodeId, Server>,
-    network: Network,
-    transfers: Transfers,
-    pub(crate) clients: Clients,
-    safety: Safety,
-    pub(crate) executions: Executions,
-    seed: u64,
-    faults_rng: Rng,
-    faults: BTreeMap<Fault, u64>,
-    strikes: u64,
-    /// The number of strikes that were not left out.
-    disturbances: u64,
-    faults_end: Time,
-    incidents: Incidents,
-    pub(crate) marks: Marks,
-    phase: Phase,
-    /// The time at which an operator last asked for members without the lost ones.
-    asked_for_members: Time,
-    /// True if the remaining nodes certainly could come to rest at some time since the faults ended.
-    could_settle: bool,
-    /// The members that an operator saw last.
-    members_seen: Option<Arc<Configuration>>,
-    forgetting: AmnesiaState,
-    keyspace: Option<KeyspaceRun>,
-    damage: DamageState,
-    links: Links,
-    /// The nodes that crash when they receive their next snapshot.
-    crashing: BTreeMap<NodeId, Rng>,
-    /// None unless the disks are small.
-    filling: Option<Filling>,
-    /// None if the run has no probes, or no longer.
-    probes: Option<Probes>,
-    /// It has no hosts unless the members are managed.
-    managed: Managed,
-    pub(crate) trace: Trace,
-    pub(crate) spec_trace: Option<SpecTrace>,
-}
-
 impl World {
     /// A cluster in which no node has started.
     pub(crate) fn new(seed: u64, options: &Options, (scenario, wiring): (Scenario, Wiring)) -> Self {
-        let profile = Profile::draw_in(scenario, seed, options);
-        let (mut servers, safety) = first_members(seed, &profile);
-        let has_keyspace = match scenario {
-            Scenario::Ordinary => options.kind == Kind::Keyspace,
-            Scenario::Limping => false,
-            Scenario::Healing | Scenario::Backup => has_records(seed),
-            Scenario::Filling => {
-                servers
-                    .values_mut()
-                    .for_each(|server| server.limit_disk(CAPACITY));
-                true
-            }
-        };
+        Self::in_environment(Environment::new(seed, options, scenario, wiring), options)
+    }
+
+    fn in_environment(env: Environment, options: &Options) -> Self {
         let incidents = Incidents::new(options.edits.kept.clone());
-        let operations = options.edits.operations;
-        let retries = if wiring == Wiring::RepeatedWrites {
-            RetryPolicy::Repeat
-        } else {
-            RetryPolicy::NeverRepeat
-        };
+        let cluster = Cluster::new(&env, incidents.clone());
         Self {
-            scenario,
-            wiring,
-            schedule: Schedule::new(),
-            servers,
-            network: Network::new(seed, profile.network.clone(), incidents.clone()),
-            transfers: Transfers::default(),
-            clients: Clients::new(seed, profile.nodes, profile.client.clone(), operations, retries),
-            safety,
-            executions: Executions::default(),
-            faults_rng: Rng::new(seed, Stream::Faults),
-            faults: BTreeMap::new(),
-            strikes: 0,
-            disturbances: 0,
-            faults_end: Time::START,
-            incidents,
-            marks: Marks::new(),
-            seed,
-            phase: Phase::Faults,
-            asked_for_members: Time::START,
-            could_settle: false,
-            members_seen: None,
-            forgetting: AmnesiaState::default(),
-            keyspace: has_keyspace.then(|| KeyspaceRun::new(seed)),
-            damage: DamageState::default(),
             links: Links::default(),
-            crashing: BTreeMap::new(),
-            filling: (scenario == Scenario::Filling).then_some(Filling::Writing),
-            probes: (scenario == Scenario::Limping).then(|| Probes::new(seed)),
-            managed: Managed::new(seed, scenario),
-            trace: Trace::new(options.trace_lines),
-            spec_trace: None,
-            profile,
+            transfers: Transfers::default(),
+            oracle: Oracle::new(&env, &cluster),
+            clients: ClientWorkload::new(&env, options),
+            keyspace: KeyspaceWorkload::new(&env),
+            probes: Probes::new(&env),
+            filler: DiskFiller::new(&env),
+            injector: FaultInjector::new(env.seed(), incidents),
+            corruption: Corruption::default(),
+            amnesia: Amnesia::default(),
+            operator: Operator::default(),
+            convergence: Convergence::new(),
+            hosts: Hosts::default(),
+            admin: Admin::default(),
+            checker: ManagedChecker::default(),
+            review: ManagedConvergence::default(),
+            backup: ContinuousBackup::new(env.seed(), env.scenario()),
+            cluster,
+            env,
         }
     }
 
     /// Runs the cluster until it has healed and come to rest.
     pub(crate) fn run(&mut self, faults_last: Duration) -> Result<(), Violation> {
-        let is_stretched = self.scenario == Scenario::Limping || self.is_managed();
+        let is_stretched = self.env.scenario() == Scenario::Limping || self.env.is_managed();
         self.begin(faults_last * if is_stretched { STRETCH } else { 1 })?;
-        while self.phase != Phase::Settled {
-            let happening = self.schedule.next().expect("clocks tick as long as nodes run");
+        while !self.convergence.is_finished() {
+            let happening = self.env.next_event();
             self.happen(happening)
                 .or_else(|violation| self.excuse(violation))?;
         }
@@ -207,84 +183,65 @@ impl World {
 
     /// Starts the nodes, the clients and the faults.
     fn begin(&mut self, faults_last: Duration) -> Result<(), Violation> {
-        self.faults_end = Time::START + faults_last;
-        match self.is_managed() {
-            true => self.begin_managed()?,
-            false => (1..=self.profile.nodes)
-                .map(NodeId)
-                .try_for_each(|node| self.start(node))?,
+        self.env.set_faults_end(Time::START + faults_last);
+        if self.env.is_managed() {
+            self.begin_managed()?;
+        } else {
+            for node in (1..=self.env.profile().nodes).map(NodeId) {
+                self.start(node)?;
+            }
         }
-        for wake in self.clients.start() {
-            self.wake_later(wake);
-        }
-        self.plan_strike();
+        self.clients.start_clients(&mut self.env);
+        self.injector.plan_strike(&mut self.env);
         self.keyspace_step()?;
         self.probe()?;
-        self.schedule.after(faults_last, ScheduledEvent::Heal);
+        self.env.schedule(faults_last, ScheduledEvent::Heal);
         Ok(())
     }
 
-    /// Records up to `most_lines` lines for the specification: one input a step, and no snapshots.
-    pub(crate) fn record_for_spec(&mut self, most_lines: usize) {
-        self.profile.node.turn = Duration::ZERO;
-        self.profile.node.snapshot_every = u64::MAX;
-        self.spec_trace = Some(SpecTrace::new(most_lines));
+    /// Checks the history of the clients at the end of a run.
+    pub(crate) fn check_history(&self) -> Result<(), Violation> {
+        let history = self.clients.state().history();
+        if self.oracle.has_several_histories() {
+            return Ok(());
+        }
+        if self.oracle.have_guarantees_ended() {
+            // A member that had forgotten something took part (ADR 0022). A lost write is then excused if a member has
+            // reported it, or if no member could notice it.
+            return match linearizable::check(history) {
+                Err(error)
+                    if !(self.amnesia.is_loss_reported(&self.cluster)
+                        || self.amnesia.is_loss_undetectable()) =>
+                {
+                    Err(Invariant::SilentLoss.violation(error.to_string()))
+                }
+                Err(_) | Ok(()) => Ok(()),
+            };
+        }
+        self.oracle.executions().check_answers(history)?;
+        linearizable::check(history).map_err(|error| Invariant::Linearizable.violation(error.to_string()))
     }
 
-    pub(crate) fn now(&self) -> Time {
-        self.schedule.now()
+    pub(crate) fn env(&self) -> &Environment {
+        &self.env
     }
 
-    /// The time since the start of the run.
-    fn elapsed(&self) -> Duration {
-        self.now().since(Time::START)
+    pub(crate) fn env_mut(&mut self) -> &mut Environment {
+        &mut self.env
     }
 
     /// The number of times that each fault happened.
-    pub(crate) fn faults(&self) -> BTreeMap<Fault, u64> {
-        let mut faults = self.faults.clone();
-        faults.extend(self.network.counts());
-        faults
+    pub(crate) fn fault_counts(&self) -> BTreeMap<Fault, u64> {
+        self.injector.faults(&self.cluster)
     }
 
-    /// All incidents of the run.
-    pub(crate) fn incidents(&self) -> Vec<Incident> {
-        let strikes = self.incidents.happened().iter();
-        strikes
-            .chain(self.network.incidents.happened())
-            .copied()
-            .collect()
+    /// The incidents of the fault injector and of the network.
+    pub(crate) fn all_incidents(&self) -> Vec<Incident> {
+        self.injector.incidents(&self.cluster)
     }
 
-    /// The time for which a node's process still stands still; zero if it runs.
-    fn pause_of(&self, node: NodeId) -> Duration {
-        self.servers[&node].paused_until.since(self.now())
-    }
-
-    /// Adds a line for people to the trace.
-    fn note(&mut self, line: String) {
-        let digest = Digest::EMPTY.bytes(line.as_bytes());
-        self.trace.add(self.schedule.now(), digest, || line);
-    }
-
-    fn for_spec(&mut self, record: impl FnOnce(&mut SpecTrace)) {
-        if let Some(spec_trace) = &mut self.spec_trace {
-            record(spec_trace);
-        }
-    }
-
-    fn processes(&self) -> impl Iterator<Item = &Process> {
-        self.servers.values().flat_map(|server| &server.process)
-    }
-
-    fn process(&mut self, node: NodeId, life: Life) -> Option<&mut Process> {
-        self.server(node).process_of(life)
-    }
-
-    fn server(&mut self, node: NodeId) -> &mut Server {
-        self.servers
-            .get_mut(&node)
-            .expect("nobody speaks of a node that was never started")
+    pub(crate) fn operation_counts(&self) -> Counts {
+        self.clients.state().counts()
     }
 }
 

@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_node::driver::DriverInput;
+use bytes::Bytes;
 use quorate_node::health::{
     Cause, DiskWaits, Effect, Finding, Monitor, Operation, Sample, SpaceGauge, SpaceNeeds, Started, TICK,
-    space_alarm,
+    Verdict, space_alarm,
 };
-use quorate_raft::{NodeId, Transferee};
+use quorate_raft::{NodeId, Status};
 
+use super::Cluster;
 use crate::digest::Digest;
-use crate::invariant::Violation;
 use crate::schedule::Time;
 use crate::server::Life;
-use crate::world::World;
+use crate::world::environment::Environment;
 use crate::world::events::ScheduledEvent;
-use crate::world::links::Cargo;
+use crate::world::probes::space_alarms::space_alarms;
 
 /// The monitor of one process, and the calls to the disk that it times.
 #[derive(Debug)]
@@ -36,13 +36,25 @@ pub(in crate::world) enum DiskCall {
     Probe,
 }
 
-impl World {
-    /// Gives a process that has started its monitor, if the run checks verdicts.
-    pub(super) fn start_monitor(&mut self, node: NodeId, life: Life) {
-        let timeout = self.profile.node.election_timeout();
-        let space = SpaceGauge::new(self.profile.node.segment_bytes);
-        let (now, has_probes) = (self.elapsed(), self.probes.is_some());
-        if let Some(process) = self.process(node, life).filter(|_| has_probes) {
+/// The result of one tick of a health monitor.
+pub(in crate::world) struct HealthTick {
+    pub(in crate::world) verdict: Verdict,
+    pub(in crate::world) status: Status,
+    /// The encoded report for the other members.
+    pub(in crate::world) report: Bytes,
+    /// The member to which this node should transfer leadership.
+    pub(in crate::world) successor: Option<NodeId>,
+    /// The members that are out of disk space, if that set has changed.
+    pub(in crate::world) without_space: Option<BTreeSet<NodeId>>,
+}
+
+impl Cluster {
+    /// Gives a process that has started its monitor.
+    pub(in crate::world) fn start_monitor(&mut self, env: &mut Environment, node: NodeId, life: Life) {
+        let timeout = env.profile().node.election_timeout();
+        let space = SpaceGauge::new(env.profile().node.segment_bytes);
+        let now = env.elapsed();
+        if let Some(process) = self.process(node, life) {
             process.health = Some(Health {
                 monitor: Monitor::new(timeout, now),
                 disk: DiskWaits::default(),
@@ -50,24 +62,27 @@ impl World {
                 without_space: BTreeSet::new(),
                 calls: BTreeMap::new(),
             });
-            self.schedule.after(TICK, ScheduledEvent::Verdict(node, life));
+            env.schedule(TICK, ScheduledEvent::Verdict(node, life));
         }
     }
 
-    /// Makes and checks a verdict, and sends the report.
-    pub(in crate::world) fn make_verdict(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+    /// Samples a process and runs its monitor. Returns `None` if the process has ended or has no monitor.
+    pub(in crate::world) fn tick_monitor(
+        &mut self,
+        env: &mut Environment,
+        node: NodeId,
+        life: Life,
+    ) -> Option<HealthTick> {
         let alarm = |member| Finding::new(member, Cause::Alarm, Effect::WritesStop, "has a space alarm");
-        let alarms: Vec<Finding> = self.space_alarms(node).into_iter().map(alarm).collect();
-        let (time, server) = (self.now(), self.server(node));
+        let alarms: Vec<Finding> = space_alarms(self, node).into_iter().map(alarm).collect();
+        let time = env.now();
+        let server = self.server_mut(node);
         let now = time.since(Time::START);
-        let (time_of_day, is_disk_full) = (server.clock.reading(time).real, server.is_full);
-        let Some(process) = server.process_of(life) else {
-            return Ok(());
-        };
+        let time_of_day = server.clock.reading(time).real;
+        let is_disk_full = server.is_full;
+        let process = server.process_of(life)?;
         let status = process.driver.status();
-        let Some(health) = &mut process.health else {
-            return Ok(());
-        };
+        let health = process.health.as_mut()?;
         // As in production, a failed measurement leaves the previous one in effect.
         let _ = health
             .space
@@ -80,58 +95,48 @@ impl World {
         let without_space = space_alarm::members_without_space(&verdict);
         let has_space_changed = without_space != health.without_space;
         health.without_space.clone_from(&without_space);
-        let (report, successor) = (health.monitor.report().encode(), health.monitor.successor());
+        let report = health.monitor.report().encode();
+        let successor = health.monitor.successor();
         if health.disk.next_probe() <= now && !health.calls.contains_key(&DiskCall::Probe) {
-            self.begin_call(node, DiskCall::Probe);
-            let after = self.disk_time(node);
-            self.schedule.after(after, ScheduledEvent::DiskProbed(node, life));
+            self.begin_call(env, node, DiskCall::Probe);
+            let after = self.disk_time(env, node);
+            env.schedule(after, ScheduledEvent::DiskProbed(node, life));
         }
         let digest = Digest::EMPTY.number(node.0).bytes(&report);
-        self.trace.add(time, digest, || {
-            format!("{node} reported health status \"{verdict}\"")
-        });
-        for peer in self.everyone().into_iter().filter(|peer| *peer != node) {
-            self.transmit(node, peer, Cargo::Report(report.clone()));
-        }
-        self.schedule.after(TICK, ScheduledEvent::Verdict(node, life));
-        if let Some(successor) = successor {
-            self.transfer_leadership(node, Transferee::Node(successor))?;
-        }
-        if has_space_changed {
-            self.give(node, life, DriverInput::MembersWithoutSpace(without_space))?;
-        }
-        self.update_space_alarms(&verdict, &status)?;
-        let seen = self.observation();
-        let Some(probes) = &mut self.probes else {
-            return Ok(());
-        };
-        probes.liveness.look(&seen)?;
-        probes.liveness.check_verdict(time, &verdict)
+        env.record(digest, || format!("{node} reported health status \"{verdict}\""));
+        Some(HealthTick {
+            verdict,
+            status,
+            report,
+            successor,
+            without_space: has_space_changed.then_some(without_space),
+        })
     }
 
     pub(in crate::world) fn report_arrives(
         &mut self,
+        env: &Environment,
         from: NodeId,
         (to, life): (NodeId, Life),
         report: &[u8],
     ) {
-        let is_current = self.servers[&to].life == life;
-        if let Some((health, now)) = self.health_of(to).filter(|_| is_current) {
+        let is_current = self.server(to).life == life;
+        if let Some((health, now)) = self.health_of(env, to).filter(|_| is_current) {
             health.monitor.receive(from, report, now);
         }
     }
 
-    pub(super) fn begin_call(&mut self, node: NodeId, call: DiskCall) {
-        if let Some((health, now)) = self.health_of(node) {
+    pub(in crate::world) fn begin_call(&mut self, env: &Environment, node: NodeId, call: DiskCall) {
+        if let Some((health, now)) = self.health_of(env, node) {
             health
                 .calls
                 .insert(call, health.disk.begin(Operation::LogSync, now));
         }
     }
 
-    pub(in crate::world) fn end_call(&mut self, node: NodeId, life: Life, call: DiskCall) {
-        let is_current = self.servers[&node].life == life;
-        if let Some((health, now)) = self.health_of(node).filter(|_| is_current)
+    pub(in crate::world) fn end_call(&mut self, env: &Environment, node: NodeId, life: Life, call: DiskCall) {
+        let is_current = self.server(node).life == life;
+        if let Some((health, now)) = self.health_of(env, node).filter(|_| is_current)
             && let Some(started) = health.calls.remove(&call)
         {
             health.disk.end(started, now);
@@ -139,9 +144,9 @@ impl World {
     }
 
     /// The monitor of a node, and the time.
-    fn health_of(&mut self, node: NodeId) -> Option<(&mut Health, Duration)> {
-        let now = self.elapsed();
-        Some((self.server(node).process.as_mut()?.health.as_mut()?, now))
+    fn health_of(&mut self, env: &Environment, node: NodeId) -> Option<(&mut Health, Duration)> {
+        let now = env.elapsed();
+        Some((self.server_mut(node).process.as_mut()?.health.as_mut()?, now))
     }
 }
 

@@ -1,187 +1,211 @@
-//! The starts of processes, and the checks of the state that they start from.
+//! The simulated servers and their network. The submodules simulate the parts of a process.
 
 pub(super) mod health;
 mod log;
-mod turns;
+pub(super) mod startup;
+pub(super) mod turns;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::sessions::Sessions;
-use quorate_node::storage::Opened;
-use quorate_raft::{Configuration, EntryId, MemberInfo, MemberKind, NodeId, Priority};
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::managed::Directory;
+use quorate_node::storage::RecordStore;
+use quorate_raft::{NodeId, RoleKind, Status};
 
-use super::corruption::StorageStep;
-use super::events::ScheduledEvent;
-use super::{Wiring, World};
-use crate::digest::Digest;
-use crate::invariant::Violation;
-use crate::marks::Mark;
-use crate::network::Arrival;
-use crate::profile::Profile;
-use crate::registers::{MachineFlaw, Registers};
-use crate::replicated::Replicated;
-use crate::rng::{Chance, Rng, Stream};
-use crate::safety::Safety;
-use crate::server::{Death, NotStarted, Server};
+use self::startup::first_members;
+use super::disk_filler::CAPACITY;
+use super::environment::Environment;
+use super::managed::machine;
+use crate::cut::Cut;
+use crate::incident::Incidents;
+use crate::keyspace::Member;
+use crate::network::{Network, NetworkFaultId};
+use crate::ports::Input;
+use crate::rng::Rng;
+use crate::schedule::Time;
+use crate::server::{Life, Process, Server};
 
-/// The nodes that a run begins with, none of which has started.
-pub(super) fn first_members(seed: u64, profile: &Profile) -> (BTreeMap<NodeId, Server>, Safety) {
-    let nodes = || (1..=profile.nodes).map(NodeId);
-    let kind = |node: NodeId| (node, kind_of(seed, profile, node));
-    let described = nodes().map(|node| (node, info(seed, profile, node)));
-    let first = Configuration::new(nodes(), [])
-        .and_then(|first| first.with_info(described.filter(|(_, info)| *info != MemberInfo::default())))
-        .expect("there is a node that keeps data, and no learner");
-    let mut safety = Safety::new(profile.node.limits.clone());
-    let mut servers = BTreeMap::new();
-    for (node, kind) in nodes().map(kind) {
-        if kind == MemberKind::Witness {
-            safety.keeps_no_data(node);
-        }
-        servers.insert(
-            node,
-            Server::new(seed, (node, kind), &profile.node, first.clone()),
-        );
-    }
-    (servers, safety)
+/// The servers, their processes, and the network between them.
+pub(super) struct Cluster {
+    servers: BTreeMap<NodeId, Server>,
+    network: Network,
 }
 
-/// The kind of a node. It keeps data, or it is a witness, for the whole run.
-pub(super) fn kind_of(seed: u64, profile: &Profile, node: NodeId) -> MemberKind {
-    let is_witness = if profile.witnesses == Chance::NEVER {
-        false
-    } else if node.0 <= profile.nodes {
-        node.0 == profile.nodes && profile.nodes >= 3
-    } else {
-        Rng::new(seed, Stream::Kind(node.0)).chance(profile.witnesses)
-    };
-    if is_witness {
-        MemberKind::Witness
-    } else {
-        MemberKind::Full
-    }
+/// An input for one process. Components return it, because delivering it can run a turn that involves all of them.
+pub(super) struct AddressedInput {
+    pub(super) node: NodeId,
+    pub(super) life: Life,
+    pub(super) input: Input,
 }
 
-/// The kind and the priority of a node, as configurations name them.
-pub(super) fn info(seed: u64, profile: &Profile, node: NodeId) -> MemberInfo {
-    let kind = kind_of(seed, profile, node);
-    let rng = &mut Rng::new(seed, Stream::Priority(node.0));
-    let is_wanted = kind == MemberKind::Full && rng.chance(profile.wanted);
-    let priority = if is_wanted {
-        *rng.pick(&[Priority(1), Priority(2)])
-    } else {
-        Priority::default()
-    };
-    MemberInfo {
-        kind,
-        priority,
-        ..MemberInfo::default()
-    }
-}
-
-impl World {
-    /// Starts the process of a machine, unless it runs.
-    pub(super) fn start(&mut self, node: NodeId) -> Result<(), Violation> {
-        match self.is_managed() {
-            true => self.start_managed(node),
-            false => self.start_node(node),
-        }
-    }
-
-    pub(super) fn start_node(&mut self, node: NodeId) -> Result<(), Violation> {
-        let quirk = self.quirk_of(node);
-        let profile = self.profile.node.clone();
-        let server = self.server(node);
-        if server.process.is_some() || server.is_lost {
-            return Ok(());
-        }
-        self.enter(node, StorageStep::Start);
-        self.server(node).begin_life();
-        let keeps_data = self.servers[&node].kind == MemberKind::Full;
-        let machine = Replicated {
-            sessions: Sessions::new(Registers::new(quirk), profile.sessions),
-            keyspace: self.new_keyspace(node).filter(|_| keeps_data),
-        };
-        let Some((storage, opened)) = self.open_storage(node, &machine)? else {
-            return Ok(());
-        };
-        let hold = self.start_backup(node, opened.identity, &storage);
-        if let Err(why) = self
-            .server(node)
-            .start(&profile, machine, (storage, hold), &opened)
-        {
-            self.end_backup(node, Death::Killed);
-            return self.start_failed(node, why);
-        }
-        self.mark_start(node, &opened);
-        self.check_opened_log(node, opened.stored.last.index)?;
-        if !self.is_managed() && !self.call_all(node)? {
-            return Ok(());
-        }
-        let committed = opened.committed;
-        let stored = opened.stored;
-        let server = self.server(node);
-        let (life, drawn) = (server.life, server.rng.span(Duration::ZERO, profile.tick));
-        let first_tick = self.first_tick(drawn);
-        self.note(format!(
-            "{node} started with last log entry {} and snapshot {}",
-            stored.last, stored.snapshot.id
-        ));
-        self.check_safety(node, |safety, node| safety.started(node, &stored))?;
-        self.executions.restarted((node, life), committed);
-        self.for_spec(|spec| spec.started(node, &stored, committed));
-        if self.process(node, life).is_some() {
-            self.check_state(node, stored.snapshot.id.index)?;
-            self.check_keyspace(node)?;
-            self.check_snapshots_are_durable(node)?;
-        }
-        self.start_monitor(node, life);
-        self.check_space_later(node, life);
-        self.schedule.after(first_tick, ScheduledEvent::Tick(node, life));
-        for Arrival { after, packet } in self.network.replay_after_restart(node, life.0) {
-            self.schedule.after(after, ScheduledEvent::Arrive(packet));
-        }
-        Ok(())
-    }
-
-    pub(super) fn start_failed(&mut self, node: NodeId, why: NotStarted) -> Result<(), Violation> {
-        match why {
-            NotStarted::DiskFailed(error) => {
-                self.marks.reach(Mark::StartFailed);
-                self.stop_failed(node, &error)
+impl Cluster {
+    /// The initial members, none of which has started.
+    pub(super) fn new(env: &Environment, incidents: Incidents) -> Self {
+        let mut servers = first_members(env.seed(), env.profile());
+        if env.has_small_disks() {
+            for server in servers.values_mut() {
+                server.limit_disk(CAPACITY);
             }
-            NotStarted::Damaged(damage) => self.on_damage(node, &damage),
-            NotStarted::Refused(detail) => self.refused_to_start(node, detail),
+        }
+        Self {
+            servers,
+            network: Network::new(env.seed(), env.profile().network.clone(), incidents),
         }
     }
 
-    /// The time to a node's first tick. In a quarter of the runs all clocks tick together, so that only random
-    /// timeouts break ties.
-    fn first_tick(&self, drawn: Duration) -> Duration {
-        if !Digest::EMPTY.number(self.seed).value().is_multiple_of(4) {
-            return drawn;
-        }
-        let tick = u64::try_from(self.profile.node.tick.as_micros()).expect("a tick is short");
-        Duration::from_micros(tick - self.now().0 % tick)
+    /// The node that a host runs.
+    pub(super) fn node(&self, host: usize) -> Option<&Process> {
+        self.server(machine(host)).process.as_ref()
     }
 
-    fn mark_start(&mut self, node: NodeId, opened: &Opened) {
-        if self.server(node).is_full {
-            self.marks.reach(Mark::StartFull);
+    /// The time for which a node's process still stands still; zero if it runs.
+    pub(super) fn pause_of(&self, env: &Environment, node: NodeId) -> Duration {
+        self.server(node).paused_until.since(env.now())
+    }
+
+    pub(super) fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.servers().flat_map(|server| &server.process)
+    }
+
+    pub(super) fn process(&mut self, node: NodeId, life: Life) -> Option<&mut Process> {
+        self.server_mut(node).process_of(life)
+    }
+
+    /// The process of a node that is known to run.
+    pub(super) fn running(&mut self, node: NodeId) -> &mut Process {
+        self.server_mut(node)
+            .process
+            .as_mut()
+            .expect("the caller has just seen it run")
+    }
+
+    /// The leader of the highest term.
+    pub(super) fn newest_leader(&self) -> Option<NodeId> {
+        let running = self.servers.iter();
+        let processes = running.filter_map(|(id, server)| Some((*id, server.process.as_ref()?)));
+        let leaders = processes.filter(|(_, process)| process.role() == RoleKind::Leader);
+        let (id, _) = leaders.max_by_key(|(_, process)| process.view().term)?;
+        Some(id)
+    }
+
+    pub(super) fn any_node(&self, rng: &mut Rng) -> NodeId {
+        *rng.pick(&self.everyone())
+    }
+
+    /// Tells a node's keyspace the time, and the members that it can ask for records.
+    pub(super) fn prepare_keyspace(&mut self, env: &Environment, node: NodeId) {
+        if !env.has_keyspace() {
+            return;
         }
-        if opened.cut.is_some() {
-            self.marks.reach(Mark::TornTail);
-        }
-        if opened.stored.snapshot.id != EntryId::ZERO {
-            self.marks.reach(Mark::StartedFromSnapshot);
+        let peers = self.servers.keys().filter(|peer| self.can_ask(env, node, **peer));
+        let records = |peer: &NodeId| Some((*peer, Arc::downgrade(&self.records_of(*peer)?)));
+        let reachable = peers.filter_map(records).collect();
+        let now = env.elapsed();
+        if let Some(member) = self.keyspace_member(node) {
+            member.now = now;
+            member.peers.reach(reachable);
         }
     }
 
-    fn quirk_of(&self, node: NodeId) -> MachineFlaw {
-        if self.wiring == Wiring::ForgetfulMachine && node == NodeId(1) {
-            return MachineFlaw::Forgetful;
-        }
-        MachineFlaw::None
+    pub(super) fn can_ask(&self, env: &Environment, node: NodeId, peer: NodeId) -> bool {
+        let is_cut = !self.network.connects(node, peer);
+        peer != node && !is_cut && self.server(peer).process.is_some() && self.pause_of(env, peer).is_zero()
+    }
+
+    /// True if a new connection can be made.
+    pub(super) fn connects(&self, from: usize, to: usize) -> bool {
+        self.network.connects(machine(from), machine(to))
+    }
+
+    pub(super) fn directory(&self, host: usize) -> Directory {
+        let disk = self.server(machine(host)).shared_disk();
+        Directory::new(disk, machine(host).to_string(), Box::new(|| Ok(Box::new(()))))
+    }
+
+    pub(super) fn cluster_of(&self, host: usize) -> Option<ClusterId> {
+        self.node(host).map(|_| self.server(machine(host)).owner.0)
+    }
+
+    /// Every node whose directory is not lost.
+    pub(super) fn everyone(&self) -> Vec<NodeId> {
+        let present = self.servers().filter(|server| !server.is_lost);
+        present.map(|server| server.id).collect()
+    }
+
+    /// The status of the leader of the highest term.
+    pub(super) fn leader(&self) -> Option<Status> {
+        self.processes()
+            .filter(|process| process.role() == RoleKind::Leader)
+            .map(|process| process.driver.status())
+            .max_by_key(|status| status.term)
+    }
+
+    pub(super) fn records_of(&self, node: NodeId) -> Option<Arc<RecordStore>> {
+        self.server(node).process.as_ref()?.snapshots.records()
+    }
+
+    /// Ends the pauses, slowdowns and space limits of one server.
+    pub(super) fn end_server_faults(&mut self, node: NodeId, now: Time) {
+        let server = self.server_mut(node);
+        server.paused_until = now;
+        server.stalled_until = now;
+        server.slow_until = now;
+        server.clock.strobe_until = now;
+        server.make_room();
+    }
+
+    pub(super) fn is_left(&self, node: NodeId) -> bool {
+        self.servers.get(&node).is_some_and(|server| !server.is_lost)
+    }
+
+    pub(super) fn server(&self, node: NodeId) -> &Server {
+        &self.servers[&node]
+    }
+
+    pub(super) fn server_mut(&mut self, node: NodeId) -> &mut Server {
+        self.servers
+            .get_mut(&node)
+            .expect("nobody speaks of a node that was never started")
+    }
+
+    /// Returns `None` if no server with this ID has been added.
+    pub(super) fn find_server(&self, node: NodeId) -> Option<&Server> {
+        self.servers.get(&node)
+    }
+
+    /// All servers in the order of their IDs, including those that are permanently lost.
+    pub(super) fn servers(&self) -> impl ExactSizeIterator<Item = &Server> {
+        self.servers.values()
+    }
+
+    /// The IDs of [`Self::servers`].
+    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.servers.keys().copied()
+    }
+
+    pub(super) fn add_server(&mut self, server: Server) {
+        self.servers.insert(server.id, server);
+    }
+
+    pub(super) fn network_mut(&mut self) -> &mut Network {
+        &mut self.network
+    }
+
+    /// The keyspace of a node, if the node is running and has one.
+    pub(super) fn keyspace_member(&mut self, node: NodeId) -> Option<&mut Member> {
+        let process = self.servers.get_mut(&node)?.process.as_mut()?;
+        process.apply.applier.machine_mut().keyspace.as_mut()
+    }
+
+    pub(super) fn network(&self) -> &Network {
+        &self.network
+    }
+
+    /// Partitions a node from all others.
+    pub(super) fn isolate(&mut self, node: NodeId) -> NetworkFaultId {
+        let cut = Cut::around(node, &self.everyone());
+        self.network.cut(cut)
     }
 }

@@ -3,33 +3,32 @@
 //! Only one node of a run has a disk that rots, so the others always have what it loses. Those must never find damage:
 //! a repair would hide that a crash has cost them data.
 
-mod repair;
+pub(super) mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_node::apply::ApplyFailure;
-use quorate_node::storage::{SEGMENTS_DIR, SNAPSHOTS_DIR};
+use quorate_node::storage::{SEGMENTS_DIR, SNAPSHOTS_DIR, StorageError};
 use quorate_node::transfer::TransferError;
-use quorate_raft::{Limits, NodeId};
+use quorate_raft::NodeId;
 use quorate_wal::{Disk, DiskOp, MemDisk, OpenMode};
 
-use super::World;
+use super::cluster::Cluster;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
 use crate::invariant::{Invariant, Violation};
-use crate::liveness::ServiceRule;
 use crate::rng::Rng;
 use crate::server::Death;
 
 /// The damage that was done, and that is still to come.
 #[derive(Debug, Default)]
-pub(super) struct DamageState {
+pub(super) struct Corruption {
     rotting: Option<NodeId>,
     has_rotten_snapshot: bool,
     /// The nodes that were sent a snapshot in which a record is lost.
-    pub(super) heirs: BTreeSet<NodeId>,
+    heirs: BTreeSet<NodeId>,
     /// The kinds of step of which the next one breaks, on whichever node.
     breaking: BTreeMap<StorageStep, (Duration, Rng)>,
 }
@@ -50,7 +49,33 @@ pub(super) enum Overwrite {
     History,
 }
 
-impl World {
+/// The byte of a file that is to be corrupted.
+pub(super) struct RotTarget {
+    pub(super) node: NodeId,
+    pub(super) is_snapshot: bool,
+    disk: MemDisk,
+    path: PathBuf,
+    length: u64,
+    offset: u64,
+}
+
+impl Corruption {
+    /// Asserts that a sender has a reason for failing to read its snapshot.
+    pub(super) fn check_unsendable(
+        &self,
+        env: &mut Environment,
+        node: NodeId,
+        error: &TransferError,
+        cause: &io::Error,
+    ) {
+        let is_too_new = cause.kind() == io::ErrorKind::Unsupported;
+        assert!(
+            self.may_have_damage(node) || is_pruned(cause) || is_too_new,
+            "{node} failed to send its snapshot although no corruption was injected: {error}"
+        );
+        env.note(format!("{node} failed to send its snapshot: {error}"));
+    }
+
     pub(super) fn break_a_step(&mut self, lasts: Duration, rng: &mut Rng) {
         let step = *rng.pick(&[
             StorageStep::Background,
@@ -58,25 +83,32 @@ impl World {
             StorageStep::Receive,
             StorageStep::Start,
         ]);
-        self.damage.breaking.insert(step, (lasts, rng.clone()));
+        self.breaking.insert(step, (lasts, rng.clone()));
     }
 
     /// Begins a step. If it is to break, the disk fails or fills up at one of the next calls.
-    pub(super) fn enter(&mut self, node: NodeId, step: StorageStep) {
-        let planned = self.damage.breaking.remove(&step);
-        let Some((lasts, mut rng)) = planned.filter(|_| !self.are_faults_over()) else {
+    pub(super) fn enter(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        node: NodeId,
+        step: StorageStep,
+    ) {
+        let planned = self.breaking.remove(&step);
+        let Some((lasts, mut rng)) = planned.filter(|_| !env.are_faults_over()) else {
             return;
         };
         if rng.below(3) == 0 {
             let room = rng.log_between(1, 8_000);
-            self.note(format!(
+            env.note(format!(
                 "limited free disk space on {node} to {room} bytes before storage step {step:?}"
             ));
-            self.server(node).leave_room(room);
-            self.schedule.after(lasts, ScheduledEvent::Room(node));
+            cluster.server_mut(node).leave_room(room);
+            env.schedule(lasts, ScheduledEvent::Room(node));
         } else {
-            let (op, nth) = (*rng.pick(&BREAKING), rng.between(1, 3));
-            self.note(format!(
+            let op = *rng.pick(&BREAKING);
+            let nth = rng.between(1, 3);
+            env.note(format!(
                 "scheduled a disk error on {node} for {op:?} call number {nth} after the start of storage \
                  step {step:?}"
             ));
@@ -86,22 +118,23 @@ impl World {
             } else {
                 Death::PowerLost
             };
-            self.server(node).fail_nth(op, nth, death);
+            cluster.server_mut(node).fail_nth(op, nth, death);
         }
     }
 
-    /// Damages a segment or a snapshot.
-    pub(super) fn rot(&mut self, struck: NodeId, lasts: Duration, rng: &mut Rng) {
-        let node = self.damage.rotting.unwrap_or(struck);
-        let disk = self.servers[&node].disk.clone();
+    /// Chooses a byte of a segment or snapshot, always on the same node. Returns `None` if there is no such file.
+    pub(super) fn draw_rot_target(
+        &mut self,
+        cluster: &Cluster,
+        struck: NodeId,
+        rng: &mut Rng,
+    ) -> Option<RotTarget> {
+        let node = self.rotting.unwrap_or(struck);
+        let disk = cluster.server(node).disk.clone();
         let is_snapshot = rng.below(6) == 0;
-        let Some((path, length)) =
-            any_file(&disk, if is_snapshot { SNAPSHOTS_DIR } else { SEGMENTS_DIR }, rng)
-        else {
-            return;
-        };
-        self.damage.rotting = Some(node);
-        self.damage.has_rotten_snapshot |= is_snapshot;
+        let (path, length) = any_file(&disk, if is_snapshot { SNAPSHOTS_DIR } else { SEGMENTS_DIR }, rng)?;
+        self.rotting = Some(node);
+        self.has_rotten_snapshot |= is_snapshot;
         // Lists, tables and dictionaries are at the ends of their files.
         let reach = if rng.below(3) == 0 {
             length.min(400)
@@ -109,42 +142,20 @@ impl World {
             length
         };
         let offset = length - 1 - rng.below(reach);
-        let shown = path.display();
-        let has_long_logs = self.profile.node.limits.retained_entries == Limits::default().retained_entries;
-        if !is_snapshot && has_long_logs && self.servers[&node].process.is_some() {
-            self.stay_away(node);
-            self.rot_segments(node, rng);
-        }
-        if is_snapshot || rng.below(6) > 0 {
-            self.note(format!(
-                "flipped a bit in {shown} on {node} (byte {offset} of {length})"
-            ));
-            disk.flip(&path, offset, 1 << rng.below(8))
-                .expect("the file has that byte");
-            return;
-        }
-        self.restart(node, Death::Killed, lasts);
-        let other = self.servers[&struck]
-            .disk
-            .contents(&path)
-            .ok()
-            .filter(|_| struck != node);
-        let (what, done) = match (rng.below(3), other) {
-            (0, _) => ("deleted", disk.remove(&path)),
-            (1, Some(other)) => (
-                "replaced with another member's copy",
-                replace_end(&disk, &path, 0, &other),
-            ),
-            _ => ("truncated", replace_end(&disk, &path, offset, &[])),
-        };
-        // A full disk may refuse the new content, which leaves the file cut.
-        self.note(format!("file {shown} on {node} was {what} (result: {done:?})"));
+        Some(RotTarget {
+            node,
+            is_snapshot,
+            disk,
+            path,
+            length,
+            offset,
+        })
     }
 
     /// Flips several bits, because one seldom hits a value that is needed soon.
-    pub(super) fn rot_segments(&mut self, node: NodeId, rng: &mut Rng) {
-        self.damage.rotting = Some(node);
-        let disk = &self.servers[&node].disk;
+    pub(super) fn rot_segments(&mut self, cluster: &Cluster, node: NodeId, rng: &mut Rng) {
+        self.rotting = Some(node);
+        let disk = &cluster.server(node).disk;
         for _ in 0..SEVERAL_BITS {
             if let Some((path, length)) = any_file(disk, SEGMENTS_DIR, rng) {
                 disk.flip(&path, rng.below(length), 1)
@@ -153,38 +164,17 @@ impl World {
         }
     }
 
-    /// Keeps a node down while the others use its values, overwrite them and compact them.
-    fn stay_away(&mut self, node: NodeId) {
-        self.die(node, Death::Killed);
-        for (after, step) in [(AWAY / 8, Overwrite::Values), (AWAY / 4, Overwrite::History)] {
-            self.schedule.after(after, ScheduledEvent::Overwrite(step));
-        }
-        self.schedule.after(AWAY, ScheduledEvent::Restart(node));
-    }
-
-    pub(super) fn overwrite(&mut self, step: Overwrite) -> Result<(), Violation> {
-        let leader = self.newest_leader().filter(|_| !self.are_faults_over());
-        let Some((leader, run)) = leader.zip(self.keyspace.as_ref()) else {
-            return Ok(());
-        };
-        let proposal = match step {
-            Overwrite::Values => run.model.use_of_all_values(),
-            Overwrite::History => run.model.compaction(),
-        };
-        self.propose(leader, &proposal)
-    }
-
     pub(super) fn has_rot(&self) -> bool {
-        self.damage.rotting.is_some()
+        self.rotting.is_some()
     }
 
     fn has_rotted(&self, node: NodeId) -> bool {
-        self.damage.rotting == Some(node)
+        self.rotting == Some(node)
     }
 
     /// True if a node's disk rots, or it has inherited a loss.
     pub(super) fn may_have_damage(&self, node: NodeId) -> bool {
-        self.has_rotted(node) || self.damage.heirs.contains(&node)
+        self.has_rotted(node) || self.heirs.contains(&node)
     }
 
     /// Checks that a receiver finds fault only with what a sender has read from a disk that rots.
@@ -196,20 +186,21 @@ impl World {
     }
 
     pub(super) fn has_rotten_snapshot(&self, node: NodeId) -> bool {
-        self.has_rotted(node) && self.damage.has_rotten_snapshot
+        self.has_rotted(node) && self.has_rotten_snapshot
     }
 
     /// Checks that a node whose disk does not rot has found no damage.
-    pub(super) fn check_undamaged(&mut self, node: NodeId) -> Result<(), Violation> {
-        let Some(records) = self.records_of(node).filter(|_| !self.may_have_damage(node)) else {
+    pub(super) fn check_undamaged(&self, cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+        let Some(records) = cluster.records_of(node).filter(|_| !self.may_have_damage(node)) else {
             return Ok(());
         };
-        let has_asked = self
-            .keyspace_of(node)
-            .is_some_and(|(member, ..)| member.peers.has_asked());
+        let has_asked = cluster
+            .keyspace_member(node)
+            .is_some_and(|member| member.peers.has_asked());
         let is_sound = !has_asked && records.segments().usage().damaged_records == 0;
         Invariant::RecordsReadable.require(is_sound, || {
-            let (damages, notices) = (records.segments().damages(), records.store().notices());
+            let damages = records.segments().damages();
+            let notices = records.store().notices();
             format!(
                 "{node} detected corruption although none was injected: {:?} {notices:?}",
                 damages.first()
@@ -217,51 +208,69 @@ impl World {
         })
     }
 
-    /// Stops a node that cannot apply, and checks that it has reason to. It `has_asked` for a snapshot, or not.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "a new kind of failure has no excuse"
-    )]
-    pub(super) fn apply_failed(
-        &mut self,
-        node: NodeId,
-        error: &ApplyFailure,
-        has_asked: bool,
-    ) -> Result<(), Violation> {
-        let detail = format!("{node} failed to apply committed entries: {error}");
-        let has_missed = self
-            .keyspace_of(node)
-            .is_some_and(|(member, ..)| member.peers.has_missed());
-        let is_armed = self.keyspace.is_some() && self.servers[&node].is_armed;
-        let reaches_all = self
-            .servers
-            .keys()
-            .all(|peer| *peer == node || self.can_ask(node, *peer));
-        match error {
-            _ if is_armed && !matches!(error, ApplyFailure::Panicked(_)) => {
-                return self.stop_failed(node, error);
-            }
-            ApplyFailure::Apply(_) if has_missed && self.may_have_damage(node) => {
-                // All others have compacted the value away, so each further start would end here too.
-                ServiceRule::DamageHeals.require(has_asked || !reaches_all, || {
-                    format!("{detail}; the node did not request a snapshot to repair its data")
-                })?;
-                self.restart_later(node, detail);
-            }
-            _ if self.has_rotten_snapshot(node) && error.damage().is_some() => {
-                self.restart_later(node, detail)
-            }
-            _ => {
-                return Err(Invariant::Assertion.violation(detail));
-            }
-        }
-        Ok(())
+    /// Records that a node was sent a snapshot in which a record is lost.
+    pub(super) fn note_inherited_loss(&mut self, node: NodeId) {
+        self.heirs.insert(node);
     }
+}
 
-    fn restart_later(&mut self, node: NodeId, why: String) {
-        self.note(why);
-        self.restart(node, Death::Killed, self.profile.strike_lasts);
-    }
+/// Deletes the file, truncates it, or replaces it with the file of the same name on `struck`.
+pub(super) fn destroy_file(
+    env: &mut Environment,
+    cluster: &Cluster,
+    target: RotTarget,
+    struck: NodeId,
+    rng: &mut Rng,
+) {
+    let RotTarget {
+        node,
+        disk,
+        path,
+        offset,
+        ..
+    } = target;
+    let shown = path.display();
+    let other = cluster
+        .server(struck)
+        .disk
+        .contents(&path)
+        .ok()
+        .filter(|_| struck != node);
+    let (what, done) = match (rng.below(3), other) {
+        (0, _) => ("deleted", disk.remove(&path)),
+        (1, Some(other)) => (
+            "replaced with another member's copy",
+            replace_end(&disk, &path, 0, &other),
+        ),
+        _ => ("truncated", replace_end(&disk, &path, offset, &[])),
+    };
+    // A full disk may refuse the new content, which leaves the file cut.
+    env.note(format!("file {shown} on {node} was {what} (result: {done:?})"));
+}
+
+pub(super) fn flip_bit(env: &mut Environment, target: RotTarget, rng: &mut Rng) {
+    let RotTarget {
+        node,
+        disk,
+        path,
+        length,
+        offset,
+        ..
+    } = target;
+    let shown = path.display();
+    env.note(format!(
+        "flipped a bit in {shown} on {node} (byte {offset} of {length})"
+    ));
+    disk.flip(&path, offset, 1 << rng.below(8))
+        .expect("the file has that byte");
+}
+
+/// True if a newer snapshot has replaced the one that the core asked for.
+fn is_pruned(error: &io::Error) -> bool {
+    let cause = error
+        .get_ref()
+        .and_then(|cause| cause.downcast_ref::<StorageError>());
+    cause.is_some_and(|cause| cause.damage().is_none())
 }
 
 /// A file that is not empty, and its length.
@@ -279,8 +288,6 @@ fn replace_end(disk: &MemDisk, path: &Path, offset: u64, end: &[u8]) -> io::Resu
     file.sync_data()
 }
 
-/// Long enough for the others to rewrite their segments.
-const AWAY: Duration = Duration::from_secs(4);
 const BREAKING: [DiskOp; 6] = [
     DiskOp::Create,
     DiskOp::Write,

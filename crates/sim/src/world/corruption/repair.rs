@@ -2,30 +2,51 @@
 
 use std::time::Duration;
 
-use quorate_node::storage::{
-    Healing, Opened, Options, SnapshotRepair, Snapshots, Starter, Storage, StorageError,
-};
+use quorate_node::storage::{Healing, Opened, Options, SnapshotRepair, Starter, Storage, StorageError};
 use quorate_node::transfer::{Goal, Receiver};
 use quorate_raft::NodeId;
 
+use super::Corruption;
 use crate::invariant::{Invariant, Violation};
-use crate::keyspace::{Fetched, Rescue, Source, search};
+use crate::keyspace::{Fetched, Source, search};
 use crate::marks::Mark;
 use crate::replicated::Replicated;
 use crate::server::Server;
-use crate::world::World;
-use crate::world::events::ScheduledEvent;
+use crate::world::amnesia::Amnesia;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
 
-impl World {
-    /// Opens a node's directory as production does. Returns `None` if the node cannot start this time.
-    pub(in crate::world) fn open_storage(
-        &mut self,
+/// A start under way, and what has happened in it.
+struct Start<'a> {
+    env: &'a Environment,
+    cluster: &'a mut Cluster,
+    node: NodeId,
+    healing: Vec<Healing>,
+    answers: Vec<(NodeId, Fetched)>,
+}
+
+/// The result of opening a data directory, and the repairs that this involved.
+pub(in crate::world) struct OpenAttempt {
+    pub(in crate::world) opened: Result<(Storage, Opened), StorageError>,
+    pub(in crate::world) healing: Vec<Healing>,
+    /// The peers that were asked for a snapshot, and their responses.
+    pub(in crate::world) answers: Vec<(NodeId, Fetched)>,
+}
+
+impl Corruption {
+    /// Opens a data directory, and checks that it needed repair only if a fault has damaged it.
+    pub(in crate::world) fn open_with_repair(
+        &self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        amnesia: &Amnesia,
         node: NodeId,
         machine: &Replicated,
-    ) -> Result<Option<(Storage, Opened)>, Violation> {
-        let disk = self.servers[&node].shared_disk();
+    ) -> Result<OpenAttempt, Violation> {
+        let disk = cluster.server(node).shared_disk();
         let mut start = Start {
-            world: self,
+            env,
+            cluster,
             node,
             healing: Vec::new(),
             answers: Vec::new(),
@@ -33,102 +54,38 @@ impl World {
         let opened = Storage::open_healing(&disk, machine, &mut start);
         let Start { healing, answers, .. } = start;
         // Healing would hide that a crash has cost a node its data.
-        let is_excused = healing.is_empty() || self.has_rotten_snapshot(node) || self.has_forgotten(node);
+        let is_excused = healing.is_empty() || self.has_rotten_snapshot(node) || amnesia.has_forgotten(node);
         Invariant::Recovery.require(is_excused, || {
             format!("{node} detected corruption at startup although none was injected: {healing:?}")
         })?;
         for step in &healing {
-            self.note(format!("{node} reported a startup repair step: {step}"));
+            env.note(format!("{node} reported a startup repair step: {step}"));
             if matches!(step, Healing::Replaced(_)) {
-                self.marks.reach(Mark::SnapshotRepaired);
+                env.reach(Mark::SnapshotRepaired);
             }
         }
-        self.were_asked(node, &answers)?;
-        let error = match opened {
-            Ok(opened) => return Ok(Some(opened)),
-            Err(error) => error,
-        };
-        let is_rotten = self.has_rotten_snapshot(node) && Snapshots::of(disk).check_newest().is_err();
-        if is_rotten && (error.is_full() || !healing.is_empty() && error.damage().is_some()) {
-            self.note(format!(
-                "{node} could not obtain a replacement for its corrupt snapshot"
-            ));
-            self.schedule
-                .after(self.profile.strike_lasts, ScheduledEvent::Restart(node));
-        } else if let Some(damage) = error.damage().filter(|_| self.is_managed()) {
-            self.on_damage(node, &damage)?;
-        } else {
-            self.start_failed(node, self.servers[&node].not_started(error))?;
-        }
-        Ok(None)
+        Ok(OpenAttempt {
+            opened,
+            healing,
+            answers,
+        })
     }
 
     /// Tells a node that may find damage which members it can ask for a snapshot.
-    pub(in crate::world) fn prepare_rescue(&mut self, node: NodeId) {
+    pub(in crate::world) fn prepare_rescue(&self, env: &Environment, cluster: &mut Cluster, node: NodeId) {
         if self.may_have_damage(node) {
-            let sources = self.sources_of(node);
-            self.running(node).rescue.lock().sources = sources;
+            let sources = sources_of(env, cluster, node);
+            cluster.running(node).rescue.lock().sources = sources;
         }
     }
-
-    /// Returns true if the node has asked for a snapshot.
-    pub(in crate::world) fn end_rescue(&mut self, node: NodeId) -> Result<bool, Violation> {
-        let Rescue { answers, .. } = std::mem::take(&mut *self.running(node).rescue.lock());
-        let Some(answers) = answers else {
-            return Ok(false);
-        };
-        self.marks.reach(Mark::RecordLost);
-        self.note(format!(
-            "{node} is missing a stored record and needs a snapshot from a peer"
-        ));
-        self.were_asked(node, &answers).map(|()| true)
-    }
-
-    /// Tells the appliers of the members that `node` has asked what their senders have found.
-    fn were_asked(&mut self, node: NodeId, answers: &[(NodeId, Fetched)]) -> Result<(), Violation> {
-        for &(peer, fetched) in answers {
-            self.note(format!(
-                "{node} requested a snapshot from {peer} (result: {fetched:?})"
-            ));
-            match (fetched, &mut self.server(peer).process) {
-                (Fetched::NotYet, Some(process)) => process.apply.applier.request_snapshot(),
-                (Fetched::Damaged(id), Some(_)) => self.snapshot_damaged(peer, id)?,
-                (Fetched::Whole | Fetched::Refused, _) | (_, None) => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// The members that a node can ask for a snapshot.
-    fn sources_of(&self, node: NodeId) -> Vec<Source> {
-        let peers = self.servers.values().filter(|peer| self.can_ask(node, peer.id));
-        let source = |peer: &Server| {
-            let process = peer.process.as_ref()?;
-            Some(Source {
-                node: peer.id,
-                kind: peer.kind,
-                snapshots: process.snapshots.clone(),
-                members: process.driver.status().configuration,
-            })
-        };
-        peers.filter_map(source).collect()
-    }
-}
-
-/// A start under way, and what has happened in it.
-struct Start<'a> {
-    world: &'a mut World,
-    node: NodeId,
-    healing: Vec<Healing>,
-    answers: Vec<(NodeId, Fetched)>,
 }
 
 impl Starter for Start<'_> {
     type Error = StorageError;
 
     fn options(&mut self) -> Result<Options, StorageError> {
-        let profile = self.world.profile.node.clone();
-        Ok(self.world.server(self.node).storage_options(&profile))
+        let profile = self.env.profile().node.clone();
+        Ok(self.cluster.server_mut(self.node).storage_options(&profile))
     }
 
     fn fetch_snapshot(&mut self, repair: &SnapshotRepair) {
@@ -137,7 +94,7 @@ impl Starter for Start<'_> {
         let goal = Goal::Start {
             timeout: Duration::ZERO,
         };
-        let sources = self.world.sources_of(self.node);
+        let sources = sources_of(self.env, self.cluster, self.node);
         self.answers = search(goal, &sources, (self.node, &mut receiver), repair.least);
         // The start finds out by itself whether it can go on.
         let _ = receiver.abandon();
@@ -146,4 +103,21 @@ impl Starter for Start<'_> {
     fn report(&mut self, healing: Healing) {
         self.healing.push(healing);
     }
+}
+
+/// The members that a node can ask for a snapshot.
+fn sources_of(env: &Environment, cluster: &Cluster, node: NodeId) -> Vec<Source> {
+    let peers = cluster
+        .servers()
+        .filter(|peer| cluster.can_ask(env, node, peer.id));
+    let source = |peer: &Server| {
+        let process = peer.process.as_ref()?;
+        Some(Source {
+            node: peer.id,
+            kind: peer.kind,
+            snapshots: process.snapshots.clone(),
+            members: process.driver.status().configuration,
+        })
+    };
+    peers.filter_map(source).collect()
 }

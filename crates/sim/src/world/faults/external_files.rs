@@ -18,12 +18,14 @@ use quorate_node::storage::{Options, Storage, StorageError, identity};
 use quorate_raft::{EntryId, NodeId};
 use quorate_wal::{Disk, MemDisk, OpenMode};
 
+use super::FaultInjector;
 use crate::fault::Fault;
 use crate::invariant::{Invariant, Violation};
 use crate::rng::{Rng, Stream};
 use crate::scenario::Scenario;
 use crate::server::Server;
-use crate::world::World;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
 
 /// What other programs have done to the directory of one node.
 #[derive(Default)]
@@ -37,93 +39,51 @@ pub(crate) struct OperatorFiles {
     pub(crate) stopped: Option<(MemDisk, u64)>,
 }
 
-impl World {
+impl FaultInjector {
     /// Lets other programs work in the directories just before `fault` strikes `node`.
-    pub(super) fn disturb_files(&mut self, fault: Fault, node: NodeId) -> Result<(), Violation> {
+    pub(in crate::world) fn disturb_files(
+        &self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        fault: Fault,
+        node: NodeId,
+    ) -> Result<(), Violation> {
         // These faults remove and exchange files themselves.
         let has_conflict = [Fault::Rot, Fault::OldCopy, Fault::LostEnd]
             .iter()
-            .any(|other| self.profile.strikes.contains(other));
-        if self.scenario != Scenario::Ordinary || self.spec_trace.is_some() || has_conflict {
+            .any(|other| env.profile().strikes.contains(other));
+        if env.scenario() != Scenario::Ordinary || env.spec_trace().is_some() || has_conflict {
             return Ok(());
         }
-        for node in self.everyone() {
-            self.check_files(node)?;
+        for node in cluster.everyone() {
+            check_files(cluster, node)?;
         }
-        let rng = &mut Rng::new(self.seed, Stream::Files(self.strikes));
+        let rng = &mut Rng::new(env.seed(), Stream::Files(self.strikes));
         if !Fault::DISK.contains(&fault) || rng.coin() {
             return Ok(());
         }
-        let nodes = if rng.coin() { vec![node] } else { self.everyone() };
+        let nodes = if rng.coin() {
+            vec![node]
+        } else {
+            cluster.everyone()
+        };
         for node in nodes {
-            let server = &self.servers[&node];
+            let server = cluster.server(node);
             if server.process.is_none() || server.is_armed || server.is_full {
                 continue;
             }
             // A failure that was meant for an earlier process may still be pending.
             server.disk.clear_faults();
-            self.check_restores(node)?;
-            let deleted = self
-                .server(node)
+            check_restores(env, cluster, node)?;
+            let deleted = cluster
+                .server_mut(node)
                 .delete_files(rng)
                 .expect("this disk has no fault");
-            self.note(format!(
+            env.note(format!(
                 "an external program deleted or replaced the files {deleted:?} on {node}"
             ));
         }
         Ok(())
-    }
-
-    /// Lets a node look for deleted files, and checks that its directory is complete afterwards.
-    pub(in crate::world) fn check_files(&mut self, node: NodeId) -> Result<(), Violation> {
-        let server = self.server(node);
-        if !server.files.has_deleted {
-            return Ok(());
-        }
-        server.rewrite_deleted();
-        let Some(process) = &server.process else {
-            return Ok(());
-        };
-        let expected = read_files(process.log.storage.guard().as_ref());
-        let found = read_files(&server.disk);
-        for (path, bytes) in &expected {
-            Invariant::Recovery.require(found.get(path) == Some(bytes), || {
-                format!(
-                    "{node} did not rewrite {} after an external program deleted or replaced the file",
-                    path.display()
-                )
-            })?;
-        }
-        for path in FOREIGN {
-            Invariant::Recovery.require(found.contains_key(Path::new(path)), || {
-                format!("{node} deleted {path}, which belongs to another program")
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Checks what a start would make of several mistaken restores.
-    fn check_restores(&mut self, node: NodeId) -> Result<(), Violation> {
-        let profile = self.profile.node.clone();
-        let server = self.server(node);
-        // A check must not change the random numbers of the run.
-        let rng = server.rng.clone();
-        let options = server.storage_options(&profile);
-        server.rng = rng;
-        let run = server.run_number();
-        // A full disk can keep a node from recording any run, and so from having a watermark.
-        if run == 0 {
-            return Ok(());
-        }
-        let earlier = server.files.archive.replace((server.disk.fork(), run));
-        for (archive, archived_run) in earlier.into_iter().chain(server.files.stopped.take()) {
-            if (1..run).contains(&archived_run) {
-                check_overlay(&archive, &server.disk, &options)?;
-            }
-        }
-        check_partial_copies(&server.disk, &options)?;
-        check_first_start(&options)?;
-        check_other_directory(&server.disk, &options)
     }
 }
 
@@ -168,6 +128,58 @@ impl Server {
         self.files.has_deleted = true;
         Ok(paths)
     }
+}
+
+/// Lets a node look for deleted files, and checks that its directory is complete afterwards.
+pub(in crate::world) fn check_files(cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    let server = cluster.server_mut(node);
+    if !server.files.has_deleted {
+        return Ok(());
+    }
+    server.rewrite_deleted();
+    let Some(process) = &server.process else {
+        return Ok(());
+    };
+    let expected = read_files(process.log.storage.guard().as_ref());
+    let found = read_files(&server.disk);
+    for (path, bytes) in &expected {
+        Invariant::Recovery.require(found.get(path) == Some(bytes), || {
+            format!(
+                "{node} did not rewrite {} after an external program deleted or replaced the file",
+                path.display()
+            )
+        })?;
+    }
+    for path in FOREIGN {
+        Invariant::Recovery.require(found.contains_key(Path::new(path)), || {
+            format!("{node} deleted {path}, which belongs to another program")
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks what a start would make of several mistaken restores.
+fn check_restores(env: &Environment, cluster: &mut Cluster, node: NodeId) -> Result<(), Violation> {
+    let profile = env.profile().node.clone();
+    let server = cluster.server_mut(node);
+    // A check must not change the random numbers of the run.
+    let rng = server.rng.clone();
+    let options = server.storage_options(&profile);
+    server.rng = rng;
+    let run = server.run_number();
+    // A full disk can keep a node from recording any run, and so from having a watermark.
+    if run == 0 {
+        return Ok(());
+    }
+    let earlier = server.files.archive.replace((server.disk.fork(), run));
+    for (archive, archived_run) in earlier.into_iter().chain(server.files.stopped.take()) {
+        if (1..run).contains(&archived_run) {
+            check_overlay(&archive, &server.disk, &options)?;
+        }
+    }
+    check_partial_copies(&server.disk, &options)?;
+    check_first_start(&options)?;
+    check_other_directory(&server.disk, &options)
 }
 
 fn check_overlay(archive: &MemDisk, disk: &MemDisk, options: &Options) -> Result<(), Violation> {

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use quorate_raft::{NodeId, RoleKind};
+use quorate_raft::NodeId;
 
-use crate::cut::Cut;
 use crate::network::NetworkFaultId;
 use crate::rng::Rng;
 use crate::schedule::Time;
-use crate::server::{Death, Process};
-use crate::world::World;
+use crate::server::Process;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
 use crate::world::events::ScheduledEvent;
 
 /// A leader that is cut off.
@@ -34,74 +34,68 @@ enum ReturnCondition {
     Compacted,
 }
 
-impl World {
-    /// Cuts off the leader of the highest term, if there is one.
-    pub(super) fn cut_off_leader(&mut self, rng: &mut Rng) {
-        let Some(leader) = self.newest_leader() else {
-            return;
-        };
-        let cut = self.network.cut(Cut::around(leader, &self.everyone()));
-        self.look_later(Comeback {
+/// Cuts off the leader of the highest term, if there is one.
+pub(in crate::world) fn cut_off_leader(env: &mut Environment, cluster: &mut Cluster, rng: &mut Rng) {
+    let Some(leader) = cluster.newest_leader() else {
+        return;
+    };
+    let cut = cluster.isolate(leader);
+    look_later(
+        env,
+        Comeback {
             leader,
             cut,
             when: *rng.pick(&[ReturnCondition::Succeeded, ReturnCondition::Compacted]),
-            latest: self.now() + self.profile.strike_lasts * 4,
-        });
-    }
+            latest: env.now() + env.profile().strike_lasts * 4,
+        },
+    );
+}
 
-    pub(in crate::world) fn come_back_if_due(&mut self, comeback: Comeback) {
-        let Comeback { leader, cut, .. } = comeback;
-        if self.are_faults_over() || !self.network.is_cut_by(cut) {
-            return;
-        }
-        let is_due = match comeback.when {
-            ReturnCondition::Succeeded => self.has_successor(leader),
-            ReturnCondition::Compacted => self.has_been_compacted(leader),
-        };
-        if !is_due && self.now() < comeback.latest {
-            self.look_later(comeback);
-            return;
-        }
-        self.note(format!("network partition around {leader} healed"));
-        self.network.mend(cut);
-        if is_due
-            && matches!(comeback.when, ReturnCondition::Succeeded)
-            && let Some(successor) = self.newest_leader()
-        {
-            self.restart(successor, Death::Killed, self.profile.strike_lasts);
-        }
+/// Heals the partition if its condition holds or its time is up. Returns the successor if that must crash now.
+pub(in crate::world) fn reconnect_leader_if_due(
+    env: &mut Environment,
+    cluster: &mut Cluster,
+    comeback: Comeback,
+) -> Option<NodeId> {
+    let Comeback { leader, cut, .. } = comeback;
+    if env.are_faults_over() || !cluster.network().is_cut_by(cut) {
+        return None;
     }
+    let is_due = match comeback.when {
+        ReturnCondition::Succeeded => has_successor(cluster, leader),
+        ReturnCondition::Compacted => has_been_compacted(cluster, leader),
+    };
+    if !is_due && env.now() < comeback.latest {
+        look_later(env, comeback);
+        return None;
+    }
+    env.note(format!("network partition around {leader} healed"));
+    cluster.network_mut().mend(cut);
+    if is_due && matches!(comeback.when, ReturnCondition::Succeeded) {
+        return cluster.newest_leader();
+    }
+    None
+}
 
-    fn look_later(&mut self, comeback: Comeback) {
-        self.schedule
-            .after(LOOK_EVERY, ScheduledEvent::ComeBack(comeback));
-    }
+fn look_later(env: &mut Environment, comeback: Comeback) {
+    env.schedule(LOOK_EVERY, ScheduledEvent::ComeBack(comeback));
+}
 
-    /// True if another node leads, and has committed its whole log.
-    fn has_successor(&self, old: NodeId) -> bool {
-        let successor = self.newest_leader().filter(|leader| *leader != old);
-        let process = successor.and_then(|leader| self.servers[&leader].process.as_ref());
-        process
-            .map(Process::view)
-            .is_some_and(|view| view.last.term == view.term && view.commit_index == view.last.index)
-    }
+/// True if another node leads, and has committed its whole log.
+fn has_successor(cluster: &Cluster, old: NodeId) -> bool {
+    let successor = cluster.newest_leader().filter(|leader| *leader != old);
+    let process = successor.and_then(|leader| cluster.server(leader).process.as_ref());
+    process
+        .map(Process::view)
+        .is_some_and(|view| view.last.term == view.term && view.commit_index == view.last.index)
+}
 
-    fn has_been_compacted(&self, old: NodeId) -> bool {
-        let Some(process) = &self.servers[&old].process else {
-            return false;
-        };
-        let committed = process.view().commit_index;
-        self.processes().any(|other| other.base_index() > committed)
-    }
-
-    /// The leader of the highest term.
-    pub(in crate::world) fn newest_leader(&self) -> Option<NodeId> {
-        let running = self.servers.iter();
-        let processes = running.filter_map(|(id, server)| Some((*id, server.process.as_ref()?)));
-        let leaders = processes.filter(|(_, process)| process.role() == RoleKind::Leader);
-        let (id, _) = leaders.max_by_key(|(_, process)| process.view().term)?;
-        Some(id)
-    }
+fn has_been_compacted(cluster: &Cluster, old: NodeId) -> bool {
+    let Some(process) = &cluster.server(old).process else {
+        return false;
+    };
+    let committed = process.view().commit_index;
+    cluster.processes().any(|other| other.base_index() > committed)
 }
 
 /// The time between two checks of the condition.

@@ -1,135 +1,115 @@
 //! The clients of the keyspace, and the work that a server does beside its apply thread.
 
-mod storage;
+pub(super) mod storage;
 
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kv::Proposal;
+use quorate_kv::{LeaseCheckpoint, Proposal};
+use quorate_node::Sessions;
 use quorate_node::driver::DriverInput;
 use quorate_raft::NodeId;
 
-use super::World;
+use super::client_workload::ClientWorkload;
+use super::cluster::{AddressedInput, Cluster};
+use super::corruption::Corruption;
+use super::environment::Environment;
 use super::events::ScheduledEvent;
 use crate::digest::Digest;
 use crate::invariant::Violation;
 use crate::keyspace::{Member, Model, Sizes, WatchClient, Workload};
 use crate::marks::{Mark, Marks};
 use crate::ports::Caller;
+use crate::registers::{MachineFlaw, Registers};
 use crate::replicated::Replicated;
 use crate::rng::{Rng, Stream};
 use crate::server::Life;
 
+/// The clients of the keyspace, and the model that checks their results.
+pub(super) struct KeyspaceWorkload {
+    /// `None` if the run has no keyspace.
+    run: Option<KeyspaceRun>,
+}
+
 /// The part of a run that only [`crate::Kind::Keyspace`] has.
-pub(super) struct KeyspaceRun {
-    pub(super) model: Model,
-    pub(super) workload: Workload,
+struct KeyspaceRun {
+    model: Model,
+    workload: Workload,
     /// Each client of watches, after the process that it is connected to.
-    pub(super) watches: [(Option<(NodeId, Life)>, WatchClient); 2],
+    watches: [(Option<(NodeId, Life)>, WatchClient); 2],
     /// A waiting read is carried out in one of so many steps.
     read_delay: u64,
 }
 
-impl KeyspaceRun {
-    pub(super) fn new(seed: u64) -> Self {
-        let mut rng = Rng::new(seed, Stream::Workload);
-        Self {
-            read_delay: *rng.pick(&[1, 3, 12]),
-            model: Model::new(),
-            workload: Workload::new(rng),
-            watches: Default::default(),
-        }
-    }
+/// The lease maintenance that a leader has to propose.
+#[derive(Default)]
+pub(super) struct LeaseWork {
+    pub(super) checkpoint: Option<LeaseCheckpoint>,
+    pub(super) proposals: Vec<Proposal>,
 }
 
-impl World {
+impl KeyspaceWorkload {
+    pub(super) fn new(env: &Environment) -> Self {
+        Self {
+            run: env.has_keyspace().then(|| KeyspaceRun::new(env.seed())),
+        }
+    }
+
     /// The keyspace for a process that starts, if the run has one. Its sizes differ from start to start.
-    pub(super) fn new_keyspace(&mut self, node: NodeId) -> Option<Member> {
-        let sizes = Sizes::draw(&mut self.keyspace.as_mut()?.workload.rng);
-        Some(Member::new(node, sizes, self.elapsed()))
+    pub(super) fn new_keyspace(&mut self, env: &Environment, node: NodeId) -> Option<Member> {
+        let sizes = Sizes::draw(&mut self.run.as_mut()?.workload.rng);
+        Some(Member::new(node, sizes, env.elapsed()))
     }
 
     /// The keyspace of a node, if it runs and has one, and all that its checks need.
-    pub(super) fn keyspace_of(
-        &mut self,
+    fn keyspace_of<'a>(
+        &'a mut self,
+        env: &'a mut Environment,
+        cluster: &'a mut Cluster,
         node: NodeId,
-    ) -> Option<(&mut Member, &mut KeyspaceRun, &mut Marks)> {
-        let run = self.keyspace.as_mut()?;
-        let process = self.servers.get_mut(&node)?.process.as_mut()?;
-        Some((
-            process.apply.applier.machine_mut().keyspace.as_mut()?,
-            run,
-            &mut self.marks,
-        ))
-    }
-
-    /// Tells a node's keyspace the time, and the members that it can ask for records.
-    pub(super) fn prepare_keyspace(&mut self, node: NodeId) {
-        if self.keyspace.is_none() {
-            return;
-        }
-        let peers = self.servers.keys().filter(|peer| self.can_ask(node, **peer));
-        let records = |peer: &NodeId| Some((*peer, Arc::downgrade(&self.records_of(*peer)?)));
-        let reachable = peers.filter_map(records).collect();
-        let now = self.elapsed();
-        if let Some((member, ..)) = self.keyspace_of(node) {
-            member.now = now;
-            member.peers.reach(reachable);
-        }
-    }
-
-    pub(super) fn can_ask(&self, node: NodeId, peer: NodeId) -> bool {
-        let is_cut = !self.network.connects(node, peer);
-        peer != node && !is_cut && self.servers[&peer].process.is_some() && self.pause_of(peer).is_zero()
+    ) -> Option<(&'a mut Member, &'a mut KeyspaceRun, &'a mut Marks)> {
+        let run = self.run.as_mut()?;
+        Some((cluster.keyspace_member(node)?, run, env.marks_mut()))
     }
 
     /// Compares a running node's keyspace with the model.
-    pub(super) fn check_keyspace(&mut self, node: NodeId) -> Result<(), Violation> {
-        let index = self.running(node).apply.applier.applied().index;
-        let Some((member, run, marks)) = self.keyspace_of(node) else {
+    pub(super) fn check_keyspace(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        corruption: &Corruption,
+        node: NodeId,
+    ) -> Result<(), Violation> {
+        let index = cluster.running(node).apply.applier.applied().index;
+        let Some((member, run, marks)) = self.keyspace_of(env, cluster, node) else {
             return Ok(());
         };
         member.check(index, &mut run.model, marks)?;
-        self.check_undamaged(node)
+        corruption.check_undamaged(cluster, node)
     }
 
-    /// Gives one node its turn: commands, reads, watches and background work.
-    pub(super) fn keyspace_step(&mut self) -> Result<(), Violation> {
-        let Some(run) = &mut self.keyspace else {
-            return Ok(());
-        };
-        let rng = &mut Rng::new(run.workload.rng.number(), Stream::Workload);
+    /// Schedules the next step, and returns the random stream of this one. Returns `None` if the run has no keyspace.
+    pub(super) fn begin_step(&mut self, env: &mut Environment) -> Option<Rng> {
+        let run = self.run.as_mut()?;
+        let mut rng = Rng::new(run.workload.rng.number(), Stream::Workload);
         // Runs of managed members are much longer.
-        let rest = LONGEST_REST * if self.is_managed() { 6 } else { 1 };
-        self.schedule
-            .after(rng.span(Duration::ZERO, rest), ScheduledEvent::Keyspace);
-        let node = self.any_node(rng);
-        if !self.pause_of(node).is_zero() {
-            return Ok(());
-        }
-        self.prepare_keyspace(node);
-        self.serve_reads(node, rng)?;
-        if self.filling.is_some() {
-            self.fill_or_empty(node, rng)?;
-        } else if self.is_managed() && self.has_rot() {
-            // No member that runs may have the value that a command would need.
-        } else if !self.are_faults_over() {
-            if rng.below(6) == 0 {
-                self.propose_commands(node, rng.between(1, 8))?;
-            } else {
-                self.maintain_leases(node)?;
-            }
-        }
-        self.background_step(node, rng)
+        let rest = LONGEST_REST * if env.is_managed() { 6 } else { 1 };
+        env.schedule(rng.span(Duration::ZERO, rest), ScheduledEvent::Keyspace);
+        Some(rng)
     }
 
-    fn serve_reads(&mut self, node: NodeId, rng: &mut Rng) -> Result<(), Violation> {
-        let here = Some((node, self.servers[&node].life));
+    pub(super) fn serve_reads(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        node: NodeId,
+        rng: &mut Rng,
+    ) -> Result<(), Violation> {
+        let here = Some((node, cluster.server(node).life));
         // The unread events of a stream that its client has left keep old segments on the disk.
-        let has_watches = self.filling.is_none();
-        let Some((member, run, marks)) = self.keyspace_of(node) else {
+        let has_watches = !env.has_small_disks();
+        let Some((member, run, marks)) = self.keyspace_of(env, cluster, node) else {
             return Ok(());
         };
         if rng.below(4) == 0 {
@@ -152,71 +132,102 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn propose_commands(&mut self, node: NodeId, count: u64) -> Result<(), Violation> {
-        self.maintain_leases(node)?;
-        let Some((_, run, _)) = self.keyspace_of(node) else {
-            return Ok(());
+    /// Draws `count` commands, or none if the node is down or has no keyspace.
+    pub(super) fn draw_proposals(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        node: NodeId,
+        count: u64,
+    ) -> Vec<Proposal> {
+        let Some((_, run, _)) = self.keyspace_of(env, cluster, node) else {
+            return Vec::new();
         };
-        let proposals = Vec::from_iter((0..count).map(|_| run.workload.proposal(&run.model)));
-        proposals
-            .iter()
-            .try_for_each(|proposal| self.propose(node, proposal))
+        Vec::from_iter((0..count).map(|_| run.workload.proposal(&run.model)))
     }
 
-    /// Keeps a node's lease time. A leader also proposes checkpoints, probes and expiries.
-    fn maintain_leases(&mut self, node: NodeId) -> Result<(), Violation> {
-        let process = self.servers[&node].process.as_ref();
+    /// Checks the leases of a node. Returns the work that is due if the node is the leader.
+    pub(super) fn check_leases(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        node: NodeId,
+    ) -> Result<LeaseWork, Violation> {
+        let process = cluster.server(node).process.as_ref();
         let leader = process.and_then(|process| process.view().leader);
-        let Some((member, run, marks)) = self.keyspace_of(node) else {
-            return Ok(());
+        let Some((member, run, marks)) = self.keyspace_of(env, cluster, node) else {
+            return Ok(LeaseWork::default());
         };
         member.follow_leader(leader);
         member.check_cost_of_outage()?;
         member.promise_ttls(&mut run.model);
         if leader != Some(node) {
-            return Ok(());
+            return Ok(LeaseWork::default());
         }
         let mut proposals = member.expiries(&run.model)?;
-        proposals.iter().for_each(|_| marks.reach(Mark::KeyLeaseExpired));
-        proposals.extend(member.due_probe());
-        if let Some(checkpoint) = member.due_checkpoint() {
-            self.propose_entry(node, &checkpoint, |_| Replicated::encode_checkpoint(checkpoint))?;
+        for _ in &proposals {
+            marks.reach(Mark::KeyLeaseExpired);
         }
-        proposals
-            .iter()
-            .try_for_each(|proposal| self.propose(node, proposal))
-    }
-
-    pub(super) fn propose(&mut self, node: NodeId, proposal: &Proposal) -> Result<(), Violation> {
-        self.propose_entry(node, &proposal.command, |nonce| {
-            Replicated::encode_proposal(proposal, nonce)
+        proposals.extend(member.due_probe());
+        Ok(LeaseWork {
+            checkpoint: member.due_checkpoint(),
+            proposals,
         })
     }
 
-    /// Proposes the entry that `encode` makes from a nonce. The trace shows `content`.
-    fn propose_entry(
-        &mut self,
-        node: NodeId,
-        content: &dyn Debug,
-        encode: impl FnOnce(u64) -> Bytes,
-    ) -> Result<(), Violation> {
-        let life = self.servers[&node].life;
-        let Some(outbox) = self.process(node, life).map(|process| process.outbox.clone()) else {
-            return Ok(());
-        };
-        let request = self.clients.nobody_asks(node);
-        let line = || {
-            let command = format!("{content:?}");
-            format!("{node} received proposal {request:?}: {command:.120}")
-        };
-        self.trace.add(self.now(), Digest::EMPTY.number(request.0), line);
-        let command = encode(request.0);
-        if command.len() > MAX_REQUEST_BYTES {
-            return Ok(());
-        }
-        let proposer = Caller { request, outbox };
-        self.give(node, life, DriverInput::Propose { command, proposer })
+    pub(super) fn model(&self) -> Option<&Model> {
+        Some(&self.run.as_ref()?.model)
     }
+
+    pub(super) fn draw_large_put(&mut self) -> Option<Proposal> {
+        Some(self.run.as_mut()?.workload.large_put())
+    }
+
+    /// An empty state machine into which a backup or a log can be replayed.
+    pub(super) fn empty_machine(&mut self, env: &Environment) -> Replicated {
+        Replicated {
+            sessions: Sessions::new(Registers::new(MachineFlaw::None), env.profile().node.sessions),
+            keyspace: self.new_keyspace(env, NodeId(1)),
+        }
+    }
+}
+
+impl KeyspaceRun {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed, Stream::Workload);
+        Self {
+            read_delay: *rng.pick(&[1, 3, 12]),
+            model: Model::new(),
+            workload: Workload::new(rng),
+            watches: Default::default(),
+        }
+    }
+}
+
+/// The input that proposes an entry. Returns `None` if the node is down or the entry is too large.
+pub(super) fn proposal_input(
+    env: &mut Environment,
+    cluster: &mut Cluster,
+    clients: &mut ClientWorkload,
+    node: NodeId,
+    content: &dyn Debug,
+    encode: impl FnOnce(u64) -> Bytes,
+) -> Option<AddressedInput> {
+    let life = cluster.server(node).life;
+    let outbox = cluster.process(node, life)?.outbox.clone();
+    let request = clients.internal_request(node);
+    let line = || {
+        let command = format!("{content:?}");
+        format!("{node} received proposal {request:?}: {command:.120}")
+    };
+    env.record(Digest::EMPTY.number(request.0), line);
+    let command = encode(request.0);
+    if command.len() > MAX_REQUEST_BYTES {
+        return None;
+    }
+    let proposer = Caller { request, outbox };
+    let input = DriverInput::Propose { command, proposer };
+    Some(AddressedInput { node, life, input })
 }
 
 /// The longest time between two steps.

@@ -1,4 +1,12 @@
 //! The sequences of steps that involve several components.
+//!
+//! Delivering an input may run a turn immediately, and a disk error in that turn stops the process. A sequence must
+//! therefore look its process up again after each delivery.
 
-mod apply;
+mod faults;
+mod process;
+mod requests;
+mod settle;
 mod snapshots;
+mod storage;
+mod turn;

@@ -13,12 +13,16 @@ use quorate_raft::{Index, NodeId, RoleKind, Status, Term};
 use super::problems::Problems;
 use super::restores::Restored;
 use super::store::{Change, lineage_of, log_number};
+use super::{ContinuousBackup, HealthReport};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
 use crate::liveness::ServiceRule;
 use crate::scenario::Scenario;
 use crate::schedule::Time;
-use crate::world::World;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
+use crate::world::keyspace::KeyspaceWorkload;
+use crate::world::managed::hosts::Hosts;
 use crate::world::managed::{Checked, HealingMark, machine};
 
 /// The writes of all clusters, and what has happened to the bucket.
@@ -57,7 +61,7 @@ pub(super) struct Write {
 
 /// What the judge knows of the verdicts that were made on one disk.
 #[derive(Default)]
-pub(in crate::world::managed) struct Claims {
+pub(super) struct Claims {
     node: Option<NodeId>,
     /// Each state at the first verdict that has dated it.
     seen: Vec<(u64, Time)>,
@@ -71,92 +75,89 @@ pub(in crate::world::managed) struct Claims {
     problems: Problems,
 }
 
-impl Claims {
-    fn note_leader(&mut self, status: &Status, verdict: &Verdict, now: Time) {
-        let leader = status.leader.and_then(|it| verdict.members.get(&it));
-        let steady = self
-            .led
-            .filter(|(term, _)| *term == status.term && now < self.last + PRECISION);
-        let led = steady.or(Some((status.term, now)));
-        (self.led, self.last) = (led.filter(|_| leader.is_some_and(|it| it.has_report)), now);
-    }
-
-    /// Forgets the times that a member need not have saved.
-    pub(super) fn end_life(&mut self) {
-        self.seen.retain(|(_, at)| *at + SAVED_WITHIN < self.last);
-        self.led = None;
-    }
-}
-
-impl Ledger {
-    /// The writes in a state, the newest first.
-    pub(super) fn history(&self, state: u64) -> impl Iterator<Item = (u64, Write)> {
-        let find = |state| Some((state, *self.writes.get(&state)?));
-        std::iter::successors(find(state), move |(_, write)| find(write.before))
-    }
-}
-
-impl World {
+impl ContinuousBackup {
     pub(in crate::world) fn note_applied(
         &mut self,
+        env: &Environment,
+        cluster: &Cluster,
         node: NodeId,
         index: Index,
         [before, after]: [Digest; 2],
     ) {
-        if self.managed.bucket.exists() {
+        if self.exists() {
             let write = Write {
                 before: before.value(),
-                cluster: self.servers[&node].owner.0,
+                cluster: cluster.server(node).owner.0,
                 index,
-                applied: self.now(),
+                applied: env.now(),
                 acknowledged: None,
             };
-            let ledger = &mut self.managed.bucket.ledger;
+            let ledger = &mut self.ledger;
             ledger.writes.entry(after.value()).or_insert(write);
         }
     }
 
-    pub(in crate::world::managed) fn date_acknowledgment(&mut self, cluster: ClusterId, index: Index) {
-        let (now, writes) = (self.now(), self.managed.bucket.ledger.writes.values_mut());
+    pub(in crate::world::managed) fn date_acknowledgment(
+        &mut self,
+        env: &Environment,
+        cluster: ClusterId,
+        index: Index,
+    ) {
+        let now = env.now();
+        let writes = self.ledger.writes.values_mut();
         let found = writes.filter(|it| (it.cluster, it.index) == (cluster, index));
-        found.for_each(|write| _ = write.acknowledged.get_or_insert(now));
+        for write in found {
+            write.acknowledged.get_or_insert(now);
+        }
     }
 
     /// The time since which the bucket has objects, if it has any.
     pub(in crate::world::managed) fn filled_since(&self) -> Option<Time> {
-        self.managed.bucket.ledger.filled
+        self.ledger.filled
     }
 
-    pub(super) fn note_harm(&mut self, mark: HealingMark, name: &str) {
-        self.reach(mark);
-        self.note(format!("{} {name}", HealingMark::NAMES[mark as usize]));
-        let (now, ledger) = (self.now(), &mut self.managed.bucket.ledger);
+    pub(super) fn note_harm(&mut self, env: &mut Environment, mark: HealingMark, name: &str) {
+        env.reach_healing(mark);
+        env.note(format!("{} {name}", HealingMark::NAMES[mark as usize]));
+        let now = env.now();
+        let ledger = &mut self.ledger;
         (ledger.harmed_at, ledger.filled) = (Some(now), None);
-        self.note_contents();
+        self.note_contents(env);
     }
 
-    fn note_contents(&mut self) {
-        let (now, bucket) = (self.now(), &mut self.managed.bucket);
-        let is_filled = !bucket.store.lock().places[0].objects.is_empty();
-        bucket.ledger.filled = bucket.ledger.filled.or(Some(now)).filter(|_| is_filled);
-        bucket.ledger.restorable = None;
+    fn note_contents(&mut self, env: &Environment) {
+        let now = env.now();
+        let is_filled = !self.store.lock().places[0].objects.is_empty();
+        self.ledger.filled = self.ledger.filled.or(Some(now)).filter(|_| is_filled);
+        self.ledger.restorable = None;
     }
 
     /// Judges what the clusters have done to the bucket.
-    pub(super) fn judge_changes(&mut self) -> Checked {
-        let changes = std::mem::take(&mut self.managed.bucket.store.lock().changes);
+    pub(super) fn judge_changes(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
+    ) -> Checked {
+        let changes = std::mem::take(&mut self.store.lock().changes);
         for change in changes {
-            self.note(format!("backup bucket was modified: {change:?}"));
-            self.note_contents();
-            self.judge_change(&change)?;
+            env.note(format!("backup bucket was modified: {change:?}"));
+            self.note_contents(env);
+            self.judge_change(env, cluster, hosts, &change)?;
         }
         Ok(())
     }
 
-    fn judge_change(&mut self, change: &Change) -> Checked {
-        let (Change { name, by, .. }, number, bucket) =
-            (change, log_number(&change.name), &self.managed.bucket);
-        let overwrites = bucket.store.lock().overwrites;
+    fn judge_change(
+        &self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
+        change: &Change,
+    ) -> Checked {
+        let Change { name, by, .. } = change;
+        let number = log_number(name);
+        let overwrites = self.store.lock().overwrites;
         ServiceRule::BackupHasOwner.require(!overwrites, || {
             format!(
                 "backup object {name} was modified, although the cluster must not write to a bucket that \
@@ -164,7 +165,9 @@ impl World {
             )
         })?;
         let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
-            change.is_deletion.then(|| self.reach(HealingMark::Expired));
+            change
+                .is_deletion
+                .then(|| env.reach_healing(HealingMark::Expired));
             return Ok(());
         };
         // The parts of a base that is never finished only take room.
@@ -172,14 +175,15 @@ impl World {
             return Ok(());
         }
         let is_lively = |host: usize| {
-            let led = self.host(host).part.claims.led.filter(|_| self.leads(host));
-            let since = led.map(|(_, since)| since.max(bucket.store.lock().outage.0));
-            self.cluster_of(host) == Some(owner) && since.is_some_and(|since| since + 3 * LEASE < self.now())
+            let led = self.parts[host].claims.led.filter(|_| leads(env, cluster, host));
+            let since = led.map(|(_, since)| since.max(self.store.lock().outage.0));
+            cluster.cluster_of(host) == Some(owner)
+                && since.is_some_and(|since| since + 3 * LEASE < env.now())
         };
-        let is_calm = bucket.ledger.harmed_at.is_none() && !self.may_bucket_fail();
-        let is_living = self.now() < heard + LEASE || is_calm && self.hosts().any(is_lively);
-        let closes = !change.is_deletion && number.is_some() && bucket.ledger.heirs.contains_key(by);
-        self.reach(HealingMark::LineageTakenOver);
+        let is_calm = self.ledger.harmed_at.is_none() && !self.may_bucket_fail();
+        let is_living = env.now() < heard + LEASE || is_calm && hosts.hosts().any(is_lively);
+        let closes = !change.is_deletion && number.is_some() && self.ledger.heirs.contains_key(by);
+        env.reach_healing(HealingMark::LineageTakenOver);
         ServiceRule::BackupHasOwner.require(closes && !is_living, || {
             format!(
                 "cluster {by} modified backup object {name}, which belongs to cluster {owner} (last active \
@@ -189,32 +193,36 @@ impl World {
     }
 
     fn may_bucket_fail(&self) -> bool {
-        self.managed.bucket.store.lock().failures != crate::rng::Chance::NEVER
+        self.store.lock().failures != crate::rng::Chance::NEVER
     }
 
-    fn leads(&self, host: usize) -> bool {
-        self.node(host).is_some_and(|it| it.role() == RoleKind::Leader)
-            && self.pause_of(machine(host)).is_zero()
-    }
-
-    /// A restore has all writes that a verdict calls safe, by their index or by the lag. `time` is the cluster's.
+    /// A restore has all writes that a verdict calls safe, by their index or by the lag.
     pub(super) fn judge_verdict(
         &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        hosts: &Hosts,
         host: usize,
-        status: &Status,
-        verdict: &Verdict,
-        problems: Problems,
-        time: Option<Duration>,
+        report: &HealthReport<'_>,
     ) -> Checked {
-        let (now, cluster) = (self.now(), self.servers[&machine(host)].owner.0);
-        let applier = &self.running(machine(host)).apply.applier;
+        let HealthReport {
+            status,
+            verdict,
+            problems,
+            time,
+        } = report;
+        let now = env.now();
+        let cluster_id = cluster.server(machine(host)).owner.0;
+        let applier = &cluster.running(machine(host)).apply.applier;
         let state = applier.machine().machine().state().value();
         let is_wrong = |time: Duration| time.abs_diff(FIRST_DAY + now.since(Time::START)) > PRECISION;
-        let (own, ledger) = (&mut self.managed.hosts[host], &mut self.managed.bucket.ledger);
+        let part = &mut self.parts[host];
+        let ledger = &mut self.ledger;
         ledger.has_wrong_time |= time.is_some_and(is_wrong);
-        ledger.has_copy |= own.is_copy && !own.part.is_staging && status.role == RoleKind::Leader;
-        let claims = &mut own.part.claims;
-        if claims.node.replace(status.id) != Some(status.id) || self.servers[&machine(host)].is_full {
+        ledger.has_copy |= hosts.host(host).is_copy && !part.is_staging && status.role == RoleKind::Leader;
+        let claims = &mut part.claims;
+        if claims.node.replace(status.id) != Some(status.id) || cluster.server(machine(host)).is_full {
             claims.seen.clear();
         }
         if time.is_some() && claims.seen.iter().all(|it| it.0 != state) {
@@ -231,7 +239,8 @@ impl World {
             .iter()
             .filter(|it| matches!(it.cause, Cause::BackupBehind | Cause::BackupGap));
         let said = (safe, String::from_iter(findings.map(|it| &*it.detail)));
-        let is_safe = |write: &Write| safe > Index::ZERO && (write.cluster != cluster || write.index <= safe);
+        let is_safe =
+            |write: &Write| safe > Index::ZERO && (write.cluster != cluster_id || write.index <= safe);
         let by_index = ledger
             .history(state)
             .find(|(_, write)| is_safe(write))
@@ -241,27 +250,22 @@ impl World {
             "did not report its backup lag although the cluster time needed to calculate the lag is \
                  available"
         })?;
-        let by_lag = claims
-            .seen
-            .iter()
-            .rfind(|(_, at)| lag.is_some_and(|lag| *at + lag + PRECISION < now) && !ledger.has_wrong_time);
-        let by_lag = by_lag
-            .map(|(it, _)| *it)
-            .filter(|it| ledger.writes.contains_key(it));
+        let by_lag = claims.safe_by_lag(ledger, lag, now);
         let led = claims.led.map(|(_, since)| since);
-        claims.problems = problems;
+        claims.problems = *problems;
         if std::mem::replace(&mut claims.said, said.clone()) != said {
-            self.tell(host, || {
+            hosts.tell(env, host, || {
                 format!("reported backup lag {lag:?} (last backed-up index and health findings: {said:?})")
             });
         }
-        if self.host(host).part.place != 0 {
+        if self.parts[host].place != 0 {
             return Ok(());
         }
         for claimed in by_index.into_iter().chain(by_lag) {
-            let is_true = self.can_restore(claimed)? || self.excuses_claim(state, led, problems.warns);
+            let is_true = self.can_restore(env, keyspace, claimed)?
+                || self.excuses_claim(env, state, led, problems.warns);
             ServiceRule::SafeMeansRestorable.require(is_true, || {
-                let write = self.managed.bucket.ledger.writes[&claimed];
+                let write = self.ledger.writes[&claimed];
                 format!(
                     "{} reported index {safe} as backed up (lag {lag:?}), but restoring the backup does not \
                      recover the write {write:?}",
@@ -272,25 +276,29 @@ impl World {
         Ok(())
     }
 
-    fn can_restore(&mut self, write: u64) -> Checked<bool> {
-        if self.managed.bucket.ledger.restorable.is_none() {
-            let states = self.restore_latest()?;
-            let ledger = &mut self.managed.bucket.ledger;
+    fn can_restore(
+        &mut self,
+        env: &mut Environment,
+        keyspace: &mut KeyspaceWorkload,
+        write: u64,
+    ) -> Checked<bool> {
+        if self.ledger.restorable.is_none() {
+            let states = self.restore_latest(env, keyspace)?;
+            let ledger = &mut self.ledger;
             let writes = states.iter().flat_map(|it| ledger.history(it.state));
             ledger.restorable = Some(writes.map(|it| it.0).collect());
             ledger.restored.extend(states);
         }
-        let ledger = &self.managed.bucket.ledger;
+        let ledger = &self.ledger;
         Ok(ledger.restorable.iter().any(|all| all.contains(&write)))
     }
 
     /// After harm, a member that has a leader and writes must have a finding within 30 seconds.
-    fn excuses_claim(&mut self, state: u64, led: Option<Time>, has_finding: bool) -> bool {
-        let bucket = &self.managed.bucket;
-        let Some(harmed) = bucket.ledger.harmed_at else {
+    fn excuses_claim(&self, env: &mut Environment, state: u64, led: Option<Time>, has_finding: bool) -> bool {
+        let Some(harmed) = self.ledger.harmed_at else {
             return false;
         };
-        let later = bucket
+        let later = self
             .ledger
             .history(state)
             .take_while(|(_, it)| it.applied > harmed);
@@ -299,36 +307,37 @@ impl World {
             .zip(led)
             .map(|((_, write), led)| write.applied.max(led));
         let is_hidden = self.has_hidden_damage();
-        has_finding.then(|| self.reach(HealingMark::LossReported));
-        has_finding || is_hidden || since.is_none_or(|since| self.now() < since + NOTICED_WITHIN)
+        has_finding.then(|| env.reach_healing(HealingMark::LossReported));
+        has_finding || is_hidden || since.is_none_or(|since| env.now() < since + NOTICED_WITHIN)
     }
 
     /// True if a flipped bit may be why a restore fails. Only `verify` finds that in an object that was read back before.
     fn has_hidden_damage(&self) -> bool {
-        let bucket = &self.managed.bucket;
-        let place = &bucket.store.lock().places[0];
+        let place = &self.store.lock().places[0];
         let is_still_rotten = |name: &String| {
             let object = place.objects.get(name);
-            object.is_some_and(|(_, made)| Some(*made) <= bucket.ledger.harmed_at)
+            object.is_some_and(|(_, made)| Some(*made) <= self.ledger.harmed_at)
         };
-        let is_refused = bucket.ledger.restorable.iter().all(BTreeSet::is_empty);
+        let is_refused = self.ledger.restorable.iter().all(BTreeSet::is_empty);
         is_refused && place.rotten.iter().any(is_still_rotten)
     }
 
     /// Long after the last fault, a backup that is reported as current can be restored, even if the cluster is idle.
-    fn judge_repair(&mut self, leader: usize, safe: Index) -> Checked {
-        let applier = &self.running(machine(leader)).apply.applier;
+    fn judge_repair(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        leader: usize,
+        safe: Index,
+    ) -> Checked {
+        let applier = &cluster.running(machine(leader)).apply.applier;
         let state = applier.machine().machine().state().value();
-        let newest = self
-            .managed
-            .bucket
-            .ledger
-            .history(state)
-            .find(|(_, write)| write.index <= safe);
+        let newest = self.ledger.history(state).find(|(_, write)| write.index <= safe);
         let Some((claimed, write)) = newest else {
             return Ok(());
         };
-        let is_true = self.can_restore(claimed)? || self.has_hidden_damage();
+        let is_true = self.can_restore(env, keyspace, claimed)? || self.has_hidden_damage();
         ServiceRule::SafeMeansRestorable.require_of(leader, is_true, || {
             format!(
                 "still reports index {safe} as backed up after fault injection ended, but restoring the \
@@ -338,61 +347,73 @@ impl World {
     }
 
     /// True once the backup has caught up with a cluster that has been whole since `since`, and has let old bases go.
-    pub(in crate::world::managed) fn is_backup_whole(&mut self, leader: usize, since: Time) -> Checked<bool> {
-        let now = self.now();
-        let ledger = &self.managed.bucket.ledger;
-        let cluster = self.servers[&machine(leader)].owner.0;
+    pub(in crate::world::managed) fn is_backup_whole(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        leader: usize,
+        since: Time,
+    ) -> Checked<bool> {
+        let now = env.now();
+        let ledger = &self.ledger;
+        let cluster_id = cluster.server(machine(leader)).owner.0;
         let since = since.max(ledger.helped.unwrap_or_default());
-        let (safe, findings) = self.host(leader).part.claims.said.clone();
-        let problems = self.host(leader).part.claims.problems;
+        let (safe, findings) = self.parts[leader].claims.said.clone();
+        let problems = self.parts[leader].claims.problems;
         let mut due = ledger
             .writes
             .values()
-            .filter(|it| it.cluster == cluster && it.applied + 5 * PRECISION < now);
+            .filter(|it| it.cluster == cluster_id && it.applied + 5 * PRECISION < now);
         let is_whole = safe > Index::ZERO && due.all(|it| it.index <= safe) && !problems.is_failing;
-        if !self.managed.bucket.exists() || is_whole && self.scenario != Scenario::Backup {
+        if !self.exists() || is_whole && env.scenario() != Scenario::Backup {
             return Ok(true);
         } else if now < since + CAUGHT_UP_WITHIN {
             return Ok(false);
         } else if is_whole {
-            self.judge_repair(leader, safe)?;
-            self.judge_bases(cluster)?;
-            return self.judge_bucket().map(|()| true);
+            self.judge_repair(env, cluster, keyspace, leader, safe)?;
+            self.judge_bases(env, cluster_id)?;
+            return self.judge_bucket(env, keyspace).map(|()| true);
         }
-        let place = self.managed.bucket.store.lock().places[0].clone();
-        let restored = ledger.heirs.get(&cluster).filter(|(_, is_restore)| *is_restore);
-        let is_rival =
-            |(owner, heard): &(_, Time)| *owner != cluster && restored.is_none_or(|(made, _)| heard >= made);
+        let place = self.store.lock().places[0].clone();
+        let restored = ledger
+            .heirs
+            .get(&cluster_id)
+            .filter(|(_, is_restore)| *is_restore);
+        let is_rival = |(owner, heard): &(_, Time)| {
+            *owner != cluster_id && restored.is_none_or(|(made, _)| heard >= made)
+        };
         let has_reason = ledger.harmed_at.is_some()
             || ledger.has_copy
             || ledger.heirs.len() > 1
             || place.owners.values().any(is_rival);
         let asks = problems.needs_operator;
-        if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster) {
+        if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster_id) {
             // The remains of another cluster still run, and were the first at the new folder too.
-            return self.judge_bucket().map(|()| true);
+            return self.judge_bucket(env, keyspace).map(|()| true);
         }
-        let needs_help =
-            asks && has_reason || problems.bucket_overwrites && self.managed.bucket.store.lock().overwrites;
+        let needs_help = asks && has_reason || problems.bucket_overwrites && self.store.lock().overwrites;
         ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
             format!(
                 "did not bring the continuous backup up to date in time (last backed-up index {safe}); \
                  health findings: {findings}"
             )
         })?;
-        self.judge_bucket()?;
-        self.managed.bucket.ledger.helped = Some(now);
-        self.renew_bucket();
+        self.judge_bucket(env, keyspace)?;
+        self.ledger.helped = Some(now);
+        self.renew_bucket(env);
         Ok(false)
     }
 
     /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
-    fn judge_bases(&self, cluster: ClusterId) -> Checked {
-        let (ledger, store) = (&self.managed.bucket.ledger, self.managed.bucket.store.lock());
-        let retention = self.managed.bucket.policy.retention;
-        let (place, is_old) = (&store.places[0], |made: Time| made + 2 * retention < self.now());
+    fn judge_bases(&self, env: &Environment, cluster: ClusterId) -> Checked {
+        let ledger = &self.ledger;
+        let store = self.store.lock();
+        let retention = self.policy.retention;
+        let place = &store.places[0];
+        let is_old = |made: Time| made + 2 * retention < env.now();
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
-        let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && self.now() < *heard + LEASE;
+        let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && env.now() < *heard + LEASE;
         let is_alive = !is_plain || place.owners.values().any(is_heard);
         ServiceRule::BackupHasOwner.require(is_alive, || {
             format!(
@@ -410,6 +431,47 @@ impl World {
             format!("full backups were not deleted after the retention period: {old:?}")
         })
     }
+}
+
+impl Claims {
+    fn note_leader(&mut self, status: &Status, verdict: &Verdict, now: Time) {
+        let leader = status.leader.and_then(|it| verdict.members.get(&it));
+        let steady = self
+            .led
+            .filter(|(term, _)| *term == status.term && now < self.last + PRECISION);
+        let led = steady.or(Some((status.term, now)));
+        (self.led, self.last) = (led.filter(|_| leader.is_some_and(|it| it.has_report)), now);
+    }
+
+    /// The newest state that is older than the reported `lag`, and must therefore be in the backup.
+    fn safe_by_lag(&self, ledger: &Ledger, lag: Option<Duration>, now: Time) -> Option<u64> {
+        let by_lag = self
+            .seen
+            .iter()
+            .rfind(|(_, at)| lag.is_some_and(|lag| *at + lag + PRECISION < now) && !ledger.has_wrong_time);
+        by_lag
+            .map(|(it, _)| *it)
+            .filter(|it| ledger.writes.contains_key(it))
+    }
+
+    /// Forgets the times that a member need not have saved.
+    pub(super) fn end_life(&mut self) {
+        self.seen.retain(|(_, at)| *at + SAVED_WITHIN < self.last);
+        self.led = None;
+    }
+}
+
+impl Ledger {
+    /// The writes in a state, the newest first.
+    pub(super) fn history(&self, state: u64) -> impl Iterator<Item = (u64, Write)> {
+        let find = |state| Some((state, *self.writes.get(&state)?));
+        std::iter::successors(find(state), move |(_, write)| find(write.before))
+    }
+}
+
+fn leads(env: &Environment, cluster: &Cluster, host: usize) -> bool {
+    cluster.node(host).is_some_and(|it| it.role() == RoleKind::Leader)
+        && cluster.pause_of(env, machine(host)).is_zero()
 }
 
 /// The time by which a date or a lag may be wrong.

@@ -3,82 +3,106 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ContinuousBackup;
 use super::relocation::is_planned;
 use super::store::BucketContents;
 use crate::clock::Direction;
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
-use crate::world::World;
-use crate::world::managed::{Checked, Event, HealingMark, letter, machine};
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
+use crate::world::keyspace::KeyspaceWorkload;
+use crate::world::managed::hosts::Hosts;
+use crate::world::managed::{Checked, Event, HealingMark, machine};
 
-impl World {
-    /// Adds a fault of the backup to a strike. Outside the profile `backup` the bucket only fails.
-    pub(in crate::world::managed) fn strike_backup(&mut self, host: usize, lasts: Duration) -> Checked {
-        let now = self.now();
-        let rng = &mut Rng::new(self.seed, Stream::Strike(self.strikes | 2 << 32));
-        let shared = Arc::clone(&self.managed.bucket.store);
+/// A fault of the backup that affects a host, and not the bucket.
+pub(in crate::world::managed) enum HostFault {
+    WrongClock,
+    /// A test cluster starts with this backup location.
+    TestCluster {
+        location: usize,
+    },
+}
+
+impl ContinuousBackup {
+    /// Injects a fault of the backup. A fault that affects a host is returned instead.
+    pub(in crate::world::managed) fn inject_fault(
+        &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        hosts: &Hosts,
+        lasts: Duration,
+        rng: &mut Rng,
+    ) -> Checked<Option<HostFault>> {
+        let now = env.now();
+
+        let shared = Arc::clone(&self.store);
         shared.lock().now = now;
         shared.lock().land();
-        self.judge_changes()?;
-        if is_planned(self.seed, self.scenario) && self.keyspace.is_none() {
-            self.begin_relocation();
+        self.judge_changes(env, cluster, hosts)?;
+        if is_planned(env.seed(), env.scenario()) && !env.has_keyspace() {
+            self.begin_relocation(env);
         }
         // Each run has some kinds of trouble, so that most of them keep the promises that harm ends.
         let kind = rng.below(8);
-        let is_drawn = Rng::new(self.seed ^ kind << 48, Stream::Bucket).chance(Chance::percent(40));
+        let is_drawn = Rng::new(env.seed() ^ kind << 48, Stream::Bucket).chance(Chance::percent(40));
         match kind {
             0 => {
-                self.note(format!("backup bucket is unavailable for {:?}", 2 * lasts));
+                env.note(format!("backup bucket is unavailable for {:?}", 2 * lasts));
                 shared.lock().outage.0 = now + 2 * lasts;
             }
-            _ if self.scenario != Scenario::Backup => {}
-            1 => return self.judge_bucket(),
-            _ if !is_drawn || self.keyspace.is_some() => {}
-            2 => self.harm_bucket(rng),
-            3 if !self.managed.bucket.ledger.is_swapped => {
-                self.swap_bucket();
-                self.later(lasts, Event::SwapBack);
+            _ if env.scenario() != Scenario::Backup => {}
+            1 => self.judge_bucket(env, keyspace)?,
+            _ if !is_drawn || env.has_keyspace() => {}
+            2 => self.harm_bucket(env, rng),
+            3 if !self.ledger.is_swapped => {
+                self.swap_bucket(env);
+                env.later(lasts, Event::SwapBack);
             }
-            4 => self.set_clock(host, lasts, rng),
-            5.. => self.start_staging(host, 2 * lasts, usize::from(kind == 7)),
+            4 => return Ok(Some(HostFault::WrongClock)),
+            5.. => {
+                let location = usize::from(kind == 7);
+                return Ok(Some(HostFault::TestCluster { location }));
+            }
             _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Ends all faults of the bucket.
-    pub(in crate::world::managed) fn mend_bucket(&mut self) {
-        self.swap_back();
-        self.finish_relocation();
-        let mut store = self.managed.bucket.store.lock();
-        (store.failures, store.outage.0) = (Chance::NEVER, self.schedule.now());
+    pub(in crate::world::managed) fn mend_bucket(&mut self, env: &mut Environment) {
+        self.swap_back(env);
+        self.finish_relocation(env);
+        let mut store = self.store.lock();
+        (store.failures, store.outage.0) = (Chance::NEVER, env.now());
     }
 
-    pub(in crate::world::managed) fn swap_back(&mut self) {
-        if self.managed.bucket.ledger.is_swapped {
-            self.swap_bucket();
+    pub(in crate::world::managed) fn swap_back(&mut self, env: &mut Environment) {
+        if self.ledger.is_swapped {
+            self.swap_bucket(env);
         }
     }
 
     /// Makes each URL lead to the other place, which is empty or another cluster's.
-    fn swap_bucket(&mut self) {
-        self.managed.bucket.store.lock().places.swap(0, 1);
-        self.managed.bucket.ledger.is_swapped ^= true;
-        self.note_harm(HealingMark::BucketSwapped, "");
+    fn swap_bucket(&mut self, env: &mut Environment) {
+        self.store.lock().places.swap(0, 1);
+        self.ledger.is_swapped ^= true;
+        self.note_harm(env, HealingMark::BucketSwapped, "");
     }
 
     /// Empties the bucket. If it is a folder, one that the person has prepared takes its place.
-    pub(super) fn renew_bucket(&mut self) {
-        let mut store = self.managed.bucket.store.lock();
+    pub(super) fn renew_bucket(&mut self, env: &mut Environment) {
+        let mut store = self.store.lock();
         (store.places[0], store.overwrites) = (BucketContents::default(), false);
         let first = store.is_folder.then(|| "lineage-000001".to_owned());
         store.places[0].folders.extend(first);
         drop(store);
-        self.note_harm(HealingMark::BucketRenewed, "");
+        self.note_harm(env, HealingMark::BucketRenewed, "");
     }
 
-    fn harm_bucket(&mut self, rng: &mut Rng) {
-        let mut store = self.managed.bucket.store.lock();
+    fn harm_bucket(&mut self, env: &mut Environment, rng: &mut Rng) {
+        let mut store = self.store.lock();
         let newest = store.places[0].objects.keys().rev();
         let names = Vec::from_iter(newest.take(*rng.pick(&[2, 1000])).cloned());
         let (mark, name) = if names.is_empty() || rng.below(4) == 0 {
@@ -90,35 +114,28 @@ impl World {
             (HealingMark::ObjectHarmed, &**name)
         };
         drop(store);
-        self.note_harm(mark, name);
+        self.note_harm(env, mark, name);
     }
+}
 
-    /// Sets the clock of a host wrong by seconds or by days, for a while.
-    fn set_clock(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
-        let by = Duration::from_secs(*rng.pick(&[9, 60, 100_000]));
-        let [first, second] = *rng.pick(&[
-            [Direction::Forward, Direction::Back],
-            [Direction::Back, Direction::Forward],
-        ]);
-        self.reach(HealingMark::ClockSet);
-        self.tell(host, || {
-            format!("had its clock shifted by {by:?} (direction: {first:?})")
-        });
-        self.server(machine(host)).clock.set(by, first);
-        self.later(lasts, Event::SetClock(host, by, second));
-    }
-
-    /// Starts a cluster of one for tests, with the real URL or with one of its own.
-    fn start_staging(&mut self, host: usize, lasts: Duration, place: usize) {
-        let name = self.host(host).name;
-        let (staging, list) = (self.add_host(name), format!("{0}={0}:9380", letter(name)).parse());
-        self.tell(staging, || {
-            format!("is starting as a single-member test cluster with backup location {place}")
-        });
-        let own = self.host_mut(staging);
-        (own.is_copy, own.part.is_staging, own.part.place) = (true, true, place);
-        own.list = Arc::new(list.expect("the person writes correct lists"));
-        self.switch_on(staging, Duration::ZERO);
-        self.later(lasts + Duration::from_secs(8), Event::Undo(staging));
-    }
+/// Sets the clock of a host wrong by seconds or by days, for a while.
+pub(in crate::world::managed) fn set_clock(
+    env: &mut Environment,
+    cluster: &mut Cluster,
+    hosts: &Hosts,
+    host: usize,
+    lasts: Duration,
+    rng: &mut Rng,
+) {
+    let by = Duration::from_secs(*rng.pick(&[9, 60, 100_000]));
+    let [first, second] = *rng.pick(&[
+        [Direction::Forward, Direction::Back],
+        [Direction::Back, Direction::Forward],
+    ]);
+    env.reach_healing(HealingMark::ClockSet);
+    hosts.tell(env, host, || {
+        format!("had its clock shifted by {by:?} (direction: {first:?})")
+    });
+    cluster.server_mut(machine(host)).clock.set(by, first);
+    env.later(lasts, Event::SetClock(host, by, second));
 }

@@ -4,7 +4,7 @@
 //! store      the bucket
 //! faults     what happens to it, and the other clusters that a person points at it
 //! relocation a move of the backup that replaces objects
-//! judge      what must be true of each verdict, each change of the bucket, and the end of a run
+//! checker    what must be true of each verdict, each change of the bucket, and the end of a run
 //! restores   what must be true of each restore and survey
 //! ```
 //!
@@ -13,7 +13,7 @@
 //! Runs that move the backup keep it for an hour, because frequent bases would hide a broken log.
 
 mod checker;
-mod faults;
+pub(super) mod faults;
 mod problems;
 mod relocation;
 mod restores;
@@ -29,7 +29,7 @@ use bytes::Bytes;
 use quorate_archive::{Archive, Archiver, BackupProblem, BaseLoop, Keys, Policy, SaveLoop, Setup, ShipLoop};
 use quorate_node::clock::ClockReading;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::health::{Monitor, Sample, TICK};
+use quorate_node::health::{Monitor, Sample, TICK, Verdict};
 use quorate_node::managed::Backup;
 use quorate_node::storage::{Identity, LogHold, Storage};
 use quorate_node::supervisor::ClusterClock;
@@ -40,18 +40,21 @@ use self::checker::{Claims, Ledger};
 use self::problems::Problems;
 use self::relocation::{Relocation, is_planned};
 use self::store::{Client, MEANWHILE, Store};
-use super::checker::records::has_records;
+use super::hosts::Hosts;
+use super::profile::has_records;
 use super::{Checked, HealingMark, Local, host_of, machine};
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::server::Death;
-use crate::world::World;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
+use crate::world::keyspace::KeyspaceWorkload;
 
 /// The backup of a run.
-pub(super) struct Bucket {
+pub(in crate::world) struct ContinuousBackup {
     /// What a joiner sees once it has data.
-    pub(super) with_data: Backup,
+    with_data: Backup,
     store: Arc<Mutex<Store>>,
     keys: Keys,
     policy: Policy,
@@ -60,18 +63,20 @@ pub(super) struct Bucket {
     ledger: Ledger,
     relocation: Option<Relocation>,
     rng: Rng,
+    /// The state of each host, by its index.
+    parts: Vec<Part>,
 }
 
 /// A host's part in it.
 #[derive(Default)]
-pub(super) struct Part {
+struct Part {
     /// The place at which its URL points. If that is the other one, its cluster has another key too.
     place: usize,
     /// True if it runs a cluster for tests, with a shorter retention.
-    pub(super) is_staging: bool,
+    is_staging: bool,
     /// `None` while no node runs.
     running: Option<Running>,
-    pub(super) claims: Claims,
+    claims: Claims,
 }
 
 struct Running {
@@ -96,9 +101,18 @@ struct Loops {
     wants_snapshot: Cell<bool>,
 }
 
-impl Bucket {
+/// The health that a node reports about the backup.
+struct HealthReport<'s> {
+    status: &'s Status,
+    verdict: Verdict,
+    problems: Problems,
+    /// The cluster time, if the node knows it.
+    time: Option<Duration>,
+}
+
+impl ContinuousBackup {
     /// Four in thirteen seeds of the profile `healing` have a backup. Their other draws do not depend on this module.
-    pub(super) fn of(seed: u64, scenario: Scenario) -> Self {
+    pub(in crate::world) fn new(seed: u64, scenario: Scenario) -> Self {
         let mut rng = Rng::new(seed, Stream::Bucket);
         let store = Store {
             places: Default::default(),
@@ -138,73 +152,45 @@ impl Bucket {
             interleaving: Chance::percent(*rng.pick(&[0, 20, 80])),
             ledger: Ledger::default(),
             relocation: None,
+            parts: Vec::new(),
             rng,
         }
     }
 
-    pub(super) fn exists(&self) -> bool {
-        self.with_data != Backup::Absent
-    }
-
-    fn connect(&self, store: &Arc<Mutex<Store>>, place: usize, cluster: Option<ClusterId>) -> Archive {
-        let keys = match place == 1 && self.policy.base_after_bytes == 1 {
-            true => key(2),
-            false => self.keys.clone(),
-        };
-        let store = Arc::clone(store);
-        Archive::new(
-            Arc::new(Client {
-                store,
-                place,
-                cluster,
-            }),
-            keys,
-        )
-    }
-}
-
-impl Loops {
-    /// Makes a step of the loop that ships, or of the other one, unless it is in one. Returns the pause after it.
-    fn step(&self, number: usize, status: &Status) -> Option<Duration> {
-        let (archiver, save) = (&self.archiver, || self.wants_snapshot.set(true));
-        Some(match number {
-            0 => self.shipping.try_borrow_mut().ok()?.step(archiver, status),
-            _ => self.bases.try_borrow_mut().ok()?.step(archiver, &save),
-        })
-    }
-}
-
-impl World {
     /// Gives a node that is about to start its part in the backup, if the run has one.
     pub(in crate::world) fn start_backup(
         &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
         node: NodeId,
         identity: Identity,
         storage: &Storage,
     ) -> Option<LogHold> {
-        let (host, now) = (self.managed.bucket.exists().then(|| host_of(node))?, self.now());
-        let clocks = Arc::new(Mutex::new(self.servers[&node].clock.reading(now)));
-        let bucket = &mut self.managed.bucket;
-        let part = &mut self.managed.hosts[host].part;
+        let host = self.exists().then(|| host_of(node))?;
+        let now = env.now();
+        let clocks = Arc::new(Mutex::new(cluster.server(node).clock.reading(now)));
+        let part = &self.parts[host];
         let shared = Arc::clone(&clocks);
         let setup = Setup {
-            archive: bucket.connect(&bucket.store, part.place, Some(identity.cluster)),
+            archive: self.connect(&self.store, part.place, Some(identity.cluster)),
             url: "the bucket".to_owned(),
             policy: if part.is_staging {
                 Policy::keeping(RETENTION / 10)
             } else {
-                bucket.policy
+                self.policy
             },
-            auto_restore: bucket.with_data == Backup::Restorable,
+            auto_restore: self.with_data == Backup::Restorable,
             identity,
             kind: None,
-            disk: self.servers[&node].shared_disk(),
+            disk: cluster.server(node).shared_disk(),
             clock: Box::new(move || *shared.lock()),
-            random: bucket.rng.number(),
+            random: self.rng.number(),
         };
         let archiver = Archiver::new(setup, storage);
-        let (hold, timeout) = (archiver.hold(), self.profile.node.election_timeout());
-        part.running = Some(Running {
+        let hold = archiver.hold();
+        let timeout = env.profile().node.election_timeout();
+        self.parts[host].running = Some(Running {
             loops: Rc::new(Loops {
                 shipping: RefCell::new(ShipLoop::new(&archiver)),
                 bases: RefCell::new(BaseLoop::new(&archiver)),
@@ -219,114 +205,136 @@ impl World {
             report: Default::default(),
             problems: BTreeMap::new(),
         });
-        self.after(Duration::ZERO, host, Local::Archive);
+        hosts.after(env, Duration::ZERO, host, Local::Archive);
         Some(hold)
     }
 
     /// Ends the part of a node that is about to end, or that has not started.
-    pub(in crate::world) fn end_backup(&mut self, node: NodeId, death: Death) {
-        if let Some(loops) = self.loops(host_of(node)) {
+    pub(in crate::world) fn end_backup(
+        &mut self,
+        env: &Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        death: Death,
+    ) {
+        if let Some(loops) = self.loops(env, cluster, host_of(node)) {
             (death == Death::Stopped).then(|| SaveLoop::default().step(&loops.archiver));
-            let part = &mut self.host_mut(host_of(node)).part;
+            let part = &mut self.parts[host_of(node)];
             part.running = None;
             part.claims.end_life();
         }
     }
 
-    pub(in crate::world) fn note_snapshot(&self, node: NodeId, id: EntryId) {
-        let loops = self.loops(host_of(node));
+    pub(in crate::world) fn note_snapshot(
+        &self,
+        env: &Environment,
+        cluster: &Cluster,
+        node: NodeId,
+        id: EntryId,
+    ) {
+        let loops = self.loops(env, cluster, host_of(node));
         loops.inspect(|loops| loops.archiver.note_snapshot(id, id.index.0));
     }
 
     /// The loops of a host, with their clocks set.
-    fn loops(&self, host: usize) -> Option<Rc<Loops>> {
-        let loops = &self.managed.hosts.get(host)?.part.running.as_ref()?.loops;
-        *loops.clocks.lock() = self.servers[&machine(host)].clock.reading(self.now());
+    fn loops(&self, env: &Environment, cluster: &Cluster, host: usize) -> Option<Rc<Loops>> {
+        let loops = &self.parts.get(host)?.running.as_ref()?.loops;
+        *loops.clocks.lock() = cluster.server(machine(host)).clock.reading(env.now());
         Some(Rc::clone(loops))
     }
 
-    /// Makes a verdict, and the steps that are due.
-    pub(super) fn archive(&mut self, host: usize) -> Checked {
-        let (Some(loops), Some(node)) = (self.loops(host), self.node(host)) else {
-            return Ok(());
+    /// Makes a verdict, and runs the steps that are due. Returns true if the archiver requests a snapshot.
+    pub(super) fn run_loops(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        hosts: &Hosts,
+        host: usize,
+    ) -> Checked<bool> {
+        let (Some(loops), Some(node)) = (self.loops(env, cluster, host), cluster.node(host)) else {
+            return Ok(false);
         };
         let status = node.driver.status();
         let applied = node.apply.applier.applied().index;
-        let now = self.now();
-        self.after(TICK, host, Local::Archive);
-        self.continue_relocation();
+        let now = env.now();
+        hosts.after(env, TICK, host, Local::Archive);
+        self.continue_relocation(env);
         loops.archiver.note_applied(applied, applied.0);
-        self.make_backup_verdict(host, &loops, &status)?;
-        let store = Arc::clone(&self.managed.bucket.store);
+        let report = self.make_backup_verdict(env, cluster, hosts, host, &loops, &status);
+        self.judge_verdict(env, cluster, keyspace, hosts, host, &report)?;
+        let store = Arc::clone(&self.store);
         for number in 0..2 {
             while self.part(host).due[number] < now + TICK {
                 store.lock().waited = Duration::ZERO;
-                let pause = self
-                    .interleaved(|_| loops.step(number, &status))
-                    .expect("no step is under way");
+                let offered = self.begin_interleaving(env, cluster, hosts);
+                let pause = loops.step(number, &status).expect("no step is under way");
+                end_interleaving(env, offered);
                 let due = &mut self.part(host).due[number];
                 *due = now.max(*due) + (pause + store.lock().waited).max(TICK / 50);
             }
         }
-        self.judge_changes()?;
+        self.judge_changes(env, cluster, hosts)?;
         let running = self.part(host);
         if running.due[2] <= now {
             running.due[2] = now + running.saving.step(&loops.archiver);
         }
-        let wants_snapshot = loops.wants_snapshot.take();
-        drop(loops);
-        if wants_snapshot && self.node(host).is_some() {
-            let step = self.running(machine(host)).apply.applier.begin_snapshot_again();
-            self.run_saver(machine(host), step.map(quorate_node::saver::SaveStep::Begin))?;
-        }
-        Ok(())
+        Ok(loops.wants_snapshot.take())
     }
 
     fn part(&mut self, host: usize) -> &mut Running {
-        self.host_mut(host).part.running.as_mut().expect("its node runs")
+        self.parts[host].running.as_mut().expect("its node runs")
     }
 
-    /// Does work with the bucket. Sometimes the loops of the leaders make steps between its calls.
-    fn interleaved<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
-        let (now, bucket) = (self.now(), &mut self.managed.bucket);
-        bucket.store.lock().now = now;
+    /// Sometimes lets the leaders' loops run between the following calls to the bucket, until [`end_interleaving`].
+    /// Returns the number of steps that may run.
+    fn begin_interleaving(&mut self, env: &Environment, cluster: &Cluster, hosts: &Hosts) -> usize {
+        let now = env.now();
+        self.store.lock().now = now;
         let mut steps = Vec::<Box<dyn FnOnce()>>::new();
-        let hosts = self.managed.hosts.len() * usize::from(bucket.rng.chance(bucket.interleaving));
-        for host in (0..hosts).filter(|host| self.pause_of(machine(*host)).is_zero()) {
-            let leader = self
+        let candidates = hosts.count() * usize::from(self.rng.chance(self.interleaving));
+        for host in (0..candidates).filter(|host| cluster.pause_of(env, machine(*host)).is_zero()) {
+            let leader = cluster
                 .node(host)
                 .filter(|it| it.role() == quorate_raft::RoleKind::Leader);
-            if let Some(own) = leader.and_then(|it| Some(Rc::new((self.loops(host)?, it.driver.status())))) {
+            if let Some(own) =
+                leader.and_then(|it| Some(Rc::new((self.loops(env, cluster, host)?, it.driver.status()))))
+            {
                 let owners = [0, 1, 1, 1].map(|number| (number, Rc::clone(&own)));
                 steps.extend(
                     owners.map(|(number, own)| Box::new(move || _ = own.0.step(number, &own.1)) as _),
                 );
             }
         }
-        self.managed.bucket.rng.shuffle(&mut steps);
+        self.rng.shuffle(&mut steps);
         let count = steps.len();
         MEANWHILE.set(steps);
-        let outcome = work(self);
-        if MEANWHILE.take().len() < count {
-            self.reach(HealingMark::Interleaved);
-        }
-        outcome
+        count
     }
 
     /// Does what the thread of health does. A report arrives at once, if its way is free.
-    fn make_backup_verdict(&mut self, host: usize, loops: &Loops, status: &Status) -> Checked {
+    fn make_backup_verdict<'s>(
+        &mut self,
+        env: &Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
+        host: usize,
+        loops: &Loops,
+        status: &'s Status,
+    ) -> HealthReport<'s> {
         let clocks = *loops.clocks.lock();
         for node in status.configuration.members() {
-            let peer = self.route(machine(host), node).map(host_of);
-            let peer = peer.filter(|peer| !self.network.is_cut(machine(*peer), machine(host)));
+            let peer = hosts.route(env, machine(host), node).map(host_of);
+            let peer = peer.filter(|peer| !cluster.network().is_cut(machine(*peer), machine(host)));
             if let Some((report, at, problem)) =
-                peer.and_then(|it| Some(self.host(it).part.running.as_ref()?.report.clone()))
+                peer.and_then(|it| Some(self.parts[it].running.as_ref()?.report.clone()))
             {
                 self.part(host).monitor.receive(node, &report, at);
                 self.part(host).problems.insert(node, problem);
             }
         }
-        let (own, findings) = (self.part(host), loops.archiver.findings());
+        let own = self.part(host);
+        let findings = loops.archiver.findings();
         let mut sample = Sample::new(status, clocks.real);
         ((sample.archived_index, sample.backup), sample.findings) = (loops.archiver.report(), &findings);
         let mut verdict = own.monitor.tick(clocks.monotonic, &sample);
@@ -336,7 +344,76 @@ impl World {
         let problems = Problems::of(&verdict.findings, &own.problems);
         let time = own.clock.follow(&verdict, status, clocks);
         loops.archiver.tick(&mut verdict, status, time);
-        self.judge_verdict(host, status, &verdict, problems, time)
+        HealthReport {
+            status,
+            verdict,
+            problems,
+            time,
+        }
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.with_data != Backup::Absent
+    }
+
+    fn connect(&self, store: &Arc<Mutex<Store>>, place: usize, cluster: Option<ClusterId>) -> Archive {
+        let keys = if place == 1 && self.policy.base_after_bytes == 1 {
+            key(2)
+        } else {
+            self.keys.clone()
+        };
+        let store = Arc::clone(store);
+        Archive::new(
+            Arc::new(Client {
+                store,
+                place,
+                cluster,
+            }),
+            keys,
+        )
+    }
+
+    pub(super) fn with_data(&self) -> &Backup {
+        &self.with_data
+    }
+
+    /// Adds the state for a new host.
+    pub(super) fn add_part(&mut self) {
+        self.parts.push(Part::default());
+    }
+
+    /// Forgets what a host has reported, because its disk is being replaced.
+    pub(super) fn reset_claims(&mut self, host: usize) {
+        self.parts[host].claims = Claims::default();
+    }
+
+    /// True if a host runs a test cluster.
+    pub(super) fn is_staging(&self, host: usize) -> bool {
+        self.parts[host].is_staging
+    }
+
+    /// Makes a host a test cluster that backs up to `location`.
+    pub(super) fn set_staging(&mut self, host: usize, location: usize) {
+        self.parts[host].is_staging = true;
+        self.parts[host].place = location;
+    }
+}
+
+impl Loops {
+    /// Makes a step of the loop that ships, or of the other one, unless it is in one. Returns the pause after it.
+    fn step(&self, number: usize, status: &Status) -> Option<Duration> {
+        let (archiver, save) = (&self.archiver, || self.wants_snapshot.set(true));
+        Some(match number {
+            0 => self.shipping.try_borrow_mut().ok()?.step(archiver, status),
+            _ => self.bases.try_borrow_mut().ok()?.step(archiver, &save),
+        })
+    }
+}
+
+/// Discards those of the `offered` steps that have not run.
+fn end_interleaving(env: &mut Environment, offered: usize) {
+    if MEANWHILE.take().len() < offered {
+        env.reach_healing(HealingMark::Interleaved);
     }
 }
 

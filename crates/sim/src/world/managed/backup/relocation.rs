@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use super::ContinuousBackup;
 use super::store::BucketContents;
 use crate::rng::{Chance, Rng, Stream};
 use crate::scenario::Scenario;
 use crate::schedule::Time;
-use crate::world::World;
+use crate::world::environment::Environment;
 use crate::world::managed::HealingMark;
 
 /// A move that is in progress.
@@ -25,40 +26,34 @@ enum Step {
     CopyAgain,
 }
 
-/// True if the operator moves the backup in this run.
-pub(super) fn is_planned(seed: u64, scenario: Scenario) -> bool {
-    scenario == Scenario::Backup && Rng::new(seed ^ (9 << 48), Stream::Bucket).chance(Chance::percent(15))
-}
-
-impl World {
+impl ContinuousBackup {
     /// Makes the first copy, unless a move is in progress.
-    pub(super) fn begin_relocation(&mut self) {
-        if self.managed.bucket.relocation.is_none() {
-            self.note("operator copied the backup to a new location".to_owned());
-            let copy = self.managed.bucket.store.lock().places[0].clone();
-            self.schedule_relocation(Step::ChangeUrl, copy);
+    pub(super) fn begin_relocation(&mut self, env: &mut Environment) {
+        if self.relocation.is_none() {
+            env.note("operator copied the backup to a new location".to_owned());
+            let copy = self.store.lock().places[0].clone();
+            self.schedule_relocation(env, Step::ChangeUrl, copy);
         }
     }
 
     /// Performs the next step of the move, if it is due.
-    pub(super) fn continue_relocation(&mut self) {
-        let now = self.now();
-        if let Some(relocation) = self.managed.bucket.relocation.take_if(|it| it.due <= now) {
-            self.relocate(relocation);
+    pub(super) fn continue_relocation(&mut self, env: &mut Environment) {
+        let now = env.now();
+        if let Some(relocation) = self.relocation.take_if(|it| it.due <= now) {
+            self.relocate(env, relocation);
         }
     }
 
     /// Performs the remaining steps at once.
-    pub(super) fn finish_relocation(&mut self) {
-        while let Some(relocation) = self.managed.bucket.relocation.take() {
-            self.relocate(relocation);
+    pub(super) fn finish_relocation(&mut self, env: &mut Environment) {
+        while let Some(relocation) = self.relocation.take() {
+            self.relocate(env, relocation);
         }
     }
 
-    fn relocate(&mut self, relocation: Relocation) {
+    fn relocate(&mut self, env: &mut Environment, relocation: Relocation) {
         let Relocation { next, mut other, .. } = relocation;
-        let bucket = &self.managed.bucket;
-        let mut store = bucket.store.lock();
+        let mut store = self.store.lock();
         let used = &mut store.places[0];
         // The checker knows one owner and one history for each lineage, so this fault does not mix two clusters.
         let mut owners = used
@@ -69,7 +64,7 @@ impl World {
         let has_one_owner = owners
             .next()
             .is_some_and(|first| owners.all(|owner| owner == first));
-        if !has_one_owner || bucket.ledger.has_copy || bucket.ledger.is_swapped {
+        if !has_one_owner || self.ledger.has_copy || self.ledger.is_swapped {
             return;
         }
         used.owners = other
@@ -85,15 +80,17 @@ impl World {
                 std::mem::swap(&mut used.objects, &mut other.objects);
                 drop(store);
                 self.note_harm(
+                    env,
                     HealingMark::BucketSwapped,
                     "(the simulated operator pointed the cluster at an outdated copy of the backup)",
                 );
-                self.schedule_relocation(Step::CopyAgain, other);
+                self.schedule_relocation(env, Step::CopyAgain, other);
             }
             Step::CopyAgain => {
                 used.objects.extend(other.objects);
                 drop(store);
                 self.note_harm(
+                    env,
                     HealingMark::ObjectHarmed,
                     "(the simulated operator copied the old backup location over the new location again, \
                      overwriting objects)",
@@ -102,12 +99,17 @@ impl World {
         }
     }
 
-    fn schedule_relocation(&mut self, next: Step, other: BucketContents) {
+    fn schedule_relocation(&mut self, env: &Environment, next: Step, other: BucketContents) {
         let longest = Duration::from_secs(match next {
             Step::ChangeUrl => 6,
             Step::CopyAgain => 25,
         });
-        let due = self.now() + self.managed.bucket.rng.span(Duration::from_secs(2), longest);
-        self.managed.bucket.relocation = Some(Relocation { next, due, other });
+        let due = env.now() + self.rng.span(Duration::from_secs(2), longest);
+        self.relocation = Some(Relocation { next, due, other });
     }
+}
+
+/// True if the operator moves the backup in this run.
+pub(super) fn is_planned(seed: u64, scenario: Scenario) -> bool {
+    scenario == Scenario::Backup && Rng::new(seed ^ (9 << 48), Stream::Bucket).chance(Chance::percent(15))
 }

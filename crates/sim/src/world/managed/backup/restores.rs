@@ -6,23 +6,24 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_archive::{Archive, ArchiveError, Goal, Moment, Point, Replayed, Survey, Workspace};
-use quorate_node::Sessions;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::Backup;
-use quorate_raft::{Index, NodeId};
+use quorate_raft::Index;
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, MemDisk};
 
-use super::RETENTION;
 use super::checker::PRECISION;
 use super::store::{Store, lineage_of, log_number};
+use super::{ContinuousBackup, RETENTION, end_interleaving};
 use crate::clock::FIRST_DAY;
 use crate::digest::Digest;
 use crate::liveness::ServiceRule;
-use crate::registers::{MachineFlaw, Registers};
 use crate::replicated::Replicated;
 use crate::schedule::Time;
-use crate::world::World;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
+use crate::world::keyspace::KeyspaceWorkload;
+use crate::world::managed::hosts::Hosts;
 use crate::world::managed::{Checked, HealingMark};
 
 /// The state that a restore has given.
@@ -36,90 +37,113 @@ pub(super) struct Restored {
 
 type Outcome<T> = Checked<Result<T, ArchiveError>>;
 
-impl Workspace<Replicated> for World {
-    fn machine(&mut self) -> Replicated {
-        Replicated {
-            sessions: Sessions::new(Registers::new(MachineFlaw::None), self.profile.node.sessions),
-            keyspace: self.new_keyspace(NodeId(1)),
-        }
-    }
-
-    fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
-        Ok(Arc::new(MemDisk::new()))
-    }
+/// Provides the state machine and the disk of a restore.
+struct RestoreWorkspace<'a> {
+    env: &'a Environment,
+    keyspace: &'a mut KeyspaceWorkload,
 }
 
-impl World {
+impl ContinuousBackup {
     /// What a joiner finds at its URL.
-    pub(in crate::world::managed) fn look_at_bucket(&mut self, host: usize) -> Backup {
-        let bucket = &self.managed.bucket;
-        bucket.store.lock().now = self.now();
-        let archive = bucket.connect(&bucket.store, self.host(host).part.place, Some(ClusterId(0)));
-        archive.look(bucket.with_data == Backup::Restorable)
+    pub(in crate::world::managed) fn look_at_bucket(&self, env: &Environment, host: usize) -> Backup {
+        self.store.lock().now = env.now();
+        let archive = self.connect(&self.store, self.parts[host].place, Some(ClusterId(0)));
+        archive.look(self.with_data == Backup::Restorable)
     }
 
     /// Restores the latest state for a host, while the other clusters go on. Production repeats each call that fails.
     pub(in crate::world::managed) fn restore_for(
         &mut self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        hosts: &Hosts,
         host: usize,
     ) -> Checked<Option<Replayed<Replicated>>> {
-        let bucket = &self.managed.bucket;
-        if self.now() < bucket.store.lock().outage.0 {
+        if env.now() < self.store.lock().outage.0 {
             return Ok(None);
         }
-        let archive = bucket.connect(&bucket.store, self.host(host).part.place, None);
-        let replayed = self.interleaved(|world| world.replay(&archive, Goal::default()))?;
-        self.judge_changes()?;
+        let archive = self.connect(&self.store, self.parts[host].place, None);
+        let offered = self.begin_interleaving(env, cluster, hosts);
+        let replayed = self.replay(env, keyspace, &archive, Goal::default());
+        end_interleaving(env, offered);
+        let replayed = replayed?;
+        self.judge_changes(env, cluster, hosts)?;
         Ok(replayed.ok().map(|(replayed, _)| replayed))
     }
 
-    pub(in crate::world::managed) fn note_heir(&mut self, cluster: ClusterId, is_restore: bool) {
-        let (now, ledger) = (self.now(), &mut self.managed.bucket.ledger);
+    pub(in crate::world::managed) fn note_heir(
+        &mut self,
+        env: &Environment,
+        cluster: ClusterId,
+        is_restore: bool,
+    ) {
+        let now = env.now();
+        let ledger = &mut self.ledger;
         ledger.heirs.insert(cluster, (now, is_restore));
     }
 
-    pub(in crate::world::managed) fn has_heirs(&self) -> bool {
-        !self.managed.bucket.ledger.heirs.is_empty()
-    }
-
     /// True if a restore of the latest state needs no choice of a person. A refusal must have a reason in the bucket.
-    pub(in crate::world::managed) fn is_restorable(&mut self) -> Checked<bool> {
-        self.judge_bucket()?;
-        Ok(self.restore(&self.persons_archive(), Goal::default())?.is_ok())
+    pub(in crate::world::managed) fn is_restorable(
+        &mut self,
+        env: &mut Environment,
+        keyspace: &mut KeyspaceWorkload,
+    ) -> Checked<bool> {
+        self.judge_bucket(env, keyspace)?;
+        Ok(self
+            .restore(env, keyspace, &self.persons_archive(), Goal::default())?
+            .is_ok())
     }
 
     fn persons_archive(&self) -> Archive {
-        self.managed.bucket.connect(&self.managed.bucket.store, 0, None)
+        self.connect(&self.store, 0, None)
     }
 
     /// The latest state, or that of each history if a restore asks which one is meant.
-    pub(super) fn restore_latest(&mut self) -> Checked<Vec<Restored>> {
+    pub(super) fn restore_latest(
+        &self,
+        env: &mut Environment,
+        keyspace: &mut KeyspaceWorkload,
+    ) -> Checked<Vec<Restored>> {
         let archive = self.persons_archive();
-        let lineages = match self.restore(&archive, Goal::default())? {
+        let lineages = match self.restore(env, keyspace, &archive, Goal::default())? {
             Err(ArchiveError::Ambiguous(_)) => {
-                Vec::from_iter(self.managed.bucket.store.lock().places[0].owners.keys().copied())
+                Vec::from_iter(self.store.lock().places[0].owners.keys().copied())
             }
             restored => return Ok(Vec::from_iter(restored)),
         };
-        self.reach(HealingMark::RestoreAsked);
+        env.reach_healing(HealingMark::RestoreAsked);
         let mut restored = Vec::new();
         for lineage in lineages {
-            restored.extend(self.restore(&archive, within(lineage, Moment::Latest))?);
+            restored.extend(self.restore(env, keyspace, &archive, within(lineage, Moment::Latest))?);
         }
         Ok(restored)
     }
 
-    fn restore(&mut self, archive: &Archive, goal: Goal) -> Outcome<Restored> {
-        Ok(self.replay(archive, goal)?.map(|(_, restored)| restored))
+    fn restore(
+        &self,
+        env: &Environment,
+        keyspace: &mut KeyspaceWorkload,
+        archive: &Archive,
+        goal: Goal,
+    ) -> Outcome<Restored> {
+        Ok(self
+            .replay(env, keyspace, archive, goal)?
+            .map(|(_, restored)| restored))
     }
 
     /// A restore gives a state that its cluster has had, and that is the one which was asked for.
-    fn replay(&mut self, archive: &Archive, goal: Goal) -> Outcome<(Replayed<Replicated>, Restored)> {
-        let mut replayed = match archive.replay(goal, self, &mut |_| ControlFlow::Continue(())) {
+    fn replay(
+        &self,
+        env: &Environment,
+        keyspace: &mut KeyspaceWorkload,
+        archive: &Archive,
+        goal: Goal,
+    ) -> Outcome<(Replayed<Replicated>, Restored)> {
+        let mut workspace = RestoreWorkspace { env, keyspace };
+        let mut replayed = match archive.replay(goal, &mut workspace, &mut |_| ControlFlow::Continue(())) {
             Err(ArchiveError::Local(problem)) => {
-                return self
-                    .refute(false, &goal, &problem)
-                    .map(|()| Err(ArchiveError::Stopped));
+                return refute(false, &goal, &problem).map(|()| Err(ArchiveError::Stopped));
             }
             Err(error) => return Ok(Err(error)),
             Ok(replayed) => replayed,
@@ -130,7 +154,8 @@ impl World {
             last: replayed.last().index,
             point: replayed.point,
         };
-        let (ledger, cluster) = (&self.managed.bucket.ledger, ClusterId(replayed.cluster));
+        let ledger = &self.ledger;
+        let cluster = ClusterId(replayed.cluster);
         let last = ledger.writes.get(&restored.state);
         let mut next = ledger
             .writes
@@ -157,31 +182,24 @@ impl World {
             records.is_none_or(|all| all.is_ok_and(|mut all| all.all(|(_, record)| record.is_ok())));
         let is_right = is_known && is_meant && is_whole && next.all(|it| it.index > restored.last);
         let is_of_lineage = goal.lineage.is_none_or(|it| it == restored.lineage);
-        self.refute(is_right && is_of_lineage, &goal, &restored)?;
+        refute(is_right && is_of_lineage, &goal, &restored)?;
         Ok(Ok((replayed, restored)))
     }
 
-    fn refute(&self, holds: bool, asked: &dyn std::fmt::Debug, given: &dyn std::fmt::Debug) -> Checked {
-        ServiceRule::RestoresAreExact.require(holds, || {
-            format!(
-                "unexpected result from restoring or verifying the backup: checked {asked:?}, got {given:?}"
-            )
-        })
-    }
-
     /// Judges the bucket as it is, and a copy of it in which one object is harmed.
-    pub(super) fn judge_bucket(&mut self) -> Checked {
-        let (bucket, archive) = (&self.managed.bucket, self.persons_archive());
-        let mut copy = Store::clone(&bucket.store.lock());
-        let is_harmed = bucket.ledger.harmed_at.is_some();
-        let Ok(survey) = self.judge_survey(&archive, is_harmed.then_some(""))? else {
-            return self.refute(is_harmed, &"verify", &"an error");
+    pub(super) fn judge_bucket(&mut self, env: &mut Environment, keyspace: &mut KeyspaceWorkload) -> Checked {
+        let archive = self.persons_archive();
+        let mut copy = Store::clone(&self.store.lock());
+        let is_harmed = self.ledger.harmed_at.is_some();
+        let Ok(survey) = self.judge_survey(env, keyspace, &archive, is_harmed.then_some(""))? else {
+            return refute(is_harmed, &"verify", &"an error");
         };
-        let (now, bucket) = (self.elapsed(), &mut self.managed.bucket);
+        let now = env.elapsed();
         if is_harmed || survey.spans.is_empty() {
             return Ok(());
         }
-        let (span, ledger) = (*bucket.rng.pick(&survey.spans), &bucket.ledger);
+        let span = *self.rng.pick(&survey.spans);
+        let ledger = &self.ledger;
         let is_young = |it: &&Restored| it.point.time + RETENTION > UNIX_EPOCH + FIRST_DAY + now + PRECISION;
         let kept = ledger
             .restored
@@ -189,16 +207,21 @@ impl World {
             .filter(|_| !ledger.has_wrong_time)
             .find(is_young)
             .copied();
-        let time = UNIX_EPOCH + FIRST_DAY + bucket.rng.span(now.saturating_sub(2 * RETENTION), now);
+        let time = UNIX_EPOCH + FIRST_DAY + self.rng.span(now.saturating_sub(2 * RETENTION), now);
         let mut names = Vec::from_iter(copy.places[0].objects.keys().cloned());
         names.retain(|name| lineage_of(name) == span.lineage);
-        let name = bucket.rng.pick(&names).clone();
+        let name = self.rng.pick(&names).clone();
         if let Some(kept) = kept {
-            let again = self.restore(&archive, within(kept.lineage, Moment::Revision(kept.last.0)))?;
+            let again = self.restore(
+                env,
+                keyspace,
+                &archive,
+                within(kept.lineage, Moment::Revision(kept.last.0)),
+            )?;
             let is_same = again.as_ref().is_ok_and(|it| it.state == kept.state);
-            self.refute(is_same, &kept, &again)?;
+            refute(is_same, &kept, &again)?;
         }
-        self.judge_time(&archive, &survey, Moment::Time(time))?;
+        self.judge_time(env, keyspace, &archive, &survey, Moment::Time(time))?;
 
         copy.harm(&name);
         // Nothing shows that an end is missing, be it that of a base or that of the log.
@@ -209,8 +232,8 @@ impl World {
             || names
                 .iter()
                 .any(|it| it.starts_with(stem) && it.contains(".end-"));
-        let archive = self.managed.bucket.connect(&Arc::new(Mutex::new(copy)), 0, None);
-        let after = self.judge_survey(&archive, Some(&name))?;
+        let archive = self.connect(&Arc::new(Mutex::new(copy)), 0, None);
+        let after = self.judge_survey(env, keyspace, &archive, Some(&name))?;
         let is_named = after.iter().flat_map(|it| &it.damage).any(|it| it.object == name);
         let mut others = survey
             .spans
@@ -225,11 +248,17 @@ impl World {
         let is_before =
             log_number(&name).is_some() && after.as_ref().is_ok_and(|it| it.spans == survey.spans);
         let is_excused = is_end || !is_needed || is_before;
-        self.refute((is_named || is_excused) && is_spared, &name, &after)
+        refute((is_named || is_excused) && is_spared, &name, &after)
     }
 
     /// Spans must restore, losses must not, and only what was `harmed` is damage. An empty name stands for any.
-    fn judge_survey(&mut self, archive: &Archive, harmed: Option<&str>) -> Outcome<Survey> {
+    fn judge_survey(
+        &mut self,
+        env: &mut Environment,
+        keyspace: &mut KeyspaceWorkload,
+        archive: &Archive,
+        harmed: Option<&str>,
+    ) -> Outcome<Survey> {
         let survey = match archive.verify(&mut |_| ControlFlow::Continue(())) {
             Ok(survey) => survey,
             failed => return Ok(failed),
@@ -239,27 +268,28 @@ impl World {
             .iter()
             .all(|it| harmed.is_some_and(|name| it.object.starts_with(name)));
         let is_listed = || harmed.is_some() || archive.list().as_ref() == Ok(&survey);
-        self.refute(is_explained && is_listed(), &harmed, &survey)?;
+        refute(is_explained && is_listed(), &harmed, &survey)?;
         for span in &survey.spans {
             let first = span.first.revision;
             let last = span.last.revision;
-            let rng = &mut self.managed.bucket.rng;
+            let rng = &mut self.rng;
             let revisions = [first, last, rng.between(first, last.max(first))];
             let goal = within(span.lineage, Moment::Revision(*rng.pick(&revisions)));
-            let restored = self.restore(archive, goal)?;
-            self.refute(restored.is_ok(), &(goal, span), &restored)?;
+            let restored = self.restore(env, keyspace, archive, goal)?;
+            refute(restored.is_ok(), &(goal, span), &restored)?;
         }
         for (loss, before) in survey.losses.iter().filter_map(|it| Some((it, it.before?))) {
-            self.reach(HealingMark::LossNamed);
+            env.reach_healing(HealingMark::LossNamed);
             let goal = within(loss.lineage, Moment::Revision(before.revision - 1));
-            let restored = self.restore(archive, goal)?;
+            let restored = self.restore(env, keyspace, archive, goal)?;
             // An object can end between two points, and no survey knows the revisions of its last entries.
             let is_lost = restored
                 .iter()
                 .all(|it| loss.after.is_some_and(|after| it.point.index <= after.index));
-            self.refute(is_lost, loss, &restored)?;
+            refute(is_lost, loss, &restored)?;
         }
-        let (latest, newest) = (self.restore(archive, Goal::default())?, survey.spans.last());
+        let latest = self.restore(env, keyspace, archive, Goal::default())?;
+        let newest = survey.spans.last();
         let is_right = match &latest {
             Ok(it) => {
                 survey.open.len() < 2
@@ -279,18 +309,25 @@ impl World {
             }
             Err(_) => harmed.is_some(),
         };
-        self.refute(is_right, &survey, &latest).map(|()| Ok(survey))
+        refute(is_right, &survey, &latest).map(|()| Ok(survey))
     }
 
     /// A time within a span is restored, unless the backup says that it does not know the times of the writes there.
-    fn judge_time(&mut self, archive: &Archive, survey: &Survey, moment: Moment) -> Checked {
+    fn judge_time(
+        &self,
+        env: &mut Environment,
+        keyspace: &mut KeyspaceWorkload,
+        archive: &Archive,
+        survey: &Survey,
+        moment: Moment,
+    ) -> Checked {
         let Moment::Time(time) = moment else { return Ok(()) };
         let span = survey
             .spans
             .iter()
             .rfind(|it| (it.first.time..=it.until).contains(&time));
         let goal = span.map_or(moment.into(), |it| within(it.lineage, moment));
-        let restored = self.restore(archive, goal)?;
+        let restored = self.restore(env, keyspace, archive, goal)?;
         let is_right = match &restored {
             Ok(_) => survey
                 .spans
@@ -300,13 +337,29 @@ impl World {
             Err(_) => span.is_none(),
         };
         match restored {
-            Ok(_) => self.reach(HealingMark::RestoredByTime),
-            Err(ArchiveError::Undated { .. }) => self.reach(HealingMark::TimeUnknown),
+            Ok(_) => env.reach_healing(HealingMark::RestoredByTime),
+            Err(ArchiveError::Undated { .. }) => env.reach_healing(HealingMark::TimeUnknown),
             Err(_) => {}
         }
-        let is_excused = self.managed.bucket.ledger.has_wrong_time;
-        self.refute(is_right || is_excused, &(moment, span), &restored)
+        let is_excused = self.ledger.has_wrong_time;
+        refute(is_right || is_excused, &(moment, span), &restored)
     }
+}
+
+impl Workspace<Replicated> for RestoreWorkspace<'_> {
+    fn machine(&mut self) -> Replicated {
+        self.keyspace.empty_machine(self.env)
+    }
+
+    fn disk(&mut self) -> io::Result<Arc<dyn Disk>> {
+        Ok(Arc::new(MemDisk::new()))
+    }
+}
+
+fn refute(holds: bool, asked: &dyn std::fmt::Debug, given: &dyn std::fmt::Debug) -> Checked {
+    ServiceRule::RestoresAreExact.require(holds, || {
+        format!("unexpected result from restoring or verifying the backup: checked {asked:?}, got {given:?}")
+    })
 }
 
 fn within(lineage: u64, moment: Moment) -> Goal {

@@ -2,14 +2,21 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::{Opened, Options, SET_ASIDE, Storage, StorageError, identity};
 use quorate_raft::{Configuration, EntryId, MemberKind, NodeId};
 use quorate_wal::{Disk, Folder, MemDisk};
 
+use super::Hosts;
 use crate::liveness::ServiceRule;
-use crate::world::World;
+use crate::rng::Rng;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
+use crate::world::events::ScheduledEvent;
+use crate::world::managed::backup::ContinuousBackup;
+use crate::world::managed::checker::ManagedChecker;
 use crate::world::managed::{Checked, HealingMark, machine};
 
 /// Every directory that a disk has ever had, the oldest first.
@@ -39,6 +46,137 @@ pub(in crate::world::managed) enum Condition {
     Refused,
     /// The same, and not even its cluster can be read.
     Nameless,
+}
+
+impl Hosts {
+    /// Gives a host that runs no node another disk, and returns the one before.
+    pub(in crate::world::managed) fn swap_disk(
+        &mut self,
+        env: &Environment,
+        cluster: &mut Cluster,
+        checker: &mut ManagedChecker,
+        backup: &mut ContinuousBackup,
+        host: usize,
+        (disk, volume): (MemDisk, Volume),
+    ) -> (MemDisk, Volume) {
+        cluster.server_mut(machine(host)).make_room();
+        backup.reset_claims(host);
+
+        let old = std::mem::replace(&mut self.host_mut(host).volume, volume);
+        checker.note_lost_volume(env, &old);
+        (
+            std::mem::replace(&mut cluster.server_mut(machine(host)).disk, disk),
+            old,
+        )
+    }
+
+    /// Damages a small file beyond correction. In half of the cases the disk has little room beside the old data.
+    pub(in crate::world::managed) fn damage_directory(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        host: usize,
+        lasts: Duration,
+        rng: &mut Rng,
+    ) {
+        let (file, condition) = *rng.pick(&[
+            ("PROGRESS", Condition::Refused),
+            ("IDENTITY", Condition::Nameless),
+        ]);
+        let file = Path::new(file);
+        let node = machine(host);
+        let disk = cluster.server(node).disk.clone();
+        // Without that file nothing would prove whose directory this is, and the process would rightly refuse it.
+        let has_run = disk.contents(Path::new("PROGRESS")).is_ok();
+        if has_run
+            && disk.contents(file).is_ok_and(|text| text.starts_with(b"q"))
+            && disk.flip(file, 0, 0x0f).is_ok()
+            && let Some(data) = self.data_mut(host)
+        {
+            data.condition = condition.max(data.condition);
+        }
+        if rng.coin() {
+            env.reach_healing(HealingMark::HalfFull);
+            let room = rng.between(3, 5) * env.profile().node.segment_bytes;
+            cluster.server_mut(node).leave_room(room);
+            env.schedule(2 * lasts, ScheduledEvent::Room(node));
+        }
+    }
+
+    pub(in crate::world::managed) fn copy_of(&self, cluster: &Cluster, host: usize) -> (MemDisk, Volume) {
+        let disk = cluster.server(machine(host)).disk.fork();
+        let mut volume = self.host(host).volume.clone();
+        let sound = volume
+            .0
+            .iter_mut()
+            .filter(|data| data.condition == Condition::Sound);
+        sound.for_each(|data| data.condition = Condition::Stale);
+        disk.clear_faults();
+        (disk, volume)
+    }
+
+    /// True if `data` is of an id that did not vote when the host joined, and both an older and a newer directory of
+    /// the same cluster remain in `set-aside`.
+    pub(in crate::world::managed) fn is_superseded(&self, host: usize, data: &Data) -> bool {
+        let own = self.host(host);
+        let had_no_vote = own
+            .joined
+            .as_ref()
+            .is_some_and(|it| !it.members.is_voter(data.node));
+        let is_kept = |it: &Data| it.cluster == data.cluster && it.path.is_some() && !it.is_in_use();
+        let mut older_and_newer = own.volume.0.split(|it| it.node == data.node);
+        had_no_vote && older_and_newer.all(|side| side.iter().any(is_kept))
+    }
+
+    /// Updates the location of each directory of a host, and checks those that have moved. Returns the deleted ones.
+    pub(in crate::world::managed) fn locate_data(
+        &mut self,
+        env: &mut Environment,
+        cluster: &mut Cluster,
+        host: usize,
+    ) -> Checked<Vec<Data>> {
+        let disk = cluster.server(machine(host)).disk.clone();
+        let mut names = disk.list(Path::new(SET_ASIDE)).unwrap_or_default();
+        names.retain(|name| !["deleting", "abandoning", "scratch", "recovered"].contains(&name.as_str()));
+        let paths = names
+            .iter()
+            .map(|name| format!("{SET_ASIDE}/{name}"))
+            .chain([String::new()]);
+        let found = Vec::from_iter(paths.filter_map(|path| Some((node_in(&disk, &path)?, path))));
+        let mut gone = Vec::new();
+        for at in 0..self.host(host).volume.0.len() {
+            let mut data = self.host(host).volume.0[at].clone();
+            let path = found
+                .iter()
+                .find(|(node, _)| *node == data.node)
+                .map(|(_, path)| path.clone());
+            let has_moved = std::mem::replace(&mut data.path, path) != data.path;
+            match data.path.clone() {
+                // A power cut can take back the first move of a recovery's result. The next start repeats it.
+                None if node_in(&disk, "set-aside/recovered") == Some(data.node) => {}
+                None if has_moved => gone.push(data.clone()),
+                Some(path) if path.is_empty() && cluster.node(host).is_none() => {
+                    _ = read(env, cluster, host, &disk, &mut data)
+                }
+                Some(path) if has_moved && path.ends_with(char::is_numeric) => {
+                    env.reach_healing(HealingMark::SetAside);
+                    let read = read(env, cluster, host, &disk, &mut data);
+                    ServiceRule::LastCopyStays.require(
+                        read.is_ok() || data.condition != Condition::Sound,
+                        || {
+                            format!(
+                                "the data of member {} is unreadable after being moved to {path}: {read:?}",
+                                data.node
+                            )
+                        },
+                    )?;
+                }
+                Some(_) | None => {}
+            }
+            self.host_mut(host).volume.0[at] = data;
+        }
+        Ok(gone)
+    }
 }
 
 impl Volume {
@@ -89,78 +227,32 @@ impl Data {
     }
 }
 
-impl World {
-    /// Finds out where the data of a host is, and judges what has moved or gone.
-    pub(super) fn survey(&mut self, host: usize) -> Checked {
-        let disk = self.servers[&machine(host)].disk.clone();
-        let mut names = disk.list(Path::new(SET_ASIDE)).unwrap_or_default();
-        names.retain(|name| !["deleting", "abandoning", "scratch", "recovered"].contains(&name.as_str()));
-        let paths = names
-            .iter()
-            .map(|name| format!("{SET_ASIDE}/{name}"))
-            .chain([String::new()]);
-        let found = Vec::from_iter(paths.filter_map(|path| Some((node_in(&disk, &path)?, path))));
-        let mut gone = Vec::new();
-        for at in 0..self.host(host).volume.0.len() {
-            let mut data = self.host(host).volume.0[at].clone();
-            let path = found
-                .iter()
-                .find(|(node, _)| *node == data.node)
-                .map(|(_, path)| path.clone());
-            let has_moved = std::mem::replace(&mut data.path, path) != data.path;
-            match data.path.clone() {
-                // A power cut can take back the first move of a recovery's result. The next start repeats it.
-                None if node_in(&disk, "set-aside/recovered") == Some(data.node) => {}
-                None if has_moved => gone.push(data.clone()),
-                Some(path) if path.is_empty() && self.node(host).is_none() => {
-                    _ = self.read(host, &disk, &mut data)
-                }
-                Some(path) if has_moved && path.ends_with(char::is_numeric) => {
-                    self.reach(HealingMark::SetAside);
-                    let read = self.read(host, &disk, &mut data);
-                    ServiceRule::LastCopyStays.require(
-                        read.is_ok() || data.condition != Condition::Sound,
-                        || {
-                            format!(
-                                "the data of member {} is unreadable after being moved to {path}: {read:?}",
-                                data.node
-                            )
-                        },
-                    )?;
-                }
-                Some(_) | None => {}
-            }
-            self.host_mut(host).volume.0[at] = data;
-        }
-        gone.iter().try_for_each(|data| self.judge_deletion(host, data))
-    }
+/// The options of a storage that belongs to the id of `data`.
+pub(super) fn storage_options(env: &Environment, cluster: &mut Cluster, host: usize, data: &Data) -> Options {
+    let profile = env.profile().node.clone();
+    let mut options = cluster.server_mut(machine(host)).storage_options(&profile);
+    (options.identity.cluster, options.identity.node) = (data.cluster, data.node);
+    options
+}
 
-    /// The options of a storage that belongs to the id of `data`.
-    pub(super) fn storage_options(&mut self, host: usize, data: &Data) -> Options {
-        let profile = self.profile.node.clone();
-        let mut options = self.server(machine(host)).storage_options(&profile);
-        (options.identity.cluster, options.identity.node) = (data.cluster, data.node);
-        options
-    }
-
-    /// Opens the storage of `data` on a copy of its disk, and notes what it holds.
-    pub(in crate::world::managed) fn read(
-        &mut self,
-        host: usize,
-        disk: &MemDisk,
-        data: &mut Data,
-    ) -> Result<(Storage, Opened), StorageError> {
-        let mut options = self.storage_options(host, data);
-        options.configuration = Configuration::unknown();
-        let disk = disk.fork();
-        disk.clear_faults();
-        let folder = Folder::of(&(Arc::new(disk) as _), data.path.clone().unwrap_or_default());
-        let (storage, opened) = Storage::open(folder, options)?;
-        let newest = opened.stored.configurations.last().map(|(_, members)| members);
-        data.members = Arc::clone(newest.unwrap_or(&opened.stored.snapshot.configuration));
-        data.last = opened.stored.last;
-        Ok((storage, opened))
-    }
+/// Opens the storage of `data` on a copy of its disk, and notes what it holds.
+pub(in crate::world::managed) fn read(
+    env: &Environment,
+    cluster: &mut Cluster,
+    host: usize,
+    disk: &MemDisk,
+    data: &mut Data,
+) -> Result<(Storage, Opened), StorageError> {
+    let mut options = storage_options(env, cluster, host, data);
+    options.configuration = Configuration::unknown();
+    let disk = disk.fork();
+    disk.clear_faults();
+    let folder = Folder::of(&(Arc::new(disk) as _), data.path.clone().unwrap_or_default());
+    let (storage, opened) = Storage::open(folder, options)?;
+    let newest = opened.stored.configurations.last().map(|(_, members)| members);
+    data.members = Arc::clone(newest.unwrap_or(&opened.stored.snapshot.configuration));
+    data.last = opened.stored.last;
+    Ok((storage, opened))
 }
 
 /// The node whose data a folder has. The damage of a run spares that line.

@@ -1,0 +1,113 @@
+//! The settings and the fault mix of runs with managed members.
+
+use std::time::Duration;
+
+use quorate_raft::Limits;
+
+use super::LETTERS;
+use super::backup::ContinuousBackup;
+use crate::fault::Fault;
+use crate::profile::{Losses, Options, Profile, Size};
+use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
+
+/// Makes a healing run of an ordinary one, of which it keeps the delays and the losses.
+pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), options: &Options) {
+    let rng = &mut Rng::new(seed, Stream::Workload);
+    let drawn = *rng.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5]);
+    profile.nodes = match options.size {
+        Size::Drawn => drawn,
+        // No list has two members.
+        Size::Exactly(2) => 3,
+        Size::Exactly(nodes) => nodes.clamp(1, LETTERS.len() as u64),
+    };
+    profile.faults = FAULTS
+        .into_iter()
+        .filter(|fault| rng.coin() || *fault == Fault::LostDirectory)
+        .collect();
+    let strikes = |fault: &Fault| *fault == Fault::Duplicate || *fault != Fault::DiskStall && fault.strikes();
+    profile.strikes = profile.faults.iter().copied().filter(strikes).collect();
+    profile
+        .faults
+        .retain(|fault| !options.edits.without.contains(fault));
+    let mut chance = |fault, most| {
+        let drawn = u32::try_from(rng.log_between(2_000, most)).expect("below a million");
+        Chance(drawn * u32::from(profile.faults.contains(&fault)))
+    };
+    let network = &mut profile.network;
+    (network.drop, network.slow) = (chance(Fault::Drop, 100_000), chance(Fault::SlowTail, 300_000));
+    (network.duplicate, network.corrupt) = (Chance::NEVER, Chance::NEVER);
+    (network.replay, network.break_transfer) = (Chance::NEVER, Chance::NEVER);
+    profile.strike_every = Duration::from_millis(rng.between(1_000, 6_000));
+    profile.strike_lasts = Duration::from_millis(*rng.pick(&[500, 3_000, 12_000, 20_000]));
+    profile.losses = *rng.pick(&[Losses::Tolerable, Losses::Tolerable, Losses::Any]);
+    // Half of the runs of the backup keep their cluster for longer.
+    if ContinuousBackup::new(seed, scenario).exists()
+        && (scenario == Scenario::Healing || seed.is_multiple_of(2))
+    {
+        profile.losses = Losses::Any;
+    }
+    profile.witnesses = *rng.pick(&[Chance::NEVER, Chance::NEVER, Chance::percent(100)]);
+    profile.wanted = Chance::NEVER;
+    let (node, client) = (&mut profile.node, &mut profile.client);
+    // The election timeout is that of production. Ticks are longer, because they are most of the work of a run.
+    (node.tick, node.heartbeat_ticks, node.election_ticks) = (TICK, 1, 5);
+    (node.leases, node.drift, node.turn) = (None, 0, Duration::ZERO);
+    (node.segment_bytes, node.chunk_bytes, node.snapshot_every) =
+        (16 << 10, 1 << 10, *rng.pick(&[5, 10_000]));
+    node.limits = Limits {
+        max_message_bytes: *rng.pick(&[200, 1 << 20]),
+        retained_entries: 2,
+        ..Limits::default()
+    };
+    (client.clients, client.readers, client.sessions) = (client.clients.min(1), 0, None);
+    (client.reads, client.patience) = (Chance::percent(10), Duration::from_secs(2));
+    client.think = Duration::from_secs(*rng.pick(&[1, 3, 10]));
+    if is_unstable(seed, scenario) {
+        // The log is compacted early, so that new members need a snapshot.
+        node.snapshot_every = 5;
+        client.think = Duration::from_millis(500);
+    }
+    if has_records(seed) {
+        // A member without a snapshot would get the values from the log.
+        (node.snapshot_every, node.segment_bytes) = (20, 32 << 10);
+        profile.strikes = vec![Fault::Rot, Fault::Crash];
+        (profile.nodes, profile.faults) = (3, profile.strikes.iter().copied().collect());
+        profile.strike_lasts = Duration::from_secs(1);
+        profile.witnesses = Chance::percent(100 * u32::from(!seed.is_multiple_of(4)));
+    }
+}
+
+/// Each run has about half of them, and always lost directories.
+const FAULTS: [Fault; 16] = [
+    Fault::ClockJump,
+    Fault::Pause,
+    Fault::Drop,
+    Fault::SlowTail,
+    Fault::DiskStall,
+    Fault::DiskError,
+    Fault::Crash,
+    Fault::PowerLoss,
+    Fault::LostDirectory,
+    Fault::Rot,
+    Fault::OldCopy,
+    Fault::Duplicate,
+    Fault::Reconfigure,
+    Fault::Halves,
+    Fault::Isolate,
+    Fault::OneWay,
+];
+pub(super) const TICK: Duration = Duration::from_millis(200);
+
+/// True for the seeds of such runs. They have no backup and no mistakes.
+pub(crate) fn has_records(seed: u64) -> bool {
+    seed % 39 == 8
+}
+
+/// True for the runs in which leadership keeps moving during a replacement.
+pub(super) fn is_unstable(seed: u64, scenario: Scenario) -> bool {
+    scenario == Scenario::Healing && seed % UNSTABLE_EVERY == UNSTABLE_REMAINDER
+}
+
+pub(super) const UNSTABLE_EVERY: u64 = 16;
+const UNSTABLE_REMAINDER: u64 = 9;

@@ -1,0 +1,444 @@
+//! Carries out the decisions of each host's `Lifecycle`, as `quorate::managed` does with tasks and sockets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::codec::frame::ClusterId;
+use quorate_node::driver::DriverInput;
+use quorate_node::managed::{Actions, Answers, Assignment, Lifecycle, Next, ROUND, Stop, Wait, Wanted};
+use quorate_node::storage::{Damage, StorageError};
+use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, Status, Target};
+
+use crate::ports::Caller;
+use crate::server::Death;
+use crate::world::World;
+use crate::world::events::ScheduledEvent;
+use crate::world::managed::checker::changes::ReconcilerView;
+use crate::world::managed::checker::judge_damage;
+use crate::world::managed::checker::replacement::judge_set_aside;
+use crate::world::managed::disturbances::{disturb_join, stall_change};
+use crate::world::managed::hosts::draw_id;
+use crate::world::managed::hosts::recovery::{chunks_of, first_look};
+use crate::world::managed::hosts::rounds::Reconciled;
+use crate::world::managed::hosts::volume::{Condition, Data};
+use crate::world::managed::{Checked, HealingMark, Local, host_of, letter, machine};
+
+impl World {
+    pub(in crate::world) fn start_managed(&mut self, node: NodeId) -> Checked {
+        let host = host_of(node);
+        if self.hosts.host(host).lifecycle.is_some() || self.cluster.server(node).is_lost {
+            return Ok(());
+        }
+        let lifecycle = Lifecycle::new(letter(self.hosts.host(host).name), self.cluster.directory(host));
+        self.hosts.host_mut(host).lifecycle = Some(lifecycle);
+        self.resume(host)
+    }
+
+    /// Notes the end of a machine's process.
+    pub(in crate::world) fn end_managed(&mut self, node: NodeId) {
+        if self.env.is_managed() {
+            self.hosts.host_mut(host_of(node)).lifecycle = None;
+            let surveyed = self.on_node_stopped(host_of(node));
+            self.checker.defer(surveyed);
+        }
+    }
+
+    /// The node of a machine has refused its directory.
+    pub(in crate::world) fn on_damage(&mut self, node: NodeId, damage: &Damage) -> Checked {
+        let host = host_of(node);
+        self.hosts.tell(&mut self.env, host, || {
+            format!("detected data corruption: {}", damage.problem)
+        });
+        judge_damage(&mut self.hosts, host, damage)?;
+        let own = self.hosts.host_mut(host);
+        let lifecycle = own.lifecycle.as_mut();
+        if lifecycle.is_some_and(|it| it.on_damage(damage, &own.list)) {
+            self.plan(host, Next::Retry)
+        } else {
+            self.die(node, Death::Killed)
+        }
+        Ok(())
+    }
+
+    /// Stops a node by its own decision.
+    pub(super) fn leave(&mut self, host: usize, reason: &str, stop: Stop) -> Checked {
+        self.hosts
+            .tell(&mut self.env, host, || format!("is stopping: {reason}"));
+        self.stop_node(machine(host), Death::Stopped);
+        self.on_node_stopped(host)?;
+        let own = self.hosts.host_mut(host);
+        let lifecycle = own.lifecycle.as_mut();
+        if lifecycle.is_some_and(|it| it.comes_back(stop, &own.list)) {
+            self.plan(host, Next::Retry);
+        } else if own.lifecycle.take().is_some() && own.is_listed() {
+            self.env.schedule(ROUND, ScheduledEvent::Restart(machine(host)));
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_node_stopped(&mut self, host: usize) -> Checked {
+        self.hosts.turn_to(&self.env, host, None);
+        self.hosts.host_mut(host).peers = None;
+        for peer in 0..self.hosts.count() {
+            self.cluster.network_mut().close(machine(peer), machine(host));
+        }
+        self.survey(host)
+    }
+
+    /// Finds out where the data of a host is, and judges what has moved or gone.
+    fn survey(&mut self, host: usize) -> Checked {
+        let gone = self.hosts.locate_data(&mut self.env, &mut self.cluster, host)?;
+        gone.iter().try_for_each(|data| {
+            self.checker.judge_deletion(
+                &mut self.env,
+                &mut self.cluster,
+                &self.corruption,
+                &self.hosts,
+                host,
+                data,
+            )
+        })
+    }
+
+    /// Calls the lifecycle of a running process. Returns `None` if the disk has failed, which ends the process.
+    fn call<T>(
+        &mut self,
+        host: usize,
+        call: impl FnOnce(&mut Lifecycle) -> Result<T, StorageError>,
+    ) -> Checked<Option<T>> {
+        match call(
+            self.hosts
+                .host_mut(host)
+                .lifecycle
+                .as_mut()
+                .expect("the process runs"),
+        ) {
+            Ok(result) => Ok(Some(result)),
+            Err(error) => self
+                .survey(host)
+                .and_then(|()| self.stop_failed(machine(host), &error))
+                .map(|()| None),
+        }
+    }
+
+    fn resume(&mut self, host: usize) -> Checked {
+        self.hosts.host_mut(host).joined = None;
+        let list = Arc::clone(&self.hosts.host(host).list);
+        match self.call(host, |it| it.start(&list))? {
+            None => return Ok(()),
+            Some(Some(next)) => self.plan(host, next),
+            Some(None) => {
+                self.hosts.turn_to(&self.env, host, None);
+                self.hosts.host_mut(host).look = first_look(&self.env, &self.backup);
+                self.ask(host);
+            }
+        }
+        self.survey(host)
+    }
+
+    pub(super) fn plan(&mut self, host: usize, next: Next) {
+        let delay = match next {
+            Next::Restore | Next::Recover(_) => self.env.managed_rng().span(Duration::ZERO, LONGEST_RECOVERY),
+            Next::Open | Next::Begin(_) | Next::Join(_) | Next::Retry => self
+                .env
+                .managed_rng()
+                .tail(Duration::from_millis(1), Duration::from_millis(10)),
+        };
+        self.hosts.turn_to(&self.env, host, Some(next));
+        self.hosts.after(&mut self.env, delay, host, Local::Step);
+        self.admin.lie_in_wait(&mut self.env, host);
+    }
+
+    pub(super) fn step(&mut self, host: usize) -> Checked {
+        match self.hosts.host(host).next.clone().expect("it has decided") {
+            Next::Retry => self.resume(host),
+            Next::Open => self.launch(host, None),
+            Next::Begin(place) => self.launch(host, Some((&place, place.members.clone()))),
+            Next::Join(place) => self.launch(host, Some((&place, Configuration::unknown()))),
+            next @ (Next::Recover(_) | Next::Restore) => {
+                self.hosts.host_mut(host).round.is_made = Some(self.make_cluster(host, &next)?);
+                self.ask(host);
+                Ok(())
+            }
+        }
+    }
+
+    /// Starts a node: in a place with its first members, or else from the directory.
+    fn launch(&mut self, host: usize, place: Option<(&Assignment, Configuration)>) -> Checked {
+        let node = machine(host);
+        let told = place.as_ref().map(|(place, _)| place.members.clone());
+        if let Some(data) = self
+            .hosts
+            .configure_server(&self.env, &mut self.cluster, host, place)
+        {
+            self.checker
+                .note_directory(&mut self.oracle, &mut self.hosts, host, data)?;
+        }
+        self.start_node(node)?;
+        self.survey(host)?;
+        let Some(process) = self.cluster.node(host) else {
+            return Ok(());
+        };
+        let status = process.driver.status();
+        if let Some(reason) =
+            self.hosts
+                .on_node_started(&mut self.env, &mut self.cluster, host, &status, told)
+        {
+            self.hosts.data_mut(host).map(Data::refuse);
+            return self.leave(host, reason, Stop::Removed);
+        }
+        if status.configuration.has_quorum(|it| it == status.id) {
+            self.checker.note_part_taken(&mut self.hosts, host);
+        }
+        self.hosts.after(&mut self.env, Duration::ZERO, host, Local::Ask);
+        self.dial_all(node)
+    }
+
+    /// Makes the data of a cluster of this host alone, from the backup or from its own. Returns false if that fails.
+    fn make_cluster(&mut self, host: usize, next: &Next) -> Checked<bool> {
+        let is_restore = *next == Next::Restore;
+        let is_copy = self.hosts.host(host).is_copy;
+        let source = match is_restore {
+            _ if is_copy && !self.backup.is_staging(host) => None,
+            true => self
+                .backup
+                .restore_for(
+                    &mut self.env,
+                    &self.cluster,
+                    &mut self.keyspace,
+                    &self.hosts,
+                    host,
+                )?
+                .map(|mut it| (chunks_of(it.machine()), it.predecessor)),
+            false => self
+                .hosts
+                .replay_own(
+                    &self.env,
+                    &mut self.cluster,
+                    &mut self.keyspace,
+                    &mut self.backup,
+                    host,
+                )
+                .ok(),
+        };
+        let Some((chunks, predecessor)) = source else {
+            return Ok(false);
+        };
+        let mut new = Data::new(
+            (ClusterId(draw_id(&mut self.env)), NodeId(draw_id(&mut self.env))),
+            MemberKind::Full,
+        );
+        let made =
+            self.hosts
+                .write_cluster(&self.env, &mut self.cluster, host, chunks, predecessor, &mut new);
+        self.hosts.tell(&mut self.env, host, || {
+            format!(
+                "attempted to create cluster {} from recovered data (previous cluster: {predecessor:?}; \
+                 result: {made:?})",
+                new.cluster
+            )
+        });
+        self.backup.note_heir(&self.env, new.cluster, is_restore);
+        self.oracle.note_second_history();
+        if made.is_ok() && !is_copy {
+            let is_stale = self
+                .hosts
+                .data(host)
+                .is_some_and(|it| it.condition == Condition::Stale);
+            if is_stale && !is_restore {
+                self.checker.note_stale_data_used();
+            }
+            self.checker
+                .note_new_cluster(&mut self.hosts, host, new, is_restore);
+        }
+        Ok(made.is_ok())
+    }
+
+    pub(super) fn ask(&mut self, host: usize) {
+        self.hosts
+            .look_at_backup(&mut self.env, &self.cluster, &self.backup, host);
+        let inputs = self.hosts.inputs(
+            &mut self.env,
+            &self.clients,
+            &self.admin,
+            host,
+            Arc::clone(&self.hosts.host(host).list),
+        );
+        let addresses = self.hosts.begin_questions(&self.env, &self.cluster, host, inputs);
+        self.hosts.note_candidate(&mut self.env, &mut self.checker, host);
+        self.hosts.send_questions(&mut self.env, host, addresses);
+    }
+
+    pub(super) fn decide(&mut self, host: usize) -> Checked {
+        self.hosts.after(&mut self.env, ROUND, host, Local::Ask);
+        let round = &mut self.hosts.host_mut(host).round;
+        let list = round.list.take().expect("a round has begun");
+        let answers = round.answers.clone();
+        if let Some(is_made) = round.is_made {
+            let is_used = self.call(host, |it| it.end_recovery(is_made, &list, &answers))?;
+            let Some(is_used) = is_used else { return Ok(()) };
+            self.env
+                .reach_healing(match (is_used, &self.hosts.host(host).next) {
+                    (false, _) => HealingMark::RecoveryDropped,
+                    (true, Some(Next::Restore)) => HealingMark::Restored,
+                    (true, _) => HealingMark::Recovered,
+                });
+            return self.resume(host);
+        }
+        if self.cluster.node(host).is_some() {
+            return self.reconcile(host, &list, &answers);
+        }
+        let inputs = self
+            .hosts
+            .inputs(&mut self.env, &self.clients, &self.admin, host, Arc::clone(&list));
+        let before = self.hosts.wait_of(host).cloned();
+        let candidate = self.hosts.host(host).candidate;
+        let Some(next) = self.call(host, |it| it.decide(&inputs, &answers))? else {
+            return Ok(());
+        };
+        self.hosts.note_candidate(&mut self.env, &mut self.checker, host);
+        if self.hosts.host(host).candidate != candidate {
+            self.env.reach_healing(HealingMark::Withdrawn);
+        }
+        if let Some(next) = next {
+            self.hosts.trace_decision(&mut self.env, host, &next);
+            self.checker
+                .judge_next(&mut self.env, &mut self.hosts, &self.backup, host, &next, &list)?;
+            if self.checker.clusters().len() > 1 {
+                self.oracle.note_second_history();
+            }
+            if matches!(next, Next::Join(_)) && !self.hosts.host(host).is_copy {
+                disturb_join(&mut self.env, &self.cluster, &self.hosts);
+            }
+            self.plan(host, next);
+            return self.survey(host);
+        }
+        if let Some(wait) = self.hosts.wait_of(host).cloned()
+            && Some(&wait) != before.as_ref()
+        {
+            self.hosts.tell(&mut self.env, host, || {
+                format!("is waiting to start (reason: {wait:?})")
+            });
+            if let Some(mark) = HealingMark::of_wait(&wait) {
+                self.env.reach_healing(mark);
+            }
+            if matches!(wait, Wait::ForAgreement | Wait::ForRestore(_)) {
+                self.admin.lie_in_wait(&mut self.env, host);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the round of a running node.
+    fn reconcile(&mut self, host: usize, list: &Wanted, answers: &Answers) -> Checked {
+        let Reconciled {
+            status,
+            actions,
+            has_left,
+        } = self
+            .hosts
+            .run_reconciler(&mut self.env, &mut self.cluster, host, list, answers);
+        if self.hosts.host(host).volume.aside().next().is_some() {
+            self.survey(host)?;
+        }
+        let view = ReconcilerView {
+            host,
+            status: &status,
+            list,
+        };
+        self.checker.judge_actions(
+            &mut self.env,
+            &self.cluster,
+            &mut self.hosts,
+            &self.admin,
+            view,
+            &actions,
+        )?;
+        judge_set_aside(&mut self.hosts, host, &actions)?;
+        if let Some(target) = &actions.change {
+            self.disturb_admission(host, &status, target);
+        }
+        self.carry_out(host, &status, actions, has_left)?;
+        self.disturb_replacement(host, &status)
+    }
+
+    fn carry_out(&mut self, host: usize, status: &Status, actions: Actions, has_left: bool) -> Checked {
+        let node = machine(host);
+        if let Some(error) = actions.not_deleted {
+            return self.stop_failed(node, &error);
+        }
+        if let Some(reason) = actions
+            .stop
+            .or(has_left.then_some("the Raft log shows that this member was removed"))
+        {
+            self.env.reach_healing(HealingMark::GivenUp);
+            return self.leave(host, reason, Stop::Removed);
+        }
+        let Some(target) = actions.change else {
+            return Ok(());
+        };
+        self.admin.lie_in_wait(&mut self.env, host);
+        stall_change(&mut self.env, &mut self.cluster);
+        self.propose_members(host, status, target)
+    }
+
+    /// Asks the node of a host for a change, on the condition that the members are still those of `status`.
+    pub(super) fn propose_members(&mut self, host: usize, status: &Status, target: Target) -> Checked {
+        let node = machine(host);
+        let request = self.clients.internal_request(node);
+        let outbox = self.cluster.running(node).outbox.clone();
+        let change = DriverInput::Reconfigure {
+            target,
+            precondition: Precondition::Current(Box::new(status.configuration.as_ref().clone())),
+            operator: Caller { request, outbox },
+        };
+        self.give(node, self.cluster.server(node).life, change)
+    }
+
+    /// Makes a verdict, and the steps that are due.
+    pub(super) fn archive(&mut self, host: usize) -> Checked {
+        let wants_snapshot = self.backup.run_loops(
+            &mut self.env,
+            &mut self.cluster,
+            &mut self.keyspace,
+            &self.hosts,
+            host,
+        )?;
+        if wants_snapshot && self.cluster.node(host).is_some() {
+            let step = self
+                .cluster
+                .running(machine(host))
+                .apply
+                .applier
+                .begin_snapshot_again();
+            self.run_saver(machine(host), step.map(quorate_node::saver::SaveStep::Begin))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_list(&mut self, host: usize, edition: u64, list: Arc<Wanted>) {
+        let now = self.env.now();
+        let own = self.hosts.host_mut(host);
+        if edition < own.edition.0 {
+            return;
+        }
+        let is_new = std::mem::replace(&mut own.list, list) != own.list;
+        own.edition = (edition, if is_new { now } else { own.edition.1 });
+        if own.lifecycle.is_none() && own.is_listed() {
+            self.hosts.switch_on(
+                &mut self.env,
+                &mut self.cluster,
+                &mut self.clients,
+                host,
+                Duration::ZERO,
+            );
+        }
+        if is_new {
+            self.hosts
+                .tell(&mut self.env, host, || "received the updated members file");
+            self.checker.note_list(&self.hosts, host);
+        }
+    }
+}
+
+const LONGEST_RECOVERY: Duration = Duration::from_secs(4);
