@@ -295,13 +295,13 @@ pub(super) fn copy_directory(
     let server = cluster.server_mut(node);
     server.copy = Some(server.disk.fork());
     let others: Vec<NodeId> = cluster
-        .everyone()
+        .remaining_nodes()
         .into_iter()
         .filter(|other| *other != node)
         .collect();
     let behind = (rng.coin() && !others.is_empty()).then(|| {
         let behind = *rng.pick(&others);
-        let cut = Cut::around(behind, &cluster.everyone());
+        let cut = Cut::around(behind, &cluster.remaining_nodes());
         (behind, cluster.network_mut().cut(cut))
     });
     env.schedule(lasts, ScheduledEvent::PutBack(node, behind));

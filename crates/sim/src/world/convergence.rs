@@ -93,12 +93,12 @@ impl Convergence {
             Phase::Faults | Phase::Settled => return Ok(None),
             Phase::Halting { since } => {
                 return self
-                    .look_at_halting(env, cluster, oracle, clients, since)
+                    .await_halt(env, cluster, oracle, clients, since)
                     .map(|()| None);
             }
             Phase::Halted { since, done } => {
                 return self
-                    .look_at_halted(env, cluster, oracle, clients, since, done)
+                    .check_halted(env, cluster, oracle, clients, since, done)
                     .map(|()| None);
             }
             Phase::Healing { since } => (since, Phase::Audit { since: env.now() }),
@@ -148,7 +148,7 @@ impl Convergence {
 
     /// Waits until a leader that hears from nobody has given up: messages sent before the loss may still decide
     /// something.
-    fn look_at_halting(
+    fn await_halt(
         &mut self,
         env: &Environment,
         cluster: &Cluster,
@@ -170,7 +170,7 @@ impl Convergence {
     }
 
     /// Checks that nodes that cannot have a quorum do not go on as if they had one.
-    fn look_at_halted(
+    fn check_halted(
         &mut self,
         env: &mut Environment,
         cluster: &Cluster,

@@ -9,7 +9,7 @@ use quorate_raft::{NodeId, ReadLog};
 
 use super::cluster::health::DiskCall;
 use super::corruption::Overwrite;
-use super::faults::leader_partition::Comeback;
+use super::faults::leader_partition::LeaderPartition;
 use super::faults::{mend, mend_when_behind};
 use super::transfers::{End, PipeId, TransferId, stream_closed};
 use super::{World, managed};
@@ -40,7 +40,7 @@ pub(super) enum ScheduledEvent {
     /// The sender of a transfer opens a stream.
     Dial(TransferId),
     /// A frame arrives at one end of a stream of snapshots.
-    Bulk(PipeId, End),
+    SnapshotFrame(PipeId, End),
     /// The sender of a transfer notices that its receiver has died.
     StreamBroke(TransferId),
     /// A receiver notices that a stream has ended.
@@ -78,7 +78,7 @@ pub(super) enum ScheduledEvent {
     /// A cut ends as soon as the node needs a snapshot, or at this time.
     MendWhenBehind(NodeId, Time, NetworkFaultId),
     /// The condition under which a leader comes back is checked.
-    ComeBack(Comeback),
+    ReconnectLeader(LeaderPartition),
     /// A process dies once more.
     DieAgain(NodeId),
     /// A copy of a node's directory replaces it, and the node that was cut off in between is reached again.
@@ -96,12 +96,12 @@ pub(super) enum ScheduledEvent {
 }
 
 impl World {
-    pub(super) fn happen(&mut self, happening: ScheduledEvent) -> Result<(), Violation> {
-        if let Some(wait) = self.standing_still(&happening).max(self.hanging(&happening)) {
-            self.env.schedule(wait, happening);
+    pub(super) fn dispatch(&mut self, event: ScheduledEvent) -> Result<(), Violation> {
+        if let Some(wait) = self.pause_delay(&event).max(self.disk_delay(&event)) {
+            self.env.schedule(wait, event);
             return Ok(());
         }
-        match happening {
+        match event {
             ScheduledEvent::Tick(node, life) => self.tick(node, life)?,
             ScheduledEvent::Turn(node, life) => self.turn(node, life)?,
             ScheduledEvent::Arrive(packet) => self.arrive(packet)?,
@@ -110,7 +110,7 @@ impl World {
             ScheduledEvent::Apply(node, life) => self.apply(node, life)?,
             ScheduledEvent::Save(node, life) => self.next_chunk(node, life)?,
             ScheduledEvent::Dial(transfer) => self.dial(transfer)?,
-            ScheduledEvent::Bulk(pipe, end) => self.frame_arrives(pipe, end)?,
+            ScheduledEvent::SnapshotFrame(pipe, end) => self.frame_arrives(pipe, end)?,
             ScheduledEvent::StreamBroke(transfer) => self.stream_broke(transfer, None)?,
             ScheduledEvent::StreamClosed(node, life, stream) => {
                 stream_closed(&mut self.cluster, node, life, stream)
@@ -144,7 +144,7 @@ impl World {
             ScheduledEvent::MendWhenBehind(node, latest, damage) => {
                 mend_when_behind(&mut self.env, &mut self.cluster, node, latest, damage)
             }
-            ScheduledEvent::ComeBack(comeback) => self.come_back_if_due(comeback),
+            ScheduledEvent::ReconnectLeader(partition) => self.end_leader_partition_if_due(partition),
             ScheduledEvent::DieAgain(node) => self.die_again(node),
             ScheduledEvent::PutBack(node, behind) => self.put_back(node, behind),
             ScheduledEvent::Restart(node) => self.start(node)?,
@@ -160,8 +160,8 @@ impl World {
     }
 
     /// The time for which the process that this event is for still stands still; none if it runs.
-    fn standing_still(&self, happening: &ScheduledEvent) -> Option<Duration> {
-        let node = match happening {
+    fn pause_delay(&self, event: &ScheduledEvent) -> Option<Duration> {
+        let node = match event {
             ScheduledEvent::Dial(transfer) | ScheduledEvent::StreamBroke(transfer) => {
                 self.transfers.sender_of(*transfer)?
             }
@@ -178,7 +178,7 @@ impl World {
             | ScheduledEvent::DiskProbed(node, _)
             | ScheduledEvent::Gone(node, _, _) => *node,
             ScheduledEvent::Arrive(packet) => packet.to,
-            ScheduledEvent::Bulk(pipe, end) => self.transfers.node_at(*pipe, *end)?,
+            ScheduledEvent::SnapshotFrame(pipe, end) => self.transfers.node_at(*pipe, *end)?,
             ScheduledEvent::Wake(_)
             | ScheduledEvent::TimedOut(..)
             | ScheduledEvent::Strike
@@ -190,7 +190,7 @@ impl World {
             | ScheduledEvent::SecondOperator(_)
             | ScheduledEvent::Mend(_)
             | ScheduledEvent::MendWhenBehind(..)
-            | ScheduledEvent::ComeBack(_)
+            | ScheduledEvent::ReconnectLeader(_)
             | ScheduledEvent::DieAgain(_)
             | ScheduledEvent::PutBack(..)
             | ScheduledEvent::Restart(_)
@@ -205,15 +205,15 @@ impl World {
 
     /// The time for which the disk that this event needs still hangs; none if it needs none, or the disk answers.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few events need a disk")]
-    fn hanging(&self, happening: &ScheduledEvent) -> Option<Duration> {
-        let node = match happening {
+    fn disk_delay(&self, event: &ScheduledEvent) -> Option<Duration> {
+        let node = match event {
             ScheduledEvent::Synced(node, _)
             | ScheduledEvent::LogRead(node, _, _)
             | ScheduledEvent::Save(node, _)
             | ScheduledEvent::DiskProbed(node, _)
             | ScheduledEvent::CheckSpace(node, _)
             | ScheduledEvent::Restart(node) => *node,
-            ScheduledEvent::Bulk(pipe, end) => self.transfers.node_at(*pipe, *end)?,
+            ScheduledEvent::SnapshotFrame(pipe, end) => self.transfers.node_at(*pipe, *end)?,
             _ => return None,
         };
         let wait = self.cluster.server(node).hung_until.since(self.env.now());

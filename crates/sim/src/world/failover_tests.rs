@@ -129,7 +129,7 @@ fn outages(timeouts: Timeouts, failure: Failure, change: impl Fn(&mut Profile)) 
         match failure {
             Failure::Freezes => world.pause(old.id, Duration::from_secs(60)),
             Failure::IsCutOff => {
-                let cut = Cut::around(old.id, &world.cluster.everyone());
+                let cut = Cut::around(old.id, &world.cluster.remaining_nodes());
                 world.cluster.network_mut().cut(cut);
             }
         }
@@ -164,7 +164,7 @@ fn elections(seed: u64, timeouts: Timeouts, strain: Strain, lasts: Duration) -> 
         Strain::Overload | Strain::Throttling => {}
     }
     while world.env.now() < end {
-        for node in world.cluster.everyone() {
+        for node in world.cluster.remaining_nodes() {
             match strain {
                 Strain::Overload if rng.coin() => world.pause(node, rng.tail(Duration::ZERO, millis(10))),
                 Strain::Throttling => world.pause(node, rng.span(millis(70), millis(95))),
@@ -194,7 +194,7 @@ impl World {
         profile.node.turn = millis(1) / 2;
         change(profile);
         let mut world = Self::in_environment(env, &options);
-        for node in world.cluster.everyone() {
+        for node in world.cluster.remaining_nodes() {
             world.cluster.server_mut(node).learns_timeout = timeouts == Timeouts::Learned;
         }
         world.begin(Duration::from_secs(86_400)).unwrap();
@@ -210,8 +210,8 @@ impl World {
         // An event without effect, so that the time stops exactly there.
         self.env.schedule(span, ScheduledEvent::Room(NodeId(1)));
         while self.env.now() < end {
-            let happening = self.env.next_event();
-            self.happen(happening).unwrap();
+            let event = self.env.next_event();
+            self.dispatch(event).unwrap();
         }
     }
 

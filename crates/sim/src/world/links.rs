@@ -44,7 +44,7 @@ pub(super) enum Cargo {
     /// A report of health.
     Report(Bytes),
     /// The next frame of a stream of snapshots, its size, and its time on the wire.
-    Bulk {
+    SnapshotFrame {
         id: PipeId,
         end: End,
         bytes: u64,
@@ -97,7 +97,7 @@ impl Links {
         let nodes = if rng.coin() {
             vec![node]
         } else {
-            cluster.everyone()
+            cluster.remaining_nodes()
         };
         env.note(format!(
             "limited the outbound bandwidth of {nodes:?} to {bandwidth} bytes/s until {until}"
@@ -149,7 +149,7 @@ impl Links {
             Cargo::Message(packet) => (Lane::Messages, packet.bytes.len() as u64),
             Cargo::Signal(packet) => (Lane::Signals, packet.bytes.len() as u64),
             Cargo::Report(report) => (Lane::Signals, report.len() as u64),
-            Cargo::Bulk { bytes, .. } => (Lane::Snapshots, *bytes),
+            Cargo::SnapshotFrame { bytes, .. } => (Lane::Snapshots, *bytes),
         };
         let stream = (to, lane);
         if let Some(busy) = self.busy.get_mut(&from) {
@@ -295,7 +295,9 @@ fn put_on_wire(env: &mut Environment, cluster: &mut Cluster, from: NodeId, to: N
                     env.schedule(after, ScheduledEvent::Arrive(packet));
                 });
         }
-        Cargo::Bulk { id, end, after, .. } => env.schedule(after, ScheduledEvent::Bulk(id, end)),
+        Cargo::SnapshotFrame { id, end, after, .. } => {
+            env.schedule(after, ScheduledEvent::SnapshotFrame(id, end))
+        }
         Cargo::Report(_) if cluster.network().is_cut(from, to) => {}
         Cargo::Report(report) => {
             env.schedule(

@@ -174,9 +174,8 @@ impl World {
         let is_stretched = self.env.scenario() == Scenario::Limping || self.env.is_managed();
         self.begin(faults_last * if is_stretched { STRETCH } else { 1 })?;
         while !self.convergence.is_finished() {
-            let happening = self.env.next_event();
-            self.happen(happening)
-                .or_else(|violation| self.excuse(violation))?;
+            let event = self.env.next_event();
+            self.dispatch(event).or_else(|violation| self.excuse(violation))?;
         }
         Ok(())
     }

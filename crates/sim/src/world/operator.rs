@@ -146,7 +146,7 @@ pub(super) fn provision(
     }
     let server = Server::new(env.seed(), (node, kind), &env.profile().node, joins);
     cluster.add_server(server);
-    clients.set_endpoints(cluster.everyone());
+    clients.set_endpoints(cluster.remaining_nodes());
 }
 
 /// The members that an operator asks for; none if there is no node to add.
@@ -201,8 +201,8 @@ fn promoted(env: &Environment, target: Target) -> Result<Target, ConfigurationEr
 /// A node that is not a member, either a former one or a new one; none if there are as many nodes as may be.
 fn outsider(cluster: &Cluster, target: &Target, rng: &mut Rng) -> Option<NodeId> {
     let is_outside = |node: &NodeId| !target.voters().contains(node) && !target.learners().contains(node);
-    let mut outside: Vec<NodeId> = cluster.everyone().into_iter().filter(is_outside).collect();
-    if cluster.everyone().len() < MOST_NODES {
+    let mut outside: Vec<NodeId> = cluster.remaining_nodes().into_iter().filter(is_outside).collect();
+    if cluster.remaining_nodes().len() < MOST_NODES {
         let new = cluster.servers().len() as u64 + 1;
         // The target may already name new nodes that have not started yet.
         outside.extend((new..new + 3).map(NodeId).find(is_outside));
@@ -222,7 +222,7 @@ pub(super) fn can_lose(cluster: &Cluster, oracle: &Oracle, clients: &ClientWorkl
         is_quorum(members, remains) && !lost.iter().any(|lost| members.is_member(*lost))
     };
     clients.state().operators() == 0
-        && cluster.everyone().len() > 1
+        && cluster.remaining_nodes().len() > 1
         && oracle
             .safety()
             .live_configurations(|node| !lost.contains(&node))

@@ -107,7 +107,7 @@ impl Oracle {
     }
 
     /// After a few of the syncs, checks what a start would find if the power failed now.
-    pub(super) fn look_at_disk(
+    pub(super) fn check_disk(
         &mut self,
         env: &Environment,
         cluster: &mut Cluster,

@@ -252,7 +252,7 @@ impl Transfers {
             } else {
                 env.profile().network.latency
             };
-            return env.schedule(after, ScheduledEvent::Bulk(id, end));
+            return env.schedule(after, ScheduledEvent::SnapshotFrame(id, end));
         };
         let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
         let again = is_chunk
@@ -262,7 +262,7 @@ impl Transfers {
         let (frame, bytes) = through_codec(frame);
         frames.extend(delays.clone().map(|_| Some(frame.clone())));
         for after in delays {
-            let cargo = Cargo::Bulk {
+            let cargo = Cargo::SnapshotFrame {
                 id,
                 end,
                 bytes,

@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     pub(super) fn any_node(&self, rng: &mut Rng) -> NodeId {
-        *rng.pick(&self.everyone())
+        *rng.pick(&self.remaining_nodes())
     }
 
     /// Tells a node's keyspace the time, and the members that it can ask for records.
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// Every node whose directory is not lost.
-    pub(super) fn everyone(&self) -> Vec<NodeId> {
+    pub(super) fn remaining_nodes(&self) -> Vec<NodeId> {
         let present = self.servers().filter(|server| !server.is_lost);
         present.map(|server| server.id).collect()
     }
@@ -205,7 +205,7 @@ impl Cluster {
 
     /// Partitions a node from all others.
     pub(super) fn isolate(&mut self, node: NodeId) -> NetworkFaultId {
-        let cut = Cut::around(node, &self.everyone());
+        let cut = Cut::around(node, &self.remaining_nodes());
         self.network.cut(cut)
     }
 }

@@ -65,7 +65,12 @@ impl Cluster {
     }
 
     /// Adds the outputs of a turn to the trace, and counts the marks that they reach.
-    pub(in crate::world) fn show(&mut self, env: &mut Environment, node: NodeId, collected: &DriverOutputs) {
+    pub(in crate::world) fn trace_outputs(
+        &mut self,
+        env: &mut Environment,
+        node: NodeId,
+        collected: &DriverOutputs,
+    ) {
         for event in &collected.step.events {
             let digest = Digest::EMPTY.number(node.0).display(event);
             env.record(digest, || format!("{node} {event}"));

@@ -55,7 +55,7 @@ impl FaultInjector {
         if env.scenario() != Scenario::Ordinary || env.spec_trace().is_some() || has_conflict {
             return Ok(());
         }
-        for node in cluster.everyone() {
+        for node in cluster.remaining_nodes() {
             check_files(cluster, node)?;
         }
         let rng = &mut Rng::new(env.seed(), Stream::Files(self.strikes));
@@ -65,7 +65,7 @@ impl FaultInjector {
         let nodes = if rng.coin() {
             vec![node]
         } else {
-            cluster.everyone()
+            cluster.remaining_nodes()
         };
         for node in nodes {
             let server = cluster.server(node);

@@ -17,7 +17,7 @@ use crate::world::events::ScheduledEvent;
 
 /// A leader that is cut off.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::world) struct Comeback {
+pub(in crate::world) struct LeaderPartition {
     leader: NodeId,
     cut: NetworkFaultId,
     when: ReturnCondition,
@@ -35,14 +35,14 @@ enum ReturnCondition {
 }
 
 /// Cuts off the leader of the highest term, if there is one.
-pub(in crate::world) fn cut_off_leader(env: &mut Environment, cluster: &mut Cluster, rng: &mut Rng) {
+pub(in crate::world) fn partition_leader(env: &mut Environment, cluster: &mut Cluster, rng: &mut Rng) {
     let Some(leader) = cluster.newest_leader() else {
         return;
     };
     let cut = cluster.isolate(leader);
     look_later(
         env,
-        Comeback {
+        LeaderPartition {
             leader,
             cut,
             when: *rng.pick(&[ReturnCondition::Succeeded, ReturnCondition::Compacted]),
@@ -55,30 +55,30 @@ pub(in crate::world) fn cut_off_leader(env: &mut Environment, cluster: &mut Clus
 pub(in crate::world) fn reconnect_leader_if_due(
     env: &mut Environment,
     cluster: &mut Cluster,
-    comeback: Comeback,
+    partition: LeaderPartition,
 ) -> Option<NodeId> {
-    let Comeback { leader, cut, .. } = comeback;
+    let LeaderPartition { leader, cut, .. } = partition;
     if env.are_faults_over() || !cluster.network().is_cut_by(cut) {
         return None;
     }
-    let is_due = match comeback.when {
+    let is_due = match partition.when {
         ReturnCondition::Succeeded => has_successor(cluster, leader),
         ReturnCondition::Compacted => has_been_compacted(cluster, leader),
     };
-    if !is_due && env.now() < comeback.latest {
-        look_later(env, comeback);
+    if !is_due && env.now() < partition.latest {
+        look_later(env, partition);
         return None;
     }
     env.note(format!("network partition around {leader} healed"));
     cluster.network_mut().mend(cut);
-    if is_due && matches!(comeback.when, ReturnCondition::Succeeded) {
+    if is_due && matches!(partition.when, ReturnCondition::Succeeded) {
         return cluster.newest_leader();
     }
     None
 }
 
-fn look_later(env: &mut Environment, comeback: Comeback) {
-    env.schedule(LOOK_EVERY, ScheduledEvent::ComeBack(comeback));
+fn look_later(env: &mut Environment, partition: LeaderPartition) {
+    env.schedule(LOOK_EVERY, ScheduledEvent::ReconnectLeader(partition));
 }
 
 /// True if another node leads, and has committed its whole log.

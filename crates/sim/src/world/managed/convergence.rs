@@ -23,7 +23,7 @@ use crate::world::environment::Environment;
 /// Checks that managed members reach the listed membership after the faults.
 #[derive(Default)]
 pub(in crate::world) struct ManagedConvergence {
-    /// The end of the faults, or the last deed of the person.
+    /// The end of the faults, or the last intervention of the operator.
     since: Time,
     /// The cluster that could go on when the last effects of the faults had passed.
     intact: Option<ClusterId>,
@@ -33,8 +33,8 @@ pub(in crate::world) struct ManagedConvergence {
     healed: Option<(Index, Time)>,
     /// That time, once they have been in place for long enough. Only the backup may still have to catch up.
     whole: Option<Time>,
-    /// The number of the person's deeds.
-    deeds: u32,
+    /// The number of the operator's interventions.
+    interventions: u32,
     /// True once the operator has tried a manual change.
     has_tried_change: bool,
 }
@@ -61,14 +61,14 @@ impl ManagedConvergence {
 
     /// Restarts the time limit after the operator has intervened, and checks that this does not go on forever.
     pub(super) fn note_intervention(&mut self, env: &Environment) -> Checked {
-        let deeds = self.deeds + 1;
+        let interventions = self.interventions + 1;
         *self = Self {
             since: env.now(),
-            deeds,
+            interventions,
             intact: self.intact,
             ..Self::default()
         };
-        ServiceRule::MembersHeal.require(deeds <= MOST_DEEDS, || {
+        ServiceRule::MembersHeal.require(interventions <= MAX_INTERVENTIONS, || {
             "the cluster did not recover despite repeated operator intervention".into()
         })
     }
@@ -223,4 +223,4 @@ pub(super) const LIMIT: Duration = Duration::from_secs(30);
 pub(super) const STEADY: Duration = Duration::from_secs(6);
 /// The time in which a leader that has left is replaced.
 const ELECTION: Duration = Duration::from_secs(5);
-const MOST_DEEDS: u32 = 8;
+const MAX_INTERVENTIONS: u32 = 8;

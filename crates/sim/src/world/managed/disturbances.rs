@@ -28,7 +28,7 @@ pub(super) enum Disturbance {
 /// Stalls disks while the members change. A change that is slow to commit shows who acts on it too early.
 pub(super) fn stall_change(env: &mut Environment, cluster: &mut Cluster) {
     if env.profile().faults.contains(&Fault::DiskStall) && !env.are_faults_over() {
-        for node in cluster.everyone() {
+        for node in cluster.remaining_nodes() {
             let stall = env.managed_rng().span(Duration::ZERO, LONGEST_STALL)
                 * u32::from(env.managed_rng().below(3) > 0);
             cluster.server_mut(node).stalled_until = env.now() + stall;

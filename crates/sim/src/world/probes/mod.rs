@@ -125,7 +125,7 @@ impl Probes {
         links: &Links,
     ) -> Option<LargeWrite> {
         let now = env.now();
-        let nodes = cluster.everyone();
+        let nodes = cluster.remaining_nodes();
         let are_faults_over = env.are_faults_over();
         let is_narrow = nodes.iter().any(|node| links.bandwidth_of(env, *node).is_some());
         let probes = self.active.as_mut().filter(|_| !are_faults_over)?;

@@ -25,7 +25,7 @@ pub(in crate::world) enum AlarmState {
 
 /// The members whose alarm is raised in the state of `node`.
 pub(in crate::world) fn space_alarms(cluster: &mut Cluster, node: NodeId) -> Vec<NodeId> {
-    let mut members = cluster.everyone();
+    let mut members = cluster.remaining_nodes();
     let Some(process) = &mut cluster.server_mut(node).process else {
         return Vec::new();
     };

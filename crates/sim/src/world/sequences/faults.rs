@@ -20,7 +20,7 @@ use crate::world::World;
 use crate::world::amnesia::{copy_directory, cut_end};
 use crate::world::corruption::{Overwrite, RotTarget, destroy_file, flip_bit};
 use crate::world::events::ScheduledEvent;
-use crate::world::faults::leader_partition::{Comeback, cut_off_leader, reconnect_leader_if_due};
+use crate::world::faults::leader_partition::{LeaderPartition, partition_leader, reconnect_leader_if_due};
 use crate::world::faults::{SHORTEST, Strike, blackhole, clog, cut, lasts, restart_often};
 use crate::world::operator::can_lose;
 
@@ -40,13 +40,13 @@ impl World {
         };
         self.injector
             .disturb_files(&mut self.env, &mut self.cluster, strike.fault, strike.node)?;
-        self.befall(strike, &mut rng)
+        self.apply_fault(strike, &mut rng)
     }
 
     #[expect(clippy::too_many_lines, reason = "an arm for each fault")]
-    fn befall(&mut self, strike: Strike, rng: &mut Rng) -> Result<(), Violation> {
+    fn apply_fault(&mut self, strike: Strike, rng: &mut Rng) -> Result<(), Violation> {
         let Strike { fault, node, lasts } = strike;
-        let nodes = &self.cluster.everyone()[..];
+        let nodes = &self.cluster.remaining_nodes()[..];
         let until = self.env.now() + lasts;
         if self.env.scenario() == Scenario::Limping
             && self
@@ -55,7 +55,7 @@ impl World {
         {
             return Ok(());
         }
-        if self.env.is_managed() && self.befall_managed(fault, node, lasts, rng) {
+        if self.env.is_managed() && self.apply_managed_fault(fault, node, lasts, rng) {
             return Ok(());
         }
         match fault {
@@ -73,7 +73,7 @@ impl World {
                 lasts,
             ),
             Fault::Blackhole => blackhole(&mut self.env, &mut self.cluster, node),
-            Fault::Comeback => cut_off_leader(&mut self.env, &mut self.cluster, rng),
+            Fault::Comeback => partition_leader(&mut self.env, &mut self.cluster, rng),
             Fault::Clog => clog(&mut self.env, &mut self.cluster, node, lasts, rng),
             Fault::Crash => self.restart(node, Death::draw(rng), lasts),
             Fault::RestartLoop => restart_often(&mut self.env, node, rng),
@@ -112,7 +112,7 @@ impl World {
             Fault::LostDirectory => self.lose_directory(node),
             Fault::OldCopy => copy_directory(&mut self.env, &mut self.cluster, node, lasts, rng),
             Fault::LostEnd => {
-                self.lose_end(node, rng);
+                self.lose_log_tail(node, rng);
                 self.env.schedule(lasts, ScheduledEvent::Restart(node));
             }
             Fault::FalseReport => {
@@ -164,13 +164,13 @@ impl World {
     }
 
     fn lose_all_power(&mut self, rng: &mut Rng) {
-        for node in self.cluster.everyone() {
+        for node in self.cluster.remaining_nodes() {
             self.restart(node, Death::PowerLost, lasts(&self.env, rng));
         }
     }
 
-    pub(in crate::world) fn come_back_if_due(&mut self, comeback: Comeback) {
-        if let Some(successor) = reconnect_leader_if_due(&mut self.env, &mut self.cluster, comeback) {
+    pub(in crate::world) fn end_leader_partition_if_due(&mut self, partition: LeaderPartition) {
+        if let Some(successor) = reconnect_leader_if_due(&mut self.env, &mut self.cluster, partition) {
             self.restart(successor, Death::Killed, self.env.profile().strike_lasts);
         }
     }
@@ -179,7 +179,7 @@ impl World {
     fn lose_directory(&mut self, node: NodeId) {
         let is_too_much = match self.env.profile().losses {
             Losses::Tolerable => !can_lose(&self.cluster, &self.oracle, &self.clients, node),
-            Losses::Any => self.cluster.everyone().len() == 1,
+            Losses::Any => self.cluster.remaining_nodes().len() == 1,
         };
         if is_too_much {
             return;
@@ -188,7 +188,7 @@ impl World {
         self.env.reach(Mark::DirectoryLost);
         self.kill(node);
         self.cluster.server_mut(node).is_lost = true;
-        self.clients.set_endpoints(self.cluster.everyone());
+        self.clients.set_endpoints(self.cluster.remaining_nodes());
     }
 
     pub(in crate::world) fn put_back(&mut self, node: NodeId, behind: Option<(NodeId, NetworkFaultId)>) {
@@ -211,7 +211,7 @@ impl World {
         self.cluster.server_mut(node).disk = copy;
         self.env.schedule(Duration::ZERO, ScheduledEvent::Restart(node));
         let Some((behind, _)) = behind else { return };
-        for other in self.cluster.everyone() {
+        for other in self.cluster.remaining_nodes() {
             if other != node && other != behind {
                 self.restart(other, Death::Killed, self.env.profile().strike_lasts);
             }
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Cuts off the end of a node's log while the node does not run.
-    fn lose_end(&mut self, node: NodeId, rng: &mut Rng) {
+    fn lose_log_tail(&mut self, node: NodeId, rng: &mut Rng) {
         if !self
             .amnesia
             .may_forget(&self.cluster, &self.oracle, &self.clients, node)

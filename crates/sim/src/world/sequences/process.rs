@@ -69,7 +69,7 @@ impl World {
         }
         self.cluster.mark_start(&mut self.env, node, &opened);
         self.amnesia.check_opened_log(node, opened.stored.last.index)?;
-        if !self.env.is_managed() && !self.call_all(node)? {
+        if !self.env.is_managed() && !self.handshake_with_all(node)? {
             return Ok(());
         }
         let committed = opened.committed;
@@ -160,8 +160,8 @@ impl World {
     }
 
     /// Lets a node that has started meet all others that it reaches. Returns false if it must not go on.
-    fn call_all(&mut self, node: NodeId) -> Result<bool, Violation> {
-        for peer in self.cluster.everyone() {
+    fn handshake_with_all(&mut self, node: NodeId) -> Result<bool, Violation> {
+        for peer in self.cluster.remaining_nodes() {
             let is_cut = !self.cluster.network().connects(node, peer);
             if peer != node && !is_cut && self.cluster.pause_of(&self.env, peer).is_zero() {
                 self.meet(node, peer)?;
@@ -198,7 +198,7 @@ impl World {
         self.amnesia.note_detected(&mut self.env, node, why);
         self.kill(node);
         self.cluster.server_mut(node).is_lost = true;
-        self.clients.set_endpoints(self.cluster.everyone());
+        self.clients.set_endpoints(self.cluster.remaining_nodes());
     }
 
     /// Stops a process whose storage has failed, as production does, and starts it again later.

@@ -137,7 +137,7 @@ impl World {
             return Ok(());
         }
 
-        for node in self.cluster.everyone() {
+        for node in self.cluster.remaining_nodes() {
             if let Some(probe) = self.probes.due_probe(node) {
                 self.send_probe(node, probe, 0)?;
             }

@@ -28,7 +28,7 @@ impl World {
         }
         self.cluster.network_mut().heal();
         let now = self.env.now();
-        for node in self.cluster.everyone() {
+        for node in self.cluster.remaining_nodes() {
             self.cluster.end_server_faults(node, now);
             self.start(node)?;
         }

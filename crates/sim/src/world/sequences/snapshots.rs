@@ -18,7 +18,7 @@ use crate::world::cluster::turns::check_space_later;
 use crate::world::corruption::StorageStep;
 use crate::world::events::ScheduledEvent;
 use crate::world::faults::external_files::check_files;
-use crate::world::managed::checker::replacement::judge_download;
+use crate::world::managed::checker::replacement::check_download;
 use crate::world::transfers::{
     Dialed, End, Inbound, Incoming, PipeId, TransferId, announcement_in, offers_chunks,
 };
@@ -265,7 +265,7 @@ impl World {
         let offer = announcement_in(&frame);
         let received = self.cluster.running(node).receiver.lock().on_frame(stream, frame);
         if let Ok(received) = &received {
-            judge_download(
+            check_download(
                 &mut self.env,
                 &self.cluster,
                 &self.transfers,

@@ -67,7 +67,7 @@ impl World {
                 self.oracle.synced_changes(&self.cluster, node, covered.changes)?;
                 self.env.for_spec(|spec| spec.synced(node, covered.changes));
                 self.oracle
-                    .look_at_disk(&self.env, &mut self.cluster, &self.corruption, node)?;
+                    .check_disk(&self.env, &mut self.cluster, &self.corruption, node)?;
                 self.note_progress(node, life)?;
                 self.give(node, life, DriverInput::Persisted(seq))?;
                 self.begin_sync(node, life)

@@ -44,7 +44,12 @@ impl World {
         if self.env.scenario() != Scenario::Limping {
             return Ok(());
         }
-        for peer in self.cluster.everyone().into_iter().filter(|peer| *peer != node) {
+        for peer in self
+            .cluster
+            .remaining_nodes()
+            .into_iter()
+            .filter(|peer| *peer != node)
+        {
             let busy = self.links.tick_connection(&self.env, &self.cluster, node, peer);
             if busy.sender {
                 self.give(node, self.cluster.server(node).life, DriverInput::PeerBusy(peer))?;
@@ -146,7 +151,7 @@ impl World {
         let promised = process.promised();
         let view = *process.view();
 
-        self.cluster.show(&mut self.env, node, &collected);
+        self.cluster.trace_outputs(&mut self.env, node, &collected);
         for event in &collected.step.events {
             self.amnesia
                 .note_for_losses(&self.cluster, &self.oracle, node, event);
@@ -155,7 +160,7 @@ impl World {
             self.amnesia.check_dispute(&self.cluster, node, event)?;
         }
         self.checker
-            .judge_turn(&self.env, &mut self.cluster, &mut self.hosts, node, &collected)?;
+            .check_turn(&self.env, &mut self.cluster, &mut self.hosts, node, &collected)?;
         let is_loss = |event: &&Event| matches!(event, Event::EntriesLost { .. });
         if let Some(event) = collected.step.events.iter().find(is_loss) {
             return self.noticed_own_loss(node, event);
@@ -243,7 +248,12 @@ impl World {
             return Ok(());
         };
 
-        for peer in self.cluster.everyone().into_iter().filter(|peer| *peer != node) {
+        for peer in self
+            .cluster
+            .remaining_nodes()
+            .into_iter()
+            .filter(|peer| *peer != node)
+        {
             self.links.transmit(
                 &mut self.env,
                 &mut self.cluster,

@@ -1,4 +1,4 @@
-//! The careless person's mistakes. Each is undone later.
+//! The careless operator's mistakes. Each is undone later.
 
 use quorate_node::managed::Recovery;
 use quorate_raft::MemberKind;

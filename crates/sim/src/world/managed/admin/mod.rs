@@ -30,7 +30,7 @@ pub(in crate::world) struct Admin {
     listed: BTreeSet<usize>,
     /// The names that some correct list has lacked.
     ever_unlisted: BTreeSet<usize>,
-    /// The survivor that the person has named last.
+    /// The survivor that the operator has named last.
     recovery: Option<Recovery>,
     /// True if the address of a process that is down times out, and does not refuse.
     dead_hosts_are_silent: bool,
@@ -85,7 +85,7 @@ impl Admin {
     }
 
     /// Sometimes aims a strike at the moments after a step of this host.
-    pub(super) fn lie_in_wait(&self, env: &mut Environment, host: usize) {
+    pub(super) fn plan_targeted_strike(&self, env: &mut Environment, host: usize) {
         let ambushes = Chance::percent(self.ambushes);
         if env.managed_rng().chance(ambushes) {
             let delay = env.managed_rng().tail(Duration::ZERO, Duration::from_millis(60));

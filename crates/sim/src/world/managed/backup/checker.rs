@@ -36,7 +36,7 @@ pub(super) struct Ledger {
     pub(super) restored: Vec<Restored>,
     /// The time since which the bucket has objects.
     filled: Option<Time>,
-    /// The last time at which a fault or the person has changed the bucket.
+    /// The last time at which a fault or the operator has changed the bucket.
     pub(super) harmed_at: Option<Time>,
     pub(super) is_swapped: bool,
     /// The time at which each cluster that may continue another one's backup was made, and whether from that backup.
@@ -45,7 +45,7 @@ pub(super) struct Ledger {
     pub(super) has_wrong_time: bool,
     /// True once a copy of a member has led.
     pub(super) has_copy: bool,
-    /// The time at which the person last acted on a finding.
+    /// The time at which the operator last acted on a finding.
     helped: Option<Time>,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Write {
     pub(super) acknowledged: Option<Time>,
 }
 
-/// What the judge knows of the verdicts that were made on one disk.
+/// What the checker knows of the verdicts that were made on one disk.
 #[derive(Default)]
 pub(super) struct Claims {
     node: Option<NodeId>,
@@ -132,8 +132,8 @@ impl ContinuousBackup {
         self.ledger.restorable = None;
     }
 
-    /// Judges what the clusters have done to the bucket.
-    pub(super) fn judge_changes(
+    /// Checks what the clusters have done to the bucket.
+    pub(super) fn check_bucket_changes(
         &mut self,
         env: &mut Environment,
         cluster: &Cluster,
@@ -143,12 +143,12 @@ impl ContinuousBackup {
         for change in changes {
             env.note(format!("backup bucket was modified: {change:?}"));
             self.note_contents(env);
-            self.judge_change(env, cluster, hosts, &change)?;
+            self.check_bucket_change(env, cluster, hosts, &change)?;
         }
         Ok(())
     }
 
-    fn judge_change(
+    fn check_bucket_change(
         &self,
         env: &mut Environment,
         cluster: &Cluster,
@@ -197,7 +197,7 @@ impl ContinuousBackup {
     }
 
     /// A restore has all writes that a verdict calls safe, by their index or by the lag.
-    pub(super) fn judge_verdict(
+    pub(super) fn check_verdict(
         &mut self,
         env: &mut Environment,
         cluster: &mut Cluster,
@@ -254,7 +254,7 @@ impl ContinuousBackup {
         let led = claims.led.map(|(_, since)| since);
         claims.problems = *problems;
         if std::mem::replace(&mut claims.said, said.clone()) != said {
-            hosts.tell(env, host, || {
+            hosts.trace(env, host, || {
                 format!("reported backup lag {lag:?} (last backed-up index and health findings: {said:?})")
             });
         }
@@ -323,7 +323,7 @@ impl ContinuousBackup {
     }
 
     /// Long after the last fault, a backup that is reported as current can be restored, even if the cluster is idle.
-    fn judge_repair(
+    fn check_repair(
         &mut self,
         env: &mut Environment,
         cluster: &mut Cluster,
@@ -371,9 +371,9 @@ impl ContinuousBackup {
         } else if now < since + CAUGHT_UP_WITHIN {
             return Ok(false);
         } else if is_whole {
-            self.judge_repair(env, cluster, keyspace, leader, safe)?;
-            self.judge_bases(env, cluster_id)?;
-            return self.judge_bucket(env, keyspace).map(|()| true);
+            self.check_repair(env, cluster, keyspace, leader, safe)?;
+            self.check_bases(env, cluster_id)?;
+            return self.check_bucket(env, keyspace).map(|()| true);
         }
         let place = self.store.lock().places[0].clone();
         let restored = ledger
@@ -390,7 +390,7 @@ impl ContinuousBackup {
         let asks = problems.needs_operator;
         if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster_id) {
             // The remains of another cluster still run, and were the first at the new folder too.
-            return self.judge_bucket(env, keyspace).map(|()| true);
+            return self.check_bucket(env, keyspace).map(|()| true);
         }
         let needs_help = asks && has_reason || problems.bucket_overwrites && self.store.lock().overwrites;
         ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
@@ -399,14 +399,14 @@ impl ContinuousBackup {
                  health findings: {findings}"
             )
         })?;
-        self.judge_bucket(env, keyspace)?;
+        self.check_bucket(env, keyspace)?;
         self.ledger.helped = Some(now);
         self.renew_bucket(env);
         Ok(false)
     }
 
     /// A cluster shows within its lease that it lives, and only one of its bases is much older than the retention.
-    fn judge_bases(&self, env: &Environment, cluster: ClusterId) -> Checked {
+    fn check_bases(&self, env: &Environment, cluster: ClusterId) -> Checked {
         let ledger = &self.ledger;
         let store = self.store.lock();
         let retention = self.policy.retention;

@@ -1,4 +1,4 @@
-//! The faults of the bucket, and the careless person's mistakes with it.
+//! The faults of the bucket, and the careless operator's mistakes with it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl ContinuousBackup {
         let shared = Arc::clone(&self.store);
         shared.lock().now = now;
         shared.lock().land();
-        self.judge_changes(env, cluster, hosts)?;
+        self.check_bucket_changes(env, cluster, hosts)?;
         if is_planned(env.seed(), env.scenario()) && !env.has_keyspace() {
             self.begin_relocation(env);
         }
@@ -53,7 +53,7 @@ impl ContinuousBackup {
                 shared.lock().outage.0 = now + 2 * lasts;
             }
             _ if env.scenario() != Scenario::Backup => {}
-            1 => self.judge_bucket(env, keyspace)?,
+            1 => self.check_bucket(env, keyspace)?,
             _ if !is_drawn || env.has_keyspace() => {}
             2 => self.harm_bucket(env, rng),
             3 if !self.ledger.is_swapped => {
@@ -91,7 +91,7 @@ impl ContinuousBackup {
         self.note_harm(env, HealingMark::BucketSwapped, "");
     }
 
-    /// Empties the bucket. If it is a folder, one that the person has prepared takes its place.
+    /// Empties the bucket. If it is a folder, one that the operator has prepared takes its place.
     pub(super) fn renew_bucket(&mut self, env: &mut Environment) {
         let mut store = self.store.lock();
         (store.places[0], store.overwrites) = (BucketContents::default(), false);
@@ -133,7 +133,7 @@ pub(in crate::world::managed) fn set_clock(
         [Direction::Back, Direction::Forward],
     ]);
     env.reach_healing(HealingMark::ClockSet);
-    hosts.tell(env, host, || {
+    hosts.trace(env, host, || {
         format!("had its clock shifted by {by:?} (direction: {first:?})")
     });
     cluster.server_mut(machine(host)).clock.set(by, first);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! store      the bucket
-//! faults     what happens to it, and the other clusters that a person points at it
+//! faults     what happens to it, and the other clusters that an operator points at it
 //! relocation a move of the backup that replaces objects
 //! checker    what must be true of each verdict, each change of the bucket, and the end of a run
 //! restores   what must be true of each restore and survey
@@ -262,7 +262,7 @@ impl ContinuousBackup {
         self.continue_relocation(env);
         loops.archiver.note_applied(applied, applied.0);
         let report = self.make_backup_verdict(env, cluster, hosts, host, &loops, &status);
-        self.judge_verdict(env, cluster, keyspace, hosts, host, &report)?;
+        self.check_verdict(env, cluster, keyspace, hosts, host, &report)?;
         let store = Arc::clone(&self.store);
         for number in 0..2 {
             while self.part(host).due[number] < now + TICK {
@@ -274,7 +274,7 @@ impl ContinuousBackup {
                 *due = now.max(*due) + (pause + store.lock().waited).max(TICK / 50);
             }
         }
-        self.judge_changes(env, cluster, hosts)?;
+        self.check_bucket_changes(env, cluster, hosts)?;
         let running = self.part(host);
         if running.due[2] <= now {
             running.due[2] = now + running.saving.step(&loops.archiver);

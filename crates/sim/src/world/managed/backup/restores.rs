@@ -68,7 +68,7 @@ impl ContinuousBackup {
         let replayed = self.replay(env, keyspace, &archive, Goal::default());
         end_interleaving(env, offered);
         let replayed = replayed?;
-        self.judge_changes(env, cluster, hosts)?;
+        self.check_bucket_changes(env, cluster, hosts)?;
         Ok(replayed.ok().map(|(replayed, _)| replayed))
     }
 
@@ -83,19 +83,19 @@ impl ContinuousBackup {
         ledger.heirs.insert(cluster, (now, is_restore));
     }
 
-    /// True if a restore of the latest state needs no choice of a person. A refusal must have a reason in the bucket.
+    /// True if a restore of the latest state needs no choice of an operator. A refusal must have a reason in the bucket.
     pub(in crate::world::managed) fn is_restorable(
         &mut self,
         env: &mut Environment,
         keyspace: &mut KeyspaceWorkload,
     ) -> Checked<bool> {
-        self.judge_bucket(env, keyspace)?;
+        self.check_bucket(env, keyspace)?;
         Ok(self
-            .restore(env, keyspace, &self.persons_archive(), Goal::default())?
+            .restore(env, keyspace, &self.operator_archive(), Goal::default())?
             .is_ok())
     }
 
-    fn persons_archive(&self) -> Archive {
+    fn operator_archive(&self) -> Archive {
         self.connect(&self.store, 0, None)
     }
 
@@ -105,7 +105,7 @@ impl ContinuousBackup {
         env: &mut Environment,
         keyspace: &mut KeyspaceWorkload,
     ) -> Checked<Vec<Restored>> {
-        let archive = self.persons_archive();
+        let archive = self.operator_archive();
         let lineages = match self.restore(env, keyspace, &archive, Goal::default())? {
             Err(ArchiveError::Ambiguous(_)) => {
                 Vec::from_iter(self.store.lock().places[0].owners.keys().copied())
@@ -143,7 +143,7 @@ impl ContinuousBackup {
         let mut workspace = RestoreWorkspace { env, keyspace };
         let mut replayed = match archive.replay(goal, &mut workspace, &mut |_| ControlFlow::Continue(())) {
             Err(ArchiveError::Local(problem)) => {
-                return refute(false, &goal, &problem).map(|()| Err(ArchiveError::Stopped));
+                return require_exact(false, &goal, &problem).map(|()| Err(ArchiveError::Stopped));
             }
             Err(error) => return Ok(Err(error)),
             Ok(replayed) => replayed,
@@ -182,17 +182,17 @@ impl ContinuousBackup {
             records.is_none_or(|all| all.is_ok_and(|mut all| all.all(|(_, record)| record.is_ok())));
         let is_right = is_known && is_meant && is_whole && next.all(|it| it.index > restored.last);
         let is_of_lineage = goal.lineage.is_none_or(|it| it == restored.lineage);
-        refute(is_right && is_of_lineage, &goal, &restored)?;
+        require_exact(is_right && is_of_lineage, &goal, &restored)?;
         Ok(Ok((replayed, restored)))
     }
 
-    /// Judges the bucket as it is, and a copy of it in which one object is harmed.
-    pub(super) fn judge_bucket(&mut self, env: &mut Environment, keyspace: &mut KeyspaceWorkload) -> Checked {
-        let archive = self.persons_archive();
+    /// Checks the bucket as it is, and a copy of it in which one object is harmed.
+    pub(super) fn check_bucket(&mut self, env: &mut Environment, keyspace: &mut KeyspaceWorkload) -> Checked {
+        let archive = self.operator_archive();
         let mut copy = Store::clone(&self.store.lock());
         let is_harmed = self.ledger.harmed_at.is_some();
-        let Ok(survey) = self.judge_survey(env, keyspace, &archive, is_harmed.then_some(""))? else {
-            return refute(is_harmed, &"verify", &"an error");
+        let Ok(survey) = self.check_survey(env, keyspace, &archive, is_harmed.then_some(""))? else {
+            return require_exact(is_harmed, &"verify", &"an error");
         };
         let now = env.elapsed();
         if is_harmed || survey.spans.is_empty() {
@@ -219,9 +219,9 @@ impl ContinuousBackup {
                 within(kept.lineage, Moment::Revision(kept.last.0)),
             )?;
             let is_same = again.as_ref().is_ok_and(|it| it.state == kept.state);
-            refute(is_same, &kept, &again)?;
+            require_exact(is_same, &kept, &again)?;
         }
-        self.judge_time(env, keyspace, &archive, &survey, Moment::Time(time))?;
+        self.check_time(env, keyspace, &archive, &survey, Moment::Time(time))?;
 
         copy.harm(&name);
         // Nothing shows that an end is missing, be it that of a base or that of the log.
@@ -233,7 +233,7 @@ impl ContinuousBackup {
                 .iter()
                 .any(|it| it.starts_with(stem) && it.contains(".end-"));
         let archive = self.connect(&Arc::new(Mutex::new(copy)), 0, None);
-        let after = self.judge_survey(env, keyspace, &archive, Some(&name))?;
+        let after = self.check_survey(env, keyspace, &archive, Some(&name))?;
         let is_named = after.iter().flat_map(|it| &it.damage).any(|it| it.object == name);
         let mut others = survey
             .spans
@@ -248,11 +248,11 @@ impl ContinuousBackup {
         let is_before =
             log_number(&name).is_some() && after.as_ref().is_ok_and(|it| it.spans == survey.spans);
         let is_excused = is_end || !is_needed || is_before;
-        refute((is_named || is_excused) && is_spared, &name, &after)
+        require_exact((is_named || is_excused) && is_spared, &name, &after)
     }
 
     /// Spans must restore, losses must not, and only what was `harmed` is damage. An empty name stands for any.
-    fn judge_survey(
+    fn check_survey(
         &mut self,
         env: &mut Environment,
         keyspace: &mut KeyspaceWorkload,
@@ -268,7 +268,7 @@ impl ContinuousBackup {
             .iter()
             .all(|it| harmed.is_some_and(|name| it.object.starts_with(name)));
         let is_listed = || harmed.is_some() || archive.list().as_ref() == Ok(&survey);
-        refute(is_explained && is_listed(), &harmed, &survey)?;
+        require_exact(is_explained && is_listed(), &harmed, &survey)?;
         for span in &survey.spans {
             let first = span.first.revision;
             let last = span.last.revision;
@@ -276,7 +276,7 @@ impl ContinuousBackup {
             let revisions = [first, last, rng.between(first, last.max(first))];
             let goal = within(span.lineage, Moment::Revision(*rng.pick(&revisions)));
             let restored = self.restore(env, keyspace, archive, goal)?;
-            refute(restored.is_ok(), &(goal, span), &restored)?;
+            require_exact(restored.is_ok(), &(goal, span), &restored)?;
         }
         for (loss, before) in survey.losses.iter().filter_map(|it| Some((it, it.before?))) {
             env.reach_healing(HealingMark::LossNamed);
@@ -286,7 +286,7 @@ impl ContinuousBackup {
             let is_lost = restored
                 .iter()
                 .all(|it| loss.after.is_some_and(|after| it.point.index <= after.index));
-            refute(is_lost, loss, &restored)?;
+            require_exact(is_lost, loss, &restored)?;
         }
         let latest = self.restore(env, keyspace, archive, Goal::default())?;
         let newest = survey.spans.last();
@@ -309,11 +309,11 @@ impl ContinuousBackup {
             }
             Err(_) => harmed.is_some(),
         };
-        refute(is_right, &survey, &latest).map(|()| Ok(survey))
+        require_exact(is_right, &survey, &latest).map(|()| Ok(survey))
     }
 
     /// A time within a span is restored, unless the backup says that it does not know the times of the writes there.
-    fn judge_time(
+    fn check_time(
         &self,
         env: &mut Environment,
         keyspace: &mut KeyspaceWorkload,
@@ -342,7 +342,7 @@ impl ContinuousBackup {
             Err(_) => {}
         }
         let is_excused = self.ledger.has_wrong_time;
-        refute(is_right || is_excused, &(moment, span), &restored)
+        require_exact(is_right || is_excused, &(moment, span), &restored)
     }
 }
 
@@ -356,7 +356,7 @@ impl Workspace<Replicated> for RestoreWorkspace<'_> {
     }
 }
 
-fn refute(holds: bool, asked: &dyn std::fmt::Debug, given: &dyn std::fmt::Debug) -> Checked {
+fn require_exact(holds: bool, asked: &dyn std::fmt::Debug, given: &dyn std::fmt::Debug) -> Checked {
     ServiceRule::RestoresAreExact.require(holds, || {
         format!("unexpected result from restoring or verifying the backup: checked {asked:?}, got {given:?}")
     })

@@ -32,7 +32,7 @@ pub(super) struct Store {
     pub(super) now: Time,
     /// The time that the calls have taken since this was last reset.
     pub(super) waited: Duration,
-    /// The changes that the judge has not seen yet.
+    /// The changes that the checker has not seen yet.
     pub(super) changes: Vec<Change>,
     pub(super) rng: Rng,
 }
@@ -62,7 +62,7 @@ pub(super) struct Change {
     pub(super) owner: Option<(ClusterId, Time)>,
 }
 
-/// A cluster's connection to one place. The calls of a person, who has no cluster, never fail.
+/// A cluster's connection to one place. The calls of an operator, who has no cluster, never fail.
 pub(super) struct Client {
     pub(super) store: Arc<Mutex<Store>>,
     pub(super) place: usize,

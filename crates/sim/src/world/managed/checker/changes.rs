@@ -7,7 +7,7 @@ use quorate_node::health::Cause;
 use quorate_node::managed::{Actions, Wanted};
 use quorate_raft::{NodeId, Status, Target};
 
-use super::replacement::judge_dropped_newcomer;
+use super::replacement::check_dropped_newcomer;
 use super::{ManagedChecker, is_true, is_true_context};
 use crate::liveness::ServiceRule;
 use crate::world::cluster::Cluster;
@@ -25,8 +25,8 @@ pub(in crate::world::managed) struct ReconcilerView<'r> {
 }
 
 impl ManagedChecker {
-    /// Judges the result of a running member's round.
-    pub(in crate::world::managed) fn judge_actions(
+    /// Checks the result of a running member's round.
+    pub(in crate::world::managed) fn check_actions(
         &self,
         env: &mut Environment,
         cluster: &Cluster,
@@ -62,26 +62,26 @@ impl ManagedChecker {
         if let Some(peers) = &mut hosts.host_mut(host).peers {
             peers.reports_other_cluster = has(Cause::OtherCluster);
         }
-        self.judge_giving_up(cluster, hosts, host, status, actions)?;
+        self.check_giving_up(cluster, hosts, host, status, actions)?;
         let Some(target) = &actions.change else {
             return Ok(());
         };
-        hosts.tell(env, host, || format!("proposed a membership change to {target}"));
+        hosts.trace(env, host, || format!("proposed a membership change to {target}"));
         let undoes = self.has_manual_change;
         ServiceRule::ManualChangesLast.require_of(
             host,
             !undoes,
             || "reverted a manual membership change that had been accepted",
         )?;
-        judge_evidence(admin, host, status, target)?;
-        self.judge_remainder(env, cluster, hosts, view, target)?;
+        check_evidence(admin, host, status, target)?;
+        self.check_remainder(env, cluster, hosts, view, target)?;
         let present = Target::of(members);
         let mut left_out = present.voters().difference(target.voters());
-        left_out.try_for_each(|node| self.judge_left_out(env, cluster, hosts, view, target, *node))
+        left_out.try_for_each(|node| self.check_left_out(env, cluster, hosts, view, target, *node))
     }
 
-    /// Judges the voters that remain when a removal begins.
-    fn judge_remainder(
+    /// Checks the voters that remain when a removal begins.
+    fn check_remainder(
         &self,
         env: &Environment,
         cluster: &Cluster,
@@ -121,8 +121,8 @@ impl ManagedChecker {
         })
     }
 
-    /// Judges a voter that a leader wants to leave out.
-    fn judge_left_out(
+    /// Checks a voter that a leader wants to leave out.
+    fn check_left_out(
         &self,
         env: &mut Environment,
         cluster: &Cluster,
@@ -135,7 +135,7 @@ impl ManagedChecker {
         let leader = machine(host);
         let name = name_of(&status.configuration, node);
         let mark = if !status.configuration.is_voter(node) {
-            judge_dropped_newcomer(env, hosts, host, status, list, target, node)?;
+            check_dropped_newcomer(env, hosts, host, status, list, target, node)?;
             HealingMark::NewcomerDropped
         } else if list.named(letter(name)).is_none() {
             HealingMark::Removed
@@ -162,7 +162,7 @@ impl ManagedChecker {
 }
 
 /// No mistake gets into a change: each new name and address is a true one, and only a correct list removes a name.
-fn judge_evidence(admin: &Admin, host: usize, status: &Status, target: &Target) -> Checked {
+fn check_evidence(admin: &Admin, host: usize, status: &Status, target: &Target) -> Checked {
     let members = &*status.configuration;
     let leader = machine(host);
     let mut names = Vec::new();

@@ -14,7 +14,7 @@ use crate::world::managed::{Checked, HealingMark, machine};
 
 impl ManagedChecker {
     /// `data` is no longer on its disk.
-    pub(in crate::world::managed) fn judge_deletion(
+    pub(in crate::world::managed) fn check_deletion(
         &self,
         env: &mut Environment,
         cluster: &mut Cluster,
@@ -23,7 +23,7 @@ impl ManagedChecker {
         host: usize,
         data: &Data,
     ) -> Checked {
-        hosts.tell(env, host, || format!("deleted the data of member {}", data.node));
+        hosts.trace(env, host, || format!("deleted the data of member {}", data.node));
         env.reach_healing(if data.last == EntryId::ZERO {
             HealingMark::Abandoned
         } else {
@@ -42,7 +42,7 @@ impl ManagedChecker {
             return Ok(());
         }
         if cluster.records_of(machine(host)).is_some() {
-            judge_records(env, cluster, corruption, hosts, host)?;
+            check_records(env, cluster, corruption, hosts, host)?;
         }
         let Some(write) = self.last_write_in(data) else {
             return Ok(());
@@ -84,7 +84,7 @@ impl ManagedChecker {
 }
 
 /// Old data may go only if each record can be read in the directory, or at two other members.
-fn judge_records(
+fn check_records(
     env: &mut Environment,
     cluster: &Cluster,
     corruption: &Corruption,

@@ -130,8 +130,8 @@ impl ManagedChecker {
         }
     }
 
-    /// Judges the decision of a joiner.
-    pub(super) fn judge_next(
+    /// Checks the decision of a joiner.
+    pub(super) fn check_decision(
         &mut self,
         env: &mut Environment,
         hosts: &mut Hosts,
@@ -144,8 +144,8 @@ impl ManagedChecker {
             _ if hosts.host(host).is_copy => false,
             Next::Begin(place) if self.clusters.iter().all(|history| history.id != place.cluster) => {
                 let founders = place.members.members();
-                let is_unlisted = self.judge_unjoined(env, hosts, host, &founders, list)?
-                    | self.judge_backup(env, hosts, backup, host, &founders)?;
+                let is_unlisted = self.check_unjoined(env, hosts, host, &founders, list)?
+                    | self.check_backup(env, hosts, backup, host, &founders)?;
                 let had_writes = self
                     .clusters
                     .iter()
@@ -165,7 +165,7 @@ impl ManagedChecker {
                     is_allowed,
                     || "restored the backup although automatic restore is disabled",
                 )?;
-                self.judge_unjoined(env, hosts, host, &hosts.agreed_with(host).collect(), list)?
+                self.check_unjoined(env, hosts, host, &hosts.agreed_with(host).collect(), list)?
             }
             Next::Join(place) => {
                 let is_admitted = self.of(place.cluster).admitted.contains_key(&place.node);
@@ -193,7 +193,7 @@ impl ManagedChecker {
 
     /// No cluster begins, empty or restored, while a host that was asked has a write. True if one that nobody could ask
     /// has another cluster.
-    fn judge_unjoined(
+    fn check_unjoined(
         &self,
         env: &Environment,
         hosts: &Hosts,
@@ -243,8 +243,8 @@ impl ManagedChecker {
         Ok(is_unlisted)
     }
 
-    /// Follows and judges a turn of a managed node.
-    pub(in crate::world) fn judge_turn(
+    /// Follows and checks a turn of a managed node.
+    pub(in crate::world) fn check_turn(
         &mut self,
         env: &Environment,
         cluster: &mut Cluster,
@@ -275,10 +275,10 @@ impl ManagedChecker {
             ServiceRule::WritesAreKept.require(!is_loss, || format!("{node} {event}"))?;
         }
         let mut committed = outputs.tasks.iter().flat_map(|task| &task.entries);
-        committed.try_for_each(|entry| self.judge_commit(env, cluster, hosts, node, entry))
+        committed.try_for_each(|entry| self.check_commit(env, cluster, hosts, node, entry))
     }
 
-    fn judge_commit(
+    fn check_commit(
         &mut self,
         env: &Environment,
         cluster: &Cluster,
@@ -327,7 +327,7 @@ impl ManagedChecker {
     }
 
     /// No empty cluster begins if one of its members can know that the backup has data. True if it has some all the same.
-    fn judge_backup(
+    fn check_backup(
         &self,
         env: &Environment,
         hosts: &Hosts,
@@ -427,7 +427,7 @@ impl ManagedChecker {
 }
 
 /// Marks the directory of a host as refused, and checks that the node had a reason to refuse it.
-pub(super) fn judge_damage(hosts: &mut Hosts, host: usize, damage: &Damage) -> Checked {
+pub(super) fn check_damage(hosts: &mut Hosts, host: usize, damage: &Damage) -> Checked {
     let node = machine(host);
     let own = hosts.host_mut(host);
     // The leader may have made a node a voter that its own log does not name yet. That voter is lost.

@@ -37,7 +37,7 @@ struct Download {
 
 impl ManagedChecker {
     /// G13: a member does not take itself for removed on the word of peers that have not seen it join.
-    pub(super) fn judge_giving_up(
+    pub(super) fn check_giving_up(
         &self,
         cluster: &Cluster,
         hosts: &Hosts,
@@ -63,7 +63,7 @@ impl ManagedChecker {
 
 /// G13: a leader does not drop a listed newcomer in favor of an earlier id that has shown no sign of life, unless the
 /// newcomer is unreachable and blocks another change.
-pub(super) fn judge_dropped_newcomer(
+pub(super) fn check_dropped_newcomer(
     env: &Environment,
     hosts: &Hosts,
     host: usize,
@@ -98,7 +98,7 @@ pub(super) fn judge_dropped_newcomer(
 
 /// G14: a new leader's offer does not make a new member discard a snapshot that is arriving or has just arrived.
 /// `offer` is the announcement in the frame that led to `received`, if that frame was an offer.
-pub(in crate::world) fn judge_download(
+pub(in crate::world) fn check_download(
     env: &mut Environment,
     cluster: &Cluster,
     transfers: &Transfers,
@@ -172,7 +172,7 @@ fn is_worth_keeping(
 }
 
 /// G15: after the first round under a new id, `set-aside` ends with at most two directories of ids without a vote.
-pub(in crate::world::managed) fn judge_set_aside(
+pub(in crate::world::managed) fn check_set_aside(
     hosts: &mut Hosts,
     host: usize,
     actions: &Actions,

@@ -48,7 +48,7 @@ pub(super) struct Host {
     /// The number of the edit that has made its list, and the time since which it has it.
     pub(in crate::world::managed) edition: (u64, Time),
     pub(in crate::world::managed) volume: Volume,
-    /// A backup of its disk, which a person may put back.
+    /// A backup of its disk, which an operator may put back.
     pub(in crate::world::managed) backup: Option<(MemDisk, Volume)>,
     /// Its real disk, while that is not mounted.
     pub(in crate::world::managed) unmounted: Option<(MemDisk, Volume)>,
@@ -108,7 +108,7 @@ impl Hosts {
     }
 
     /// Adds a line about a host to the trace.
-    pub(super) fn tell<D: Display>(&self, env: &mut Environment, host: usize, line: impl FnOnce() -> D) {
+    pub(super) fn trace<D: Display>(&self, env: &mut Environment, host: usize, line: impl FnOnce() -> D) {
         let name = letter(self.host(host).name);
         let line = || format!("{} ({name}) {}", machine(host), line());
         env.record(Digest::EMPTY.number(host as u64), line);
@@ -173,7 +173,7 @@ impl Hosts {
     ) {
         cluster.server_mut(machine(host)).is_lost = false;
         let known = cluster
-            .everyone()
+            .remaining_nodes()
             .into_iter()
             .filter(|it| !self.host(host_of(*it)).is_copy);
         clients.set_endpoints(known.collect());
@@ -235,7 +235,7 @@ impl Hosts {
         let cluster_id = cluster.server(node).owner.0;
         let timeout = env.profile().node.election_timeout();
         let least_free = Allowance::of(env.profile().node.segment_bytes).scarce_below;
-        self.tell(env, host, || {
+        self.trace(env, host, || {
             format!("is running as member {} of cluster {cluster_id}", status.id)
         });
         let own = self.host_mut(host);

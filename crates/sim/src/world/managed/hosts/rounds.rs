@@ -125,7 +125,7 @@ impl Hosts {
         {
             own.called = None;
             checker.note_id(unjoined.candidate, host);
-            self.tell(env, host, || {
+            self.trace(env, host, || {
                 format!(
                     "is waiting to join a cluster with member ID {} (previous data: {:?})",
                     unjoined.candidate, unjoined.prior_data
@@ -187,7 +187,7 @@ impl Hosts {
     }
 
     pub(in crate::world::managed) fn trace_decision(&self, env: &mut Environment, host: usize, next: &Next) {
-        self.tell(env, host, || match next {
+        self.trace(env, host, || match next {
             Next::Begin(place) => format!(
                 "is bootstrapping cluster {} with {}",
                 place.cluster, place.members
@@ -234,7 +234,7 @@ impl Hosts {
             .is_some_and(|since| now.since(since) >= FAREWELL);
         if actions.halted.is_some() && peers.halted_at.replace(status.last) != Some(status.last) {
             env.reach_healing(HealingMark::Halted);
-            self.tell(env, host, || "reported that the cluster cannot make progress");
+            self.trace(env, host, || "reported that the cluster cannot make progress");
         }
         Reconciled {
             status,

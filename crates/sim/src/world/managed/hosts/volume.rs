@@ -1,4 +1,4 @@
-//! The data directories on a host's disk, as the judge knows them. It finds each by its identity, wherever that has moved.
+//! The data directories on a host's disk, as the checker knows them. It finds each by its identity, wherever that has moved.
 
 use std::path::Path;
 use std::sync::Arc;

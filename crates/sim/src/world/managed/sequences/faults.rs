@@ -22,7 +22,7 @@ use crate::world::managed::{Checked, Event, HealingMark, host_of, letter, machin
 impl World {
     /// Carries out the faults that have a meaning of their own here. Returns false for the others.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others strike as in every run")]
-    pub(in crate::world) fn befall_managed(
+    pub(in crate::world) fn apply_managed_fault(
         &mut self,
         fault: Fault,
         node: NodeId,
@@ -91,7 +91,8 @@ impl World {
         });
         let may = self.env.profile().losses == Losses::Any || !is_needed;
         if may {
-            self.hosts.tell(&mut self.env, host, || "lost its data directory");
+            self.hosts
+                .trace(&mut self.env, host, || "lost its data directory");
             self.crash(host, lasts);
         }
         may
@@ -176,7 +177,7 @@ impl World {
             twin,
             Duration::ZERO,
         );
-        self.hosts.tell(&mut self.env, twin, || {
+        self.hosts.trace(&mut self.env, twin, || {
             format!(
                 "is running with the same member name as another process (reachable from hosts: \
                  {askers:x?})"
@@ -234,7 +235,7 @@ impl World {
             .hosts
             .add_host(&self.env, &mut self.cluster, &self.admin, &mut self.backup, name);
         let list = format!("{0}={0}:9380", letter(name)).parse();
-        self.hosts.tell(&mut self.env, staging, || {
+        self.hosts.trace(&mut self.env, staging, || {
             format!("is starting as a single-member test cluster with backup location {place}")
         });
         self.backup.set_staging(staging, place);
@@ -329,7 +330,7 @@ impl World {
             return Ok(());
         };
         self.hosts
-            .tell(&mut self.env, host, || "had its data volume mounted again");
+            .trace(&mut self.env, host, || "had its data volume mounted again");
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
         let (disk, volume) = self.hosts.swap_disk(
@@ -367,7 +368,7 @@ impl World {
         };
         self.env.reach_healing(HealingMark::ListMistyped);
         for at in Vec::from_iter(self.hosts.hosts().filter(|at| is_everywhere || *at == host)) {
-            self.hosts.tell(&mut self.env, at, || {
+            self.hosts.trace(&mut self.env, at, || {
                 format!("received an incorrect members file for {lasts:?}: {text}")
             });
             self.on_list(at, edition, Arc::clone(&wrong));
@@ -388,7 +389,7 @@ impl World {
             &mut self.backup,
             self.hosts.host(host).name,
         );
-        self.hosts.tell(&mut self.env, copy, || {
+        self.hosts.trace(&mut self.env, copy, || {
             format!(
                 "is starting with a copy of the data directory of {}",
                 machine(host)
@@ -417,7 +418,7 @@ impl World {
     fn mount_late(&mut self, host: usize, lasts: Duration) {
         if self.hosts.host(host).unmounted.is_none() && self.hosts.data(host).is_some() {
             self.env.reach_healing(HealingMark::MountedLate);
-            self.hosts.tell(&mut self.env, host, || {
+            self.hosts.trace(&mut self.env, host, || {
                 format!("is restarting with its data volume unmounted for {lasts:?}")
             });
             self.crash(host, Duration::ZERO);
@@ -444,7 +445,7 @@ impl World {
             return;
         }
         self.env.reach_healing(HealingMark::StartedOnCopy);
-        self.hosts.tell(&mut self.env, host, || {
+        self.hosts.trace(&mut self.env, host, || {
             format!(
                 "is restarting with a copy of the data directory of {} for {lasts:?}",
                 machine(source)

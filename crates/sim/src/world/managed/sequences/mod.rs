@@ -209,7 +209,7 @@ impl World {
                 )? =>
             {
                 // A full copy that is being written keeps old segments.
-                for node in self.cluster.everyone() {
+                for node in self.cluster.remaining_nodes() {
                     self.backup
                         .end_backup(&self.env, &self.cluster, node, Death::Stopped);
                 }
@@ -252,7 +252,7 @@ impl World {
     }
 
     fn empty(&mut self, host: usize) {
-        self.hosts.tell(
+        self.hosts.trace(
             &mut self.env,
             host,
             || "was wiped because its data belongs to another cluster",

@@ -14,8 +14,8 @@ use crate::server::Death;
 use crate::world::World;
 use crate::world::events::ScheduledEvent;
 use crate::world::managed::checker::changes::ReconcilerView;
-use crate::world::managed::checker::judge_damage;
-use crate::world::managed::checker::replacement::judge_set_aside;
+use crate::world::managed::checker::check_damage;
+use crate::world::managed::checker::replacement::check_set_aside;
 use crate::world::managed::disturbances::{disturb_join, stall_change};
 use crate::world::managed::hosts::draw_id;
 use crate::world::managed::hosts::recovery::{chunks_of, first_look};
@@ -46,10 +46,10 @@ impl World {
     /// The node of a machine has refused its directory.
     pub(in crate::world) fn on_damage(&mut self, node: NodeId, damage: &Damage) -> Checked {
         let host = host_of(node);
-        self.hosts.tell(&mut self.env, host, || {
+        self.hosts.trace(&mut self.env, host, || {
             format!("detected data corruption: {}", damage.problem)
         });
-        judge_damage(&mut self.hosts, host, damage)?;
+        check_damage(&mut self.hosts, host, damage)?;
         let own = self.hosts.host_mut(host);
         let lifecycle = own.lifecycle.as_mut();
         if lifecycle.is_some_and(|it| it.on_damage(damage, &own.list)) {
@@ -63,7 +63,7 @@ impl World {
     /// Stops a node by its own decision.
     pub(super) fn leave(&mut self, host: usize, reason: &str, stop: Stop) -> Checked {
         self.hosts
-            .tell(&mut self.env, host, || format!("is stopping: {reason}"));
+            .trace(&mut self.env, host, || format!("is stopping: {reason}"));
         self.stop_node(machine(host), Death::Stopped);
         self.on_node_stopped(host)?;
         let own = self.hosts.host_mut(host);
@@ -85,11 +85,11 @@ impl World {
         self.survey(host)
     }
 
-    /// Finds out where the data of a host is, and judges what has moved or gone.
+    /// Finds out where the data of a host is, and checks what has moved or gone.
     fn survey(&mut self, host: usize) -> Checked {
         let gone = self.hosts.locate_data(&mut self.env, &mut self.cluster, host)?;
         gone.iter().try_for_each(|data| {
-            self.checker.judge_deletion(
+            self.checker.check_deletion(
                 &mut self.env,
                 &mut self.cluster,
                 &self.corruption,
@@ -146,7 +146,7 @@ impl World {
         };
         self.hosts.turn_to(&self.env, host, Some(next));
         self.hosts.after(&mut self.env, delay, host, Local::Step);
-        self.admin.lie_in_wait(&mut self.env, host);
+        self.admin.plan_targeted_strike(&mut self.env, host);
     }
 
     pub(super) fn step(&mut self, host: usize) -> Checked {
@@ -231,7 +231,7 @@ impl World {
         let made =
             self.hosts
                 .write_cluster(&self.env, &mut self.cluster, host, chunks, predecessor, &mut new);
-        self.hosts.tell(&mut self.env, host, || {
+        self.hosts.trace(&mut self.env, host, || {
             format!(
                 "attempted to create cluster {} from recovered data (previous cluster: {predecessor:?}; \
                  result: {made:?})",
@@ -303,7 +303,7 @@ impl World {
         if let Some(next) = next {
             self.hosts.trace_decision(&mut self.env, host, &next);
             self.checker
-                .judge_next(&mut self.env, &mut self.hosts, &self.backup, host, &next, &list)?;
+                .check_decision(&mut self.env, &mut self.hosts, &self.backup, host, &next, &list)?;
             if self.checker.clusters().len() > 1 {
                 self.oracle.note_second_history();
             }
@@ -316,14 +316,14 @@ impl World {
         if let Some(wait) = self.hosts.wait_of(host).cloned()
             && Some(&wait) != before.as_ref()
         {
-            self.hosts.tell(&mut self.env, host, || {
+            self.hosts.trace(&mut self.env, host, || {
                 format!("is waiting to start (reason: {wait:?})")
             });
             if let Some(mark) = HealingMark::of_wait(&wait) {
                 self.env.reach_healing(mark);
             }
             if matches!(wait, Wait::ForAgreement | Wait::ForRestore(_)) {
-                self.admin.lie_in_wait(&mut self.env, host);
+                self.admin.plan_targeted_strike(&mut self.env, host);
             }
         }
         Ok(())
@@ -346,7 +346,7 @@ impl World {
             status: &status,
             list,
         };
-        self.checker.judge_actions(
+        self.checker.check_actions(
             &mut self.env,
             &self.cluster,
             &mut self.hosts,
@@ -354,7 +354,7 @@ impl World {
             view,
             &actions,
         )?;
-        judge_set_aside(&mut self.hosts, host, &actions)?;
+        check_set_aside(&mut self.hosts, host, &actions)?;
         if let Some(target) = &actions.change {
             self.disturb_admission(host, &status, target);
         }
@@ -377,7 +377,7 @@ impl World {
         let Some(target) = actions.change else {
             return Ok(());
         };
-        self.admin.lie_in_wait(&mut self.env, host);
+        self.admin.plan_targeted_strike(&mut self.env, host);
         stall_change(&mut self.env, &mut self.cluster);
         self.propose_members(host, status, target)
     }
@@ -435,7 +435,7 @@ impl World {
         }
         if is_new {
             self.hosts
-                .tell(&mut self.env, host, || "received the updated members file");
+                .trace(&mut self.env, host, || "received the updated members file");
             self.checker.note_list(&self.hosts, host);
         }
     }
