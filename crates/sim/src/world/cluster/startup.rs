@@ -69,7 +69,7 @@ pub(in crate::world) fn first_tick(env: &Environment, drawn: Duration) -> Durati
     Duration::from_micros(tick - env.now().0 % tick)
 }
 
-pub(in crate::world) fn quirk_of(env: &Environment, node: NodeId) -> MachineFlaw {
+pub(crate) fn quirk_of(env: &Environment, node: NodeId) -> MachineFlaw {
     if env.wiring() == Wiring::ForgetfulMachine && node == NodeId(1) {
         return MachineFlaw::Forgetful;
     }

@@ -110,7 +110,7 @@ impl World {
     }
 
     /// Carries out a task, and checks and reports its results.
-    pub(in crate::world) fn apply(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
+    pub(crate) fn apply(&mut self, node: NodeId, life: Life) -> Result<(), Violation> {
         let Some(process) = self.cluster.process(node, life) else {
             return Ok(());
         };
