@@ -1,15 +1,12 @@
-#!/usr/bin/env python3
-"""large_secrets.py create|list URL COUNT: creates Secrets at an API server, or counts those that it lists unchanged."""
+"""Creates large Secrets through an API server, and verifies their contents."""
 
 import base64
 import hashlib
 import json
-import sys
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 SECRET_BYTES = 250_000
@@ -30,9 +27,9 @@ def call(url: str, body: bytes | None = None) -> Any:
                 return json.load(response)
         except urllib.error.HTTPError as error:
             if error.code != 429:
-                sys.exit(f"{url}: {error}: {error.read()[:500]!r}")
+                raise RuntimeError(f"{url}: {error}: {error.read()[:500]!r}") from error
             time.sleep(1)
-    sys.exit(f"{url}: still refused after {ATTEMPTS} attempts")
+    raise TimeoutError(f"{url}: still refused after {ATTEMPTS} attempts")
 
 
 def create(url: str, name: str) -> None:
@@ -48,17 +45,3 @@ def unchanged(url: str, query: dict[str, str]) -> int:
         if not page["metadata"].get("continue"):
             return len(names)
         query = {"limit": query["limit"], "continue": page["metadata"]["continue"]}
-
-
-def main(action: str, server: str, count: str) -> None:
-    url = f"{server}/api/v1/namespaces/large/secrets"
-    if action == "create":
-        with ThreadPoolExecutor(4) as pool:
-            print(len(list(pool.map(lambda number: create(url, f"s{number}"), range(int(count))))))
-    else:
-        # In pages, as kubectl asks; and all at once from the cache, which is only there once it is complete.
-        print(unchanged(url, {"limit": "500"}), unchanged(url, {"resourceVersion": "0"}))
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

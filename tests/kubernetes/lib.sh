@@ -1,31 +1,37 @@
-# For the scripts beside it, within `machine`. Sourced, not run, from the root of the repository.
+# Provisions a Kubernetes control plane in `machine`. isolated_machine.py sources this file and calls its functions.
 # shellcheck shell=bash
 
-# shellcheck source=tests/e2e/lib.sh
-. tests/e2e/lib.sh
-export KUBECONFIG=/etc/kubernetes/super-admin.conf
-node_address=10.0.0.1 api_port=6443 service_network=10.96.0.0/16
+: "${IN_MACHINE:?these functions change /etc and /var/lib, and must run in tests/kubernetes/machine}"
+node_address=${NODE_ADDRESS:-10.0.0.1}
+service_network=${SERVICE_NETWORK:-10.96.0.0/16}
+api_port=6443
 
-# daemon NAME COMMAND...: runs it in the background until the machine is gone, with a log of that name.
+# daemon NAME COMMAND...: runs the command in the background with the log NAME.log, and prints its process ID.
 daemon() {
     local name=$1
     shift
     "$@" >>"$LOGS/$name.log" 2>&1 &
+    echo $!
 }
 
-# must WHAT COMMAND...: repeats the command until it succeeds. After five minutes the script ends as failed.
-must() {
-    local what=$1 end=$((SECONDS + 300))
-    shift
-    until "$@" >"$LOGS/must.log" 2>&1; do
-        if [ $SECONDS -ge $end ]; then
-            check "$what (KEEP=1 keeps the logs)" "" "$(tail -5 "$LOGS/must.log" && echo "not within five minutes")"
-            summary
-            exit
+# retry COMMAND...: retries the command until it succeeds, for at most five minutes.
+retry() {
+    local deadline=$((SECONDS + 300))
+    until "$@" >"$LOGS/retry.log" 2>&1; do
+        if [ $SECONDS -ge $deadline ]; then
+            echo "still failing after five minutes (KEEP=1 keeps the logs): $*" >&2
+            tail -5 "$LOGS/retry.log" >&2
+            return 1
         fi
         sleep 1
     done
-    check "$what" "" ""
+}
+
+# Prints whatever is available: the API server may be down, and not every scenario has all of these logs.
+print_diagnostics() {
+    kubectl get pods,pvc --all-namespaces -o wide --request-timeout=5s || true
+    kubectl get events --all-namespaces --field-selector type=Warning --request-timeout=5s | tail -n 15 || true
+    tail -n 25 "$LOGS"/{store,api-server,controllers}.log "$LOGS"/tools/*/log /var/log/pods/*/*/*.log || true
 }
 
 # kubeadm_phase PHASE...: runs a phase of `kubeadm init`, with the ClusterConfiguration in $LOGS/cluster.yaml.
@@ -52,16 +58,13 @@ make_credentials() {
     kubeadm_phase kubeconfig super-admin
 }
 
-# start_api_server WHAT [FLAG...]: starts one with the store at 127.0.0.1:2379, and waits for it. Its process is $api_server.
+# start_api_server [FLAG...]: starts it with the store at 127.0.0.1:2379, prints its process ID, and waits until it is ready.
 start_api_server() {
-    local started=$SECONDS pki=/etc/kubernetes/pki
+    local pki=/etc/kubernetes/pki
     daemon api-server kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address="$node_address" --secure-port="$api_port" \
         --service-cluster-ip-range="$service_network" --authorization-mode=RBAC --client-ca-file=$pki/ca.crt \
         --tls-cert-file=$pki/apiserver.crt --tls-private-key-file=$pki/apiserver.key --request-timeout=5m \
         --service-account-key-file=$pki/sa.pub --service-account-signing-key-file=$pki/sa.key \
-        --service-account-issuer=https://kubernetes.default.svc "${@:2}"
-    # shellcheck disable=SC2034 # For the scripts that end it.
-    api_server=$!
-    must "$1" kubectl get --raw /readyz
-    echo "$1 after $((SECONDS - started)) s"
+        --service-account-issuer=https://kubernetes.default.svc "$@"
+    retry kubectl get --raw /readyz
 }

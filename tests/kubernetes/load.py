@@ -4,8 +4,9 @@ import itertools
 import threading
 from collections import Counter
 
-from launcher import encode
-from release import CallFailed, Pod, Release, expect, wait_for
+from isolated_machine import wait_for
+from launcher import Unanswered, encode
+from release import Pod, Release
 from writer import Write, lost_writes
 
 PAUSE_SECONDS = 0.05
@@ -15,7 +16,8 @@ class Load:
     """Writes new keys through each ready pod, except through the witnesses."""
 
     def __init__(self, release: Release, witnesses: tuple[int, ...] = ()) -> None:
-        self.release, self.witnesses = release, witnesses
+        self.release = release
+        self.witnesses = witnesses
         self.writes: list[Write] = []
         self.may_be_lost: set[Write] = set()
         # The errors of members that were neither being deleted nor in `excused`, which has ids of containers.
@@ -52,7 +54,7 @@ class Load:
             key = f"load/{next(self.numbers)}"
             try:
                 answer = pod.call("kv/put", key=encode(key), value=encode(key))
-            except CallFailed as error:
+            except Unanswered as error:
                 living = [other.container for other in self.release.pods().values() if not other.is_leaving]
                 if pod.container in living and pod.container not in self.excused:
                     self.failures.append(str(error))
@@ -61,7 +63,8 @@ class Load:
 
     def flows(self, size: int) -> None:
         """Waits until each member has acknowledged ten more writes."""
-        start, names = len(self.writes), [pod.name for pod in self.with_data(self.release.ready(size))]
+        start = len(self.writes)
+        names = [pod.name for pod in self.with_data(self.release.ready(size))]
 
         def has_flowed() -> bool:
             counts = Counter(write.through for write in self.writes[start:])
@@ -75,7 +78,7 @@ class Load:
         writes = [write for write in list(self.writes) if write not in self.may_be_lost]
         pods = self.with_data(self.release.ready(size))
         lost = [(pod.name, write) for pod in pods for write in missing(pod, writes)]
-        expect(f"{len(pods)} members have all {len(writes)} acknowledged writes", not lost, lost[:5])
+        assert not lost, f"{len(lost)} acknowledged writes are missing: {lost[:5]}"
 
 
 def missing(pod: Pod, writes: list[Write]) -> list[Write]:

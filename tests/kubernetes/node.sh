@@ -1,7 +1,8 @@
-# For the scripts beside it that run pods. Sourced after lib.sh, not run.
+# Provisions a Kubernetes node that runs pods. Sourced after lib.sh, not run.
 # shellcheck shell=bash disable=SC2154,SC2034  # lib.sh sets and reads the other variables.
 
-pod_network=10.0.0.0/24 api_address=10.96.0.1
+pod_network=${POD_NETWORK:-10.0.0.0/24}
+api_address=${API_ADDRESS:-10.96.0.1}
 
 # load_image TAG PROGRAM NAME...
 load_image() { tests/kubernetes/image.py "$@" | ctr -n k8s.io images import - >/dev/null; }
@@ -17,7 +18,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
   cni = {bin_dir = "$TOOLS/debian/usr/lib/cni"}
 TOML
     daemon containerd containerd --config "$LOGS/containerd.toml"
-    must "containerd starts" ctr version
+    retry ctr version
     printf '#include <unistd.h>\nint main(void) { for (;;) pause(); }\n' | cc -static -x c -o "$LOGS/pause" -
     load_image localhost/pause:test "$LOGS/pause" pause
 }
@@ -44,7 +45,7 @@ YAML
     daemon kubelet kubelet --config="$LOGS/kubelet.yaml" --node-ip="$node_address" "$@"
 }
 
-# start_whole_kubernetes QUORATE: starts a Kubernetes with a network for pods, DNS and volumes, whose store is that program.
+# start_whole_kubernetes QUORATE VOLUMES: starts a Kubernetes with a network for pods, DNS and volumes, whose store is that program.
 # It has no kube-proxy, so only the addresses of pods and of the API work, and nothing enforces network policies.
 start_whole_kubernetes() {
     # The API server itself listens at the address and the port of the Service `kubernetes`.
@@ -59,7 +60,7 @@ start_whole_kubernetes() {
 JSON
     daemon store "$1" start --data-dir /var/lib/quorate
     start_containerd
-    start_api_server "the API server is ready" --kubelet-preferred-address-types=InternalIP \
+    start_api_server --kubelet-preferred-address-types=InternalIP \
         --kubelet-client-certificate=/etc/kubernetes/pki/apiserver-kubelet-client.crt \
         --kubelet-client-key=/etc/kubernetes/pki/apiserver-kubelet-client.key
     daemon controllers kube-controller-manager --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0 \
@@ -68,9 +69,9 @@ JSON
     # By default, a changed ConfigMap would take a minute to reach the pods.
     start_kubelet --kubeconfig="$KUBECONFIG" <<<"clusterDNS: ['$node_address']"$'\nclusterDomain: cluster.local\nsyncFrequency: 5s'
     start_dns
-    make_volumes "$VOLUMES"
-    must "the node is ready" kubectl wait --for=condition=Ready node/a --timeout=1s
-    must "the controllers run" kubectl get serviceaccount default
+    make_volumes "$2"
+    retry kubectl wait --for=condition=Ready node/a --timeout=1s
+    retry kubectl get serviceaccount default
 }
 
 start_dns() {

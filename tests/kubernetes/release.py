@@ -1,70 +1,18 @@
 """An installed release of the Helm chart, as its operator and its clients see it."""
 
 import json
-import re
-import subprocess
-import sys
 import tempfile
-import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Any, TypeVar
 
-Json = dict[str, Any]
-T = TypeVar("T")
+from guides import code_blocks
+from isolated_machine import REPOSITORY, Machine, MachinePid, wait_for
+from launcher import Json, Unanswered
 
 CHART = "packaging/helm/quorate"
-PAGES = [Path("docs/3-run/helm.md"), Path("docs/3-run/disaster-recovery.md")]
-TIMEOUT_SECONDS = 300
-# The token of root, by the id of the container that has issued it.
+# The root user's token, by the ID of the container that issued it.
 TOKENS: dict[str, str] = {}
-
-
-class CallFailed(Exception):
-    """A member has not answered, or has answered with an error."""
-
-
-def attempt(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-
-
-def run(*words: str) -> str:
-    done = attempt(*words)
-    if done.returncode != 0:
-        sys.exit(f"FAIL  {' '.join(words)}:\n{done.stdout}{done.stderr}")
-    return done.stdout
-
-
-def wait_for(what: str, look: Callable[[], T | None]) -> T:
-    """Returns the first result that is true."""
-    end = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < end:
-        try:
-            if found := look():
-                return found
-        except CallFailed:
-            pass
-        time.sleep(1)
-    sys.exit(f"FAIL  not within {TIMEOUT_SECONDS} s: {what}")
-
-
-def expect(what: str, is_true: object, found: object = "") -> None:
-    if not is_true:
-        sys.exit(f"FAIL  {what}: {found}")
-    print(f"ok    {what}", flush=True)
-
-
-def follow(heading: str, *variables: str) -> None:
-    """Runs the first shell commands below a heading of the manual, in an empty folder."""
-    manual = "".join(page.read_text(encoding="utf-8") for page in PAGES)
-    commands = re.search(rf"^#+ {heading}\n.*?^```sh\n(.*?)^```", manual, re.MULTILINE | re.DOTALL)
-    if not commands:
-        sys.exit(f"the manual has no commands below {heading!r}")
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "packaging").symlink_to(Path("packaging").resolve())
-        run("env", "--chdir", folder, *variables, "timeout", "600", "bash", "-ec", commands[1])
 
 
 @dataclass(frozen=True)
@@ -87,7 +35,7 @@ class Pod:
             response = connection.getresponse()
             return response.status, response.read().decode()
         except (OSError, HTTPException) as error:
-            raise CallFailed(f"{self.name}: {error!r}") from error
+            raise Unanswered(f"{self.name}: {error!r}") from error
         finally:
             connection.close()
 
@@ -98,46 +46,52 @@ class Pod:
         status, text = self.ask(2379, f"/v3/{method}", request, token)
         if status != 200:
             TOKENS.pop(self.container, None)
-            raise CallFailed(f"{self.name}: {status} {text}")
+            raise Unanswered(f"{self.name}: {status} {text}")
         answer: Json = json.loads(text)
         return answer
-
-    def process(self) -> int:
-        tasks = [line.split() for line in run("ctr", "-n", "k8s.io", "tasks", "list").splitlines()]
-        return next(int(task[1]) for task in tasks if task[0] == self.container)
 
 
 @dataclass(frozen=True)
 class Release:
     """A release whose name has `quorate` in it, and is therefore the name of its StatefulSet."""
 
+    machine: Machine = field(repr=False)
     name: str
     namespace: str = "default"
     # The one in the Secret `root`, if authentication is to be on.
     password: str = ""
 
     def kubectl(self, *words: str) -> str:
-        return run("kubectl", "--namespace", self.namespace, *words)
+        return self.machine.run("kubectl", "--namespace", self.namespace, *words)
 
     def install(self, *settings: str) -> str:
-        return run("helm", "install", self.name, CHART, *self.first_flags(settings))
+        return self.machine.run("helm", "install", self.name, CHART, *self.first_flags(settings))
+
+    def follow_guide(self, guide: str, heading: str, *variables: str) -> None:
+        """Runs the first shell block of a section of the manual, in an empty directory."""
+        commands = code_blocks(guide, heading)[0]
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "packaging").symlink_to(REPOSITORY / "packaging")
+            self.machine.run("env", *variables, "timeout", "600", "bash", "-ec", commands, cwd=Path(directory))
 
     def first_flags(self, settings: tuple[str, ...]) -> list[str]:
         return [f"--set={setting}" for setting in (*(["auth.secret=root"] if self.password else []), *settings)]
 
     def upgrade(self, *settings: str) -> str:
-        return run(*self.upgrade_command(settings))
+        return self.machine.run(*self.upgrade_command(settings))
 
-    def refuses(self, what: str, sentence: str, *settings: str) -> None:
-        done = attempt(*self.upgrade_command(settings))
-        expect(what, done.returncode != 0 and sentence in done.stderr, done.stdout + done.stderr)
+    def rejected_upgrade(self, *settings: str) -> str:
+        """Attempts an upgrade that must fail, and returns Helm's error."""
+        done = self.machine.attempt(*self.upgrade_command(settings))
+        assert done.returncode != 0, f"the upgrade with {settings} was accepted: {done.stdout}"
+        return done.stderr
 
     def upgrade_command(self, settings: tuple[str, ...]) -> list[str]:
         return ["helm", "upgrade", self.name, CHART, "--reuse-values", *(f"--set={setting}" for setting in settings)]
 
     def remove(self) -> None:
         """Deletes all but the volumes."""
-        run("helm", "uninstall", self.name)
+        self.machine.run("helm", "uninstall", self.name)
 
     def uninstall(self) -> None:
         self.remove()
@@ -148,13 +102,20 @@ class Release:
         selector = f"app.kubernetes.io/instance={self.name},app.kubernetes.io/component=member"
         pods = {}
         for pod in json.loads(self.kubectl("get", "pods", "--selector", selector, "-o", "json"))["items"]:
-            name, is_leaving = pod["metadata"]["name"], "deletionTimestamp" in pod["metadata"]
+            name = pod["metadata"]["name"]
+            is_leaving = "deletionTimestamp" in pod["metadata"]
             for container in pod["status"].get("containerStatuses", []):
                 if "running" in container["state"] and "podIP" in pod["status"]:
-                    address, image = pod["status"]["podIP"], pod["spec"]["containers"][0]["image"]
-                    identity, is_ready = container["containerID"].partition("://")[2], container["ready"] and not is_leaving
+                    address = pod["status"]["podIP"]
+                    image = pod["spec"]["containers"][0]["image"]
+                    identity = container["containerID"].partition("://")[2]
+                    is_ready = container["ready"] and not is_leaving
                     pods[int(name.rpartition("-")[2])] = Pod(name, address, identity, image, is_ready, is_leaving, self.password)
         return pods
+
+    def pid(self, pod: Pod) -> MachinePid:
+        tasks = [line.split() for line in self.machine.run("ctr", "-n", "k8s.io", "tasks", "list").splitlines()]
+        return next(MachinePid(int(task[1])) for task in tasks if task[0] == pod.container)
 
     def ready(self, size: int) -> dict[int, Pod]:
         """Waits until there are exactly this many pods, all ready."""
@@ -204,7 +165,7 @@ class Rendered(Release):
 
     def upgrade(self, *settings: str) -> str:
         self.flags.extend(f"--set={setting}" for setting in settings)
-        return run("bash", "-o", "pipefail", "-c", 'helm template "$@" | kubectl apply -f -', "-", self.name, CHART, *self.flags)
+        return self.machine.run("bash", "-o", "pipefail", "-c", 'helm template "$@" | kubectl apply -f -', "-", self.name, CHART, *self.flags)
 
     def remove(self) -> None:
         kinds = "statefulsets,jobs,services,configmaps,secrets,serviceaccounts,roles,rolebindings,pdb,networkpolicies"

@@ -1,41 +1,141 @@
-#!/usr/bin/env python3
-"""switches.py QUORATE ETCD LOGS MEGABYTES ROUNDS RATE: runs the stores for switches.sh, and switches between them under load."""
+"""Repeated cutovers between etcd and Quorate under a real API server, its controllers and a kubelet.
+
+Requires etcd and etcdctl 3.5. etcd must commit `--switch-rate` sequential writes per second, so lower it on a busy machine.
+"""
 
 import base64
 import http.client
 import itertools
 import json
 import re
+import shutil
 import statistics
-import sys
 import threading
 import time
 import urllib.request
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-sys.path += [str(Path(__file__).resolve().parent.parent / folder) for folder in ("cluster", "follow")]
-
 import large_secrets
+import pytest
+from follow.pairs import Pair
+from isolated_machine import (
+    API_PROXY,
+    KUBECONFIG,
+    Machine,
+    require_programs,
+)
 from launcher import Failure, Json, Unanswered
-from pairs import Pair
 
-RELAY, API = "127.0.0.1:2379", "http://127.0.0.1:8001"
+# The duration depends on the options.
+pytestmark = pytest.mark.timeout(0)
+
+RELAY = "127.0.0.1:2379"
 NAMESPACE = "/api/v1/namespaces/large"
 WRITTEN = f"{NAMESPACE}/configmaps?labelSelector=load"
 WRITERS = 20
 # kubeadm sets this flag. Without it, an idle watch would resume at a revision that is compacted.
 PROGRESS_FLAG = "--experimental-watch-progress-notify-interval=5s"
 # A cluster stays the source for long enough to send progress to each watch, and for a lease to expire at the other one.
-STAY_SECONDS, LEASE_SECONDS = 12, 10
+STAY_SECONDS = 12
+LEASE_SECONDS = 10
 COMPACTIONS = 3
 REBUILD = re.compile(r".*(?:unexpected ListAndWatch error|Terminating all watchers|watch chan error).*")
 
 
+@pytest.fixture(scope="module")
+def etcd() -> Path:
+    require_programs("etcd", "etcdctl", "cc")
+    return Path(str(shutil.which("etcd")))
+
+
+@pytest.fixture
+def pair(machine: Machine, binary: Path, etcd: Path) -> Iterator[Pair]:
+    """An etcd cluster that is replicated to a Quorate cluster, behind the relay."""
+    with closing(Pair(binary, etcd, machine.logs)) as stores:
+        start_stores(stores)
+        machine.retry(binary, "ctl", "--endpoints", RELAY, "get", "any")
+        yield stores
+
+
+def test_cutovers_lose_nothing_and_rebuild_no_watch_cache(machine: Machine, pair: Pair, pytestconfig: pytest.Config) -> None:
+    megabytes = pytestconfig.getoption("secrets_mb")
+    machine.provision("start_containerd")
+    with pytest.MonkeyPatch.context() as patch:
+        # Go would let the API server grow to twice the size of its caches, leaving too little memory for six members.
+        patch.setitem(machine.environment, "GOMEMLIMIT", "8GiB")
+        # No event may expire during the run. The lag, and a comparison of all keys, must fit between two compactions.
+        machine.start_api_server("--event-ttl=24h", f"--etcd-compaction-interval={30 + megabytes // 20}s")
+    machine.provision("start_kubelet", f"--kubeconfig={KUBECONFIG}")
+    controllers = machine.start_controllers()
+    machine.retry("kubectl", "get", "node/a")
+    machine.start_api_proxy()
+
+    secrets = f"{API_PROXY}{NAMESPACE}/secrets"
+    count = megabytes * 1_000_000 // large_secrets.SECRET_BYTES
+    call("/api/v1/namespaces", {"metadata": {"name": "large"}})
+    for number in range(count):
+        large_secrets.create(secrets, f"s{number}")
+    hold_lease(pair)
+
+    with ExitStack() as cleanup:
+        switch_under_load(pair, pytestconfig.getoption("switch_rounds"), pytestconfig.getoption("switch_rate"), cleanup)
+
+    assert large_secrets.unchanged(secrets, {"limit": "50"}) == count
+    for cluster in pair.sides.values():
+        cluster.check()
+    assert machine.is_running(controllers), "the controller manager lost its leader lease"
+
+
+def switch_under_load(pair: Pair, rounds: int, rate: int, cleanup: ExitStack) -> None:
+    api_log = pair.folder / "api-server.log"
+    first = pair.proven()
+    builds = cache_builds()
+    log_start = len(api_log.read_text())
+    leased = leased_keys(pair)
+    compacted = compactions(pair)
+    load = Load(rate)
+    cleanup.callback(load.close)
+
+    spans: dict[str, list[tuple[float, float]]] = {"old": [], "new": []}
+    for number in range(2 * rounds):
+        start = time.monotonic()
+        pair.switch()
+        print(f"switch {number + 1}, to the {pair.source} cluster, took {time.monotonic() - start:.1f} s", flush=True)
+        pair.tools.pause(STAY_SECONDS)
+        spans[pair.source].append((start, time.monotonic()))
+        pair.proven()
+        leased |= leased_keys(pair)
+    for count in range(1, COMPACTIONS + 1):
+        wait_for_compactions(pair, compacted + count)
+    load.stop()
+
+    load.print_times(spans)
+    print(f"the API server has compacted {compactions(pair) - compacted} times")
+    last = pair.proven()
+    print(pair.succeed(*pair.words("compare")), end="")
+    written = sorted(
+        (key["mod_revision"], base64.b64decode(key["key"]).decode().split("/")[-1])
+        for key in stored(pair, "/registry/configmaps/large/w")
+    )
+    with suppress(Failure):
+        pair.tools.wait("the watch", lambda: written[-1] in load.watched or not load.watcher.is_alive())
+
+    assert not load.acknowledged.keys() - written, "acknowledged writes were lost"
+    mismatches = [(write, event) for write, event in itertools.zip_longest(written, load.watched) if write != event]
+    assert not mismatches[:10], "the watch did not deliver each write once, in order"
+    assert not cache_builds() - builds, "the metrics report a rebuilt watch cache"
+    assert not REBUILD.findall(api_log.read_text()[log_start:]), "the log reports a rebuilt watch cache"
+    assert not leased - leased_keys(pair), "leases were lost"
+    assert last["equalSince"] == first["equalSince"], "the clusters were not equal throughout"
+    for side in pair.sides:
+        assert pair.is_compacted(side, first["equalRevision"]), f"the {side} cluster was not compacted"
+
+
 def call(path: str, body: Json | None = None) -> str:
     data = json.dumps(body).encode() if body else None
-    request = urllib.request.Request(API + path, data, {"Content-Type": "application/json"})
+    request = urllib.request.Request(API_PROXY + path, data, {"Content-Type": "application/json"})
     try:
         with urllib.request.urlopen(request, timeout=120) as response:
             return str(response.read().decode())
@@ -45,11 +145,6 @@ def call(path: str, body: Json | None = None) -> str:
 
 def version(item: Json) -> tuple[int, str]:
     return int(item["metadata"]["resourceVersion"]), item["metadata"]["name"]
-
-
-def check(claim: str, counterexamples: object) -> bool:
-    print(f"FAILED {claim}: {str(counterexamples)[:1000]}" if counterexamples else f"ok     {claim}", flush=True)
-    return not counterexamples
 
 
 class Load:
@@ -62,8 +157,9 @@ class Load:
         self.errors: list[str] = []
         self.watched: list[tuple[int, str]] = []
         self.stopped = threading.Event()
+        self.closed = threading.Event()
         revision = int(json.loads(call(WRITTEN))["metadata"]["resourceVersion"])
-        self.watcher = threading.Thread(target=self.watch, args=[revision], daemon=True)
+        self.watcher = threading.Thread(target=self.watch_until_closed, args=[revision], daemon=True)
         self.writers = [threading.Thread(target=self.write, args=[number], daemon=True) for number in range(WRITERS)]
         self.began = time.monotonic()
         for thread in (self.watcher, *self.writers):
@@ -79,10 +175,18 @@ class Load:
             except Unanswered as error:
                 self.errors.append(str(error))
 
+    def watch_until_closed(self, revision: int) -> None:
+        try:
+            self.watch(revision)
+        except (OSError, http.client.HTTPException, Failure):
+            # The watch always breaks when the machine stops.
+            if not self.closed.is_set():
+                raise
+
     def watch(self, revision: int) -> None:
         """The API server may end any watch. This one then resumes, as an informer does, but never lists again."""
         while True:
-            with urllib.request.urlopen(f"{API}{WRITTEN}&watch=1&resourceVersion={revision}") as stream:
+            with urllib.request.urlopen(f"{API_PROXY}{WRITTEN}&watch=1&resourceVersion={revision}") as stream:
                 for event in map(json.loads, stream):
                     if event["type"] != "ADDED":
                         raise Failure(f"the watch gets {event}")
@@ -93,6 +197,10 @@ class Load:
         self.stopped.set()
         for writer in self.writers:
             writer.join()
+
+    def close(self) -> None:
+        self.stop()
+        self.closed.set()
 
     def print_times(self, spans: dict[str, list[tuple[float, float]]]) -> None:
         moments = [self.began, *sorted(self.acknowledged.values()), time.monotonic()]
@@ -154,62 +262,5 @@ def cache_builds() -> set[str]:
     return lines
 
 
-def switch_under_load(pair: Pair, rounds: int, rate: int) -> list[bool]:
-    api_log = pair.folder / "api-server.log"
-    first, builds, log_start = pair.proven(), cache_builds(), len(api_log.read_text())
-    leased, compacted, load = leased_keys(pair), compactions(pair), Load(rate)
-    spans: dict[str, list[tuple[float, float]]] = {"old": [], "new": []}
-    for number in range(2 * rounds):
-        start = time.monotonic()
-        pair.switch()
-        print(f"switch {number + 1}, to the {pair.source} cluster, took {time.monotonic() - start:.1f} s", flush=True)
-        pair.tools.pause(STAY_SECONDS)
-        spans[pair.source].append((start, time.monotonic()))
-        pair.proven()
-        leased |= leased_keys(pair)
-    for count in range(1, COMPACTIONS + 1):
-        wait_for_compactions(pair, compacted + count)
-    load.stop()
-    load.print_times(spans)
-    print(f"the API server has compacted {compactions(pair) - compacted} times")
-    last = pair.proven()
-    print(pair.succeed(*pair.words("compare")), end="")
-    written = sorted(
-        (key["mod_revision"], base64.b64decode(key["key"]).decode().split("/")[-1])
-        for key in stored(pair, "/registry/configmaps/large/w")
-    )
-    with suppress(Failure):
-        pair.tools.wait("the watch", lambda: written[-1] in load.watched or not load.watcher.is_alive())
-    return [
-        check("no acknowledged write is lost", load.acknowledged.keys() - written),
-        check("the watch sees each write once, in order", [(a, b) for a, b in itertools.zip_longest(written, load.watched) if a != b]),
-        check("the metrics count no rebuilt cache", cache_builds() - builds),
-        check("the log tells of no rebuilt cache", REBUILD.findall(api_log.read_text()[log_start:])),
-        check("no lease is lost", leased - leased_keys(pair)),
-        check("the clusters were equal throughout", {last["equalSince"]} - {first["equalSince"]}),
-        check("both clusters are compacted", [side for side in pair.sides if not pair.is_compacted(side, first["equalRevision"])]),
-    ]
-
-
 def wait_for_compactions(pair: Pair, count: int) -> None:
     pair.tools.wait("a compaction", lambda: compactions(pair) >= count, every=1)
-
-
-def main(quorate: str, etcd: str, logs: str, megabytes: str, rounds: str, rate: str) -> int:
-    secrets, count = f"{API}{NAMESPACE}/secrets", int(megabytes) * 1_000_000 // large_secrets.SECRET_BYTES
-    with closing(Pair(Path(quorate), Path(etcd), Path(logs))) as pair:
-        start_stores(pair)
-        pair.tools.wait("the API server", lambda: call("/readyz"))
-        call("/api/v1/namespaces", {"metadata": {"name": "large"}})
-        for number in range(count):
-            large_secrets.create(secrets, f"s{number}")
-        hold_lease(pair)
-        results = switch_under_load(pair, int(rounds), int(rate))
-        results.append(check("all Secrets are unchanged", count - large_secrets.unchanged(secrets, {"limit": "50"})))
-        for cluster in pair.sides.values():
-            cluster.check()
-    return int(not all(results))
-
-
-if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
