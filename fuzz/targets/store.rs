@@ -6,7 +6,8 @@
 mod redb;
 
 use quorate::{Machine, StateMachine, Typed, storage::RESTORED};
-use quorate_node::store::{Copying, Durability, Store, resume};
+use quorate_node::contract::{Durability, Store};
+use quorate_node::embedded_store::{Copying, resume};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut machine = Typed::<Tables>::default();

@@ -110,24 +110,3 @@ pub use driver::{Driver, DriverInput, Failure, Ports};
 pub use machine::{Machine, Repeatable, StateMachine, Typed};
 pub use quorate_segments as segments;
 pub use sessions::{SessionLimits, Sessions};
-
-// Temporary re-exports, until the other crates use the new paths.
-#[doc(hidden)]
-pub use application::large;
-#[doc(hidden)]
-pub mod encoding {
-    pub use crate::application::describe;
-    pub use crate::application::encoding::*;
-}
-#[doc(hidden)]
-pub mod store {
-    pub use crate::contract::{Checkpoint, Durability, Row, Store};
-    pub use crate::embedded_store::*;
-}
-#[doc(hidden)]
-pub mod supervisor {
-    pub use crate::application::supervisor::*;
-    pub use crate::cluster_clock::ClusterClock;
-    pub use crate::contract::{Pause, Program, Supervise, Tick, TooNew, begin_checked_snapshot};
-}
-// End of the temporary re-exports.

@@ -3,8 +3,8 @@
 //! - Changes are numbered from 1, alike on all members, so a subscriber can resume on any of them.
 //! - All subscribers read one bounded list. A slow one holds no memory, and is told when it has fallen too far behind.
 
-use quorate_node::encoding::decode_whole;
-use quorate_node::supervisor::Forgotten;
+use quorate_node::application::encoding::decode_whole;
+use quorate_node::application::supervisor::Forgotten;
 
 use crate::error::Stopped;
 use crate::machine::{Machine, Publishes};

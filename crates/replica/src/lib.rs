@@ -148,7 +148,7 @@ pub use local::LocalNetwork;
 #[doc(inline)]
 pub use machine::{Context, Publishes, ReplicaOf, ReplicaWithSessions, StateMachine, Typed};
 pub use overview::{MemberOverview, Overview};
-pub use quorate_node::large::{LargeStateMachine, Stored, Values};
+pub use quorate_node::application::large::{LargeStateMachine, Stored, Values};
 pub use quorate_raft::NodeId;
 #[doc(inline)]
 pub use replica::{Consistency, Replica, termination};

@@ -7,7 +7,7 @@
 //! - [`Typed`] adapts a [`StateMachine`] to the [`Machine`] trait. [`ReplicaOf`] is the corresponding node
 //!   handle type.
 
-pub use quorate_node::large::Large;
+pub use quorate_node::application::large::Large;
 pub use quorate_node::machine::*;
 pub use quorate_segments as segments;
 

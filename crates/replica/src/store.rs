@@ -8,8 +8,8 @@
 use std::path::Path;
 use std::{fs, io};
 
-pub(crate) use quorate_node::store::FOLDER;
-pub use quorate_node::store::{Checkpoint, Durability, Row, Store};
+pub use quorate_node::contract::{Checkpoint, Durability, Row, Store};
+pub(crate) use quorate_node::embedded_store::FOLDER;
 use quorate_wal::{copy_folder, inherit_owner};
 use tempfile::TempDir;
 

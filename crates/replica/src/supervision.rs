@@ -1,4 +1,4 @@
-//! The state of a machine's [supervisor](quorate_node::supervisor) that a node's threads and handles share.
+//! The state of a machine's [supervisor](quorate_node::application::supervisor) that a node's threads and handles share.
 //!
 //! The supervisor stands between the log and the user's state. It adds versions, time, timers and published changes,
 //! and compares the members' states. A version is "in effect" once the log has recorded it.
@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::application::supervisor::Notices;
+use quorate_node::contract::{Pause, Program};
 use quorate_node::health::{Span, TICK};
-use quorate_node::supervisor::{Notices, Pause, Program};
 use quorate_node::timeouts::MAX_SKEW;
 use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;

@@ -289,7 +289,7 @@ fn resume(mark: Option<&[u8]>, snapshot: &[u8]) -> Result<u64, RestoreError> {
     mark.map(|mark| store.commit(mark, Durability::Unsynced))
         .transpose()?;
     let mut chunks = snapshot.chunks(7).map(|chunk| Ok(chunk.to_vec().into()));
-    quorate_node::store::resume(&mut machine, quorate::storage::RESTORED, &mut chunks)?;
+    quorate_node::embedded_store::resume(&mut machine, quorate::storage::RESTORED, &mut chunks)?;
     Ok(machine.query(()))
 }
 

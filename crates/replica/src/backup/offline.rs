@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use quorate_node::store::claim;
+use quorate_node::embedded_store::claim;
 use quorate_raft::{Index, Payload};
 
 use super::file::Header;
@@ -152,7 +152,7 @@ pub fn describe_entry(data_dir: impl AsRef<Path>, index: u64) -> Result<String, 
 }
 
 fn describe_command(command: bytes::Bytes) -> String {
-    use quorate_node::encoding::describe;
+    use quorate_node::application::describe;
     match Command::decode(command.clone()) {
         Ok(Command::Plain(command)) => describe(&command),
         Ok(Command::Apply {

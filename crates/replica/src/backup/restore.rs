@@ -196,9 +196,9 @@ impl<M: Machine> Setup<M> {
 /// The chunks of a snapshot of a machine that is not used afterwards. Fails if they cannot be read back.
 pub(super) fn chunks_of<M: Machine>(machine: &mut M) -> io::Result<StateChunks<'_>> {
     if machine.embedded_store().is_some() {
-        return Ok(Box::new(quorate_node::store::Copying::of(machine)?));
+        return Ok(Box::new(quorate_node::embedded_store::Copying::of(machine)?));
     }
-    let mut view = quorate_node::supervisor::begin_checked_snapshot(machine)?;
+    let mut view = quorate_node::contract::begin_checked_snapshot(machine)?;
     Ok(Box::new(std::iter::from_fn(move || {
         let chunk = machine.snapshot_chunk(&mut view, CHUNK_BYTES);
         chunk.map_err(io::Error::other).transpose()

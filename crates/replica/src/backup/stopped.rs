@@ -74,7 +74,7 @@ impl<M: Machine> Stopped<'_, M> {
     fn beginning(&mut self, mut machine: M) -> Result<Replay<M>, Unreadable> {
         if machine.embedded_store().is_some() {
             let (mut meta, mut chunks) = self.directory.snapshot(self.directory.beginnings()?[0])?;
-            let resumed = quorate_node::store::resume(&mut machine, meta.id, &mut chunks);
+            let resumed = quorate_node::embedded_store::resume(&mut machine, meta.id, &mut chunks);
             meta.id = resumed.map_err(|error| Unreadable::Incomplete(error.to_string()))?;
             return Ok(Replay::detached(machine, meta, None));
         }

@@ -7,7 +7,7 @@ use std::panic::catch_unwind;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::encoding;
+use quorate_node::application::encoding;
 use quorate_raft::Rejection;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -228,7 +228,7 @@ impl<M: Repeatable> Client<M> {
         M::Command: Serialize + DeserializeOwned,
     {
         let deadline = Instant::now() + self.request_timeout;
-        let encoded = quorate_node::encoding::encode(&command)?;
+        let encoded = quorate_node::application::encoding::encode(&command)?;
         drop(command);
         let response = self.session.propose(encoded.into(), deadline).await?;
         M::decode_response(response).map_err(|error| ClientError::Unreadable(error.0))

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_node::cluster_clock::ClusterClock;
 use quorate_node::health::{
     Cause, Change, Connection, Effect, Finding, Monitor, Sample, TICK, Verdict, space_alarm,
 };
-use quorate_node::supervisor::ClusterClock;
 use quorate_raft::{Index, NodeId, Status};
 use tokio::sync::watch;
 

@@ -47,6 +47,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use quorate_node::application::supervisor::Notices;
 use quorate_node::member::{Member, Settings, StartFailure};
 use quorate_node::tuning::FREEING;
 use quorate_raft::{Configuration, Leases, MemberKind, Node, NodeId, Session, Status, Stored, Transferee};
@@ -324,7 +325,7 @@ pub(crate) fn start<M: Machine>(
         status,
         stop_signal: Arc::clone(&queues.stop_signal),
         health: Arc::new(Board::new(config.node)),
-        supervision: applier.notices().map(Supervision::new),
+        supervision: applier.supervisor().and_then(Notices::of).map(Supervision::new),
         archiving: workers.archiving.clone(),
         node: config.node,
         cluster: identity.cluster,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_node::supervisor::Tick;
+use quorate_node::contract::Tick;
 use quorate_raft::{RoleKind, Status};
 use tokio::sync::watch;
 

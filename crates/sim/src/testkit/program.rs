@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::application::encoding::{self, Digest};
+use quorate_node::application::supervisor::Notices;
 use quorate_node::apply::{Applier, ApplyFailure, ApplyTask, Progress, Reading, Respond};
-use quorate_node::encoding::{self, Digest};
+use quorate_node::contract::{Tick, TooNew};
 use quorate_node::member::{Member, Settings, StartFailure};
 use quorate_node::saver::{SaveReply, SaveStep, Saver};
 use quorate_node::sessions::{self, Refusal, SessionId};
 use quorate_node::storage::{Opened, Snapshots, Storage, StorageError};
-use quorate_node::supervisor::{Notices, Tick, TooNew};
 use quorate_node::{
     Failure, Machine, Repeatable, SessionLimits, Sessions, SnapshotPolicy, StateMachine, Typed,
 };
@@ -200,8 +201,10 @@ impl<S: StateMachine, M: Around<S>> Program for TypedProgram<S, M> {
             .expect("the process is of this release");
         let command = (self.0.commands)(&mut Random(rng), state);
         let needs = S::introduced_in(&command);
-        let text =
-            encode(&command).map_or_else(|_| "a command".to_owned(), |bytes| encoding::describe(&bytes));
+        let text = encode(&command).map_or_else(
+            |_| "a command".to_owned(),
+            |bytes| quorate_node::application::describe(&bytes),
+        );
         let bytes = match needs > S::VERSION {
             true => Err(format!(
                 "`introduced_in` returned version {needs} for this command, but `VERSION` is only {}. \
@@ -255,7 +258,10 @@ impl<S: StateMachine, M: Around<S>> Program for TypedProgram<S, M> {
 impl<S: StateMachine, M: Around<S>> TypedProgram<S, M> {
     fn process(&self, mut applier: Applier<M, Responder<S::Answer>>) -> Box<dyn Process> {
         Box::new(TypedProcess {
-            notices: applier.notices().expect("a typed machine has a supervisor"),
+            notices: applier
+                .supervisor()
+                .and_then(Notices::of)
+                .expect("a typed machine has a supervisor"),
             applier,
             closures: Rc::clone(&self.0),
             outbox: Outbox::default(),

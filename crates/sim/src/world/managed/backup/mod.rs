@@ -28,11 +28,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_archive::{Archive, Archiver, BackupProblem, BaseLoop, Keys, Policy, SaveLoop, Setup, ShipLoop};
 use quorate_node::clock::ClockReading;
+use quorate_node::cluster_clock::ClusterClock;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::health::{Monitor, Sample, TICK, Verdict};
 use quorate_node::managed::Backup;
 use quorate_node::storage::{Identity, LogHold, Storage};
-use quorate_node::supervisor::ClusterClock;
 use quorate_raft::{EntryId, NodeId, Status};
 use quorate_wal::locks::Mutex;
 
