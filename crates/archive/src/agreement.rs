@@ -119,7 +119,7 @@ impl Agreement {
     }
 
     fn compare(&self, own: &MemberHealth, peer: &MemberHealth, now: Duration) -> Peer {
-        match peer.backup.place {
+        match peer.backup.url_checksum {
             None if ignores_backup(own, peer) => return Peer::Differs(Difference::NoBackup),
             Some(url_checksum) if url_checksum != self.url_checksum => return Peer::Differs(Difference::Url),
             None | Some(_) => {}

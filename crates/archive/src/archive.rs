@@ -1,7 +1,7 @@
 //! The handle through which backup objects are listed, read and created. It also decides whether a backup exists.
 //!
 //! A backup consists of numbered *lineages*, each an uninterrupted history of one cluster. A lineage has *bases* (full
-//! backups) and numbered *log chunks* ([`LogObject`]) with committed Raft entries. See
+//! backups) and numbered *log chunks* ([`LogChunk`]) with committed Raft entries. See
 //! `docs/internals/design/backup.md`.
 //!
 //! Invariants:
@@ -28,8 +28,8 @@ pub(crate) use self::tip::Tip;
 use crate::bucket::{Bucket, Creation, Object};
 use crate::error::{ArchiveError, Damage, or_damage};
 use crate::keys::Keys;
-use crate::names::{Lineage, OBJECTS_IN_A_FOLDER};
-use crate::objects::LogObject;
+use crate::names::{CHUNKS_PER_DIRECTORY, Lineage};
+use crate::objects::LogChunk;
 
 /// A handle to a continuous backup in a directory or object storage bucket. Its methods block. Clones share the
 /// same connection.
@@ -72,7 +72,7 @@ impl Archive {
             Ok(true) => Backup::Absent,
             Ok(false) if may_restore => Backup::Restorable,
             // The operator decides: an empty cluster would hide the data loss from clients.
-            Ok(false) => Backup::Kept,
+            Ok(false) => Backup::RestoreDisabled,
             // Reporting `Absent` would let members bootstrap an empty cluster during a storage outage.
             Err(error) => Backup::Unknown(error.to_string()),
         }
@@ -98,7 +98,7 @@ impl Archive {
         let mut objects = LogListing::new();
         for first in self.log_folders(lineage)? {
             // Each folder costs a request, and a long retention period produces many folders.
-            let overlaps_range = first < range.end && range.start < first + OBJECTS_IN_A_FOLDER;
+            let overlaps_range = first < range.end && range.start < first + CHUNKS_PER_DIRECTORY;
             if overlaps_range {
                 objects.extend(self.log_folder(lineage, first)?);
             }
@@ -139,7 +139,7 @@ impl Archive {
 
     /// Reads one log chunk. The inner error means that the chunk is lost. The outer error, such as a timeout or a wrong
     /// key, means that it may be intact.
-    pub(crate) fn log_object(&self, object: &Object) -> Result<Result<LogObject, Damage>, ArchiveError> {
-        or_damage(self.reading([object]).next_as(LogObject::decode))
+    pub(crate) fn log_object(&self, object: &Object) -> Result<Result<LogChunk, Damage>, ArchiveError> {
+        or_damage(self.reading([object]).next_as(LogChunk::decode))
     }
 }

@@ -48,7 +48,7 @@ pub struct Archiver {
     findings: Mutex<Vec<Finding>>,
     /// Newest first. Only these snapshots can become full backups, whose names need a revision and a time.
     pub(crate) recent_snapshots: Mutex<VecDeque<StartedSnapshot>>,
-    /// Set by [`Self::hurry`]. It affects only the timing of uploads, so relaxed ordering is sufficient.
+    /// Set by [`Self::start_flush`]. It affects only the timing of uploads, so relaxed ordering is sufficient.
     pub(crate) is_urgent: AtomicBool,
     /// The cluster time at which the monotonic clock was zero, if known.
     origin: Mutex<Option<Duration>>,
@@ -99,7 +99,7 @@ impl Archiver {
         let disk = setup.disk.as_ref();
         let url_checksum = Tracker::url_checksum(&setup.url);
         // Progress saved for another URL would report writes as safe that this location has never received.
-        let saved = Archived::read(disk).filter(|saved| saved.place == url_checksum);
+        let saved = Archived::read(disk).filter(|saved| saved.url_checksum == url_checksum);
         let timeline = saved.map(Timeline::from).unwrap_or_default();
         // This file only grants permission to take over another cluster's backup, so ignoring a read error is safe.
         let predecessor = Predecessor::read(disk).ok().flatten();
@@ -188,9 +188,9 @@ impl Archiver {
 
     /// Uploads entries without the usual batching delay until the guard is dropped. A member calls this before it
     /// stops or steps down, so that its last writes reach the backup.
-    pub fn hurry(&self) -> Hurry<'_> {
+    pub fn start_flush(&self) -> FlushGuard<'_> {
         self.is_urgent.store(true, Ordering::Relaxed);
-        Hurry {
+        FlushGuard {
             archiver: self,
             target: self.applied.lock().index,
         }
@@ -238,13 +238,13 @@ fn caught_up_index(verdict: &Verdict, status: &Status, term_start: Option<Index>
 }
 
 /// A guard that makes the member upload entries without delay.
-pub struct Hurry<'a> {
+pub struct FlushGuard<'a> {
     archiver: &'a Archiver,
     /// The applied index when the guard was created. It is fixed, so that later writes cannot prolong the wait.
     target: Index,
 }
 
-impl Hurry<'_> {
+impl FlushGuard<'_> {
     /// Whether the entries applied before this guard was created are not safe yet, but are expected to be shortly.
     /// Returns `false` if uploads are failing, so that a broken backup does not delay a shutdown.
     #[must_use]
@@ -254,7 +254,7 @@ impl Hurry<'_> {
     }
 }
 
-impl Drop for Hurry<'_> {
+impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
         self.archiver.is_urgent.store(false, Ordering::Relaxed);
     }

@@ -10,7 +10,7 @@ use prost::Message as _;
 
 use crate::keys::Keys;
 use crate::names::{BaseName, Lineage};
-use crate::objects::{BaseEnd, LogObject, Part};
+use crate::objects::{BaseEnd, LogChunk, Part};
 
 /// Parses `data` as each kind of name, as a key file, and as the contents of each kind of object.
 ///
@@ -48,13 +48,13 @@ fn round_trip_envelope(data: &[u8]) -> Bytes {
 
 /// Compares decoded values rather than bytes, because protobuf has several encodings of the same value.
 fn check_contents(contents: Bytes) {
-    if let Some(chunk) = LogObject::decode(contents.clone()) {
+    if let Some(chunk) = LogChunk::decode(contents.clone()) {
         // These would overflow or fail to format if the decoder accepted numbers that are out of range.
         let _ = chunk.last();
         let _ = chunk.bytes_through();
         let _ = chunk.reached().to_string();
 
-        let decoded = LogObject::decode(chunk.encode().into());
+        let decoded = LogChunk::decode(chunk.encode().into());
         assert_eq!(decoded, Some(chunk), "encoding changed a log chunk");
     }
     if let Some(end) = BaseEnd::decode(contents.clone()) {

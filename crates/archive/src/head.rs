@@ -1,6 +1,6 @@
 //! The *head*: a summary of the last log chunk of a lineage, from which a leader builds the next chunk.
 //!
-//! A *lineage* is one cluster history without gaps, stored as consecutively numbered *log chunks* ([`LogObject`]).
+//! A *lineage* is one cluster history without gaps, stored as consecutively numbered *log chunks* ([`LogChunk`]).
 //!
 //! A chunk's name and checksum do not identify its history. An operator can replace the bucket's contents with another
 //! backup, and two copies of one backup can be continued separately. Both cases produce valid chunks with the same
@@ -18,7 +18,7 @@ use crate::archive::Archive;
 use crate::bucket::Object;
 use crate::error::ArchiveError;
 use crate::names::{Cursor, Lineage};
-use crate::objects::{LogObject, Point, Recent, millis_of};
+use crate::objects::{LogChunk, Point, Recent, millis_of};
 
 /// The end of a lineage's log, as last seen by this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) struct Head {
 
 impl Head {
     /// Returns the head of a lineage that ends with `chunk`.
-    pub(crate) fn after(lineage: Lineage, number: u64, chunk: &LogObject) -> Self {
+    pub(crate) fn after(lineage: Lineage, number: u64, chunk: &LogChunk) -> Self {
         Self {
             lineage,
             cluster: chunk.writer.cluster,
@@ -74,7 +74,7 @@ impl Head {
     }
 
     /// Whether a leader with this head could have written `chunk` next.
-    pub(crate) fn is_continued_by(&self, chunk: &LogObject) -> bool {
+    pub(crate) fn is_continued_by(&self, chunk: &LogChunk) -> bool {
         // Replaying another cluster's entries would produce a state that never existed.
         let is_same_cluster = chunk.writer.cluster == self.cluster;
         // A gap stops a restore. An overlap shows that the chunk belongs to another copy of the backup.
@@ -97,7 +97,7 @@ impl Head {
             && self.recent == other.recent
     }
 
-    fn is_derived_from(&self, chunk: &LogObject) -> bool {
+    fn is_derived_from(&self, chunk: &LogChunk) -> bool {
         let has_same_entries = chunk.last() == self.last && chunk.recent == self.recent;
         // Two new or idle clusters can have identical entries. Times are stored with millisecond precision.
         let has_same_time = millis_of(chunk.as_of) == millis_of(self.as_of);

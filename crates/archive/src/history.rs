@@ -18,7 +18,7 @@ use quorate_raft::Index;
 use crate::archive::{Base, Tip};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
-use crate::objects::{LogObject, Point};
+use crate::objects::{LogChunk, Point};
 use crate::replay::{Goal, Moment};
 
 /// What is known about a lineage before it is replayed.
@@ -65,7 +65,7 @@ impl History<'_> {
         self.bases.first().map(|base| base.name.point)
     }
 
-    fn newest_readable_chunk(&self) -> Option<&LogObject> {
+    fn newest_readable_chunk(&self) -> Option<&LogChunk> {
         self.tip?.object()
     }
 

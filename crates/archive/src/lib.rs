@@ -73,7 +73,7 @@ mod tracker;
 mod verifier;
 
 pub use archive::{Archive, Progress, Watch};
-pub use archiver::{Archiver, Hurry, Setup};
+pub use archiver::{Archiver, FlushGuard, Setup};
 pub use bucket::{Bucket, BucketError, Creation, Listing, Object};
 pub use error::{ArchiveError, Damage};
 pub use keys::{Keys, KeysError};

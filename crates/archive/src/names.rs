@@ -78,12 +78,12 @@ impl Lineage {
 
     /// The folder of a chunk. With folders, two short listings find the end of a long log.
     pub(crate) fn log_folder(self, object: u64) -> String {
-        format!("{}/{:09}", self.log(), object / OBJECTS_IN_A_FOLDER)
+        format!("{}/{:09}", self.log(), object / CHUNKS_PER_DIRECTORY)
     }
 
     /// Returns the lowest chunk number that this folder can hold.
     pub(crate) fn parse_log_folder(self, folder: &str) -> Option<u64> {
-        let first = number(last_component(folder)?)?.checked_mul(OBJECTS_IN_A_FOLDER)?;
+        let first = number(last_component(folder)?)?.checked_mul(CHUNKS_PER_DIRECTORY)?;
         // The multiplication can exceed the limit, and callers add the folder's size to the result.
         if first >= NUMBER_LIMIT {
             return None;
@@ -149,7 +149,7 @@ fn number(digits: &str) -> Option<u64> {
 /// cause an overflow when the next number is computed.
 pub(crate) const NUMBER_LIMIT: u64 = 1 << 63;
 /// The number of objects that cloud storage services list in one response. It is part of the format.
-pub(crate) const OBJECTS_IN_A_FOLDER: u64 = 1000;
+pub(crate) const CHUNKS_PER_DIRECTORY: u64 = 1000;
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! The contents of backup objects, and the evidence in them that tells clusters and their histories apart.
 //!
-//! A *lineage* is one uninterrupted history of a cluster. It consists of numbered *log chunks* ([`LogObject`]) with
+//! A *lineage* is one uninterrupted history of a cluster. It consists of numbered *log chunks* ([`LogChunk`]) with
 //! committed entries, and of *bases*: full backups, each stored as [`Part`]s and a [`BaseEnd`]. A [`Point`] is a log
 //! index with its revision and time.
 //!
@@ -44,7 +44,7 @@ pub(crate) struct Writer {
 /// A log chunk. Three kinds have no entries: chunk 0, which claims the lineage; an idle cluster's heartbeat; and the
 /// chunk with which a successor closes the lineage.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogObject {
+pub(crate) struct LogChunk {
     pub(crate) writer: Writer,
     /// The index before the first entry.
     pub(crate) after: Index,
@@ -78,7 +78,7 @@ pub(crate) struct LogObject {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recent {
     /// The newest first.
-    sums: [u32; COMPARED],
+    sums: [u32; COMPARED_ENTRIES],
     /// The number of valid elements in `sums`. The rest are zero, so that the derived equality is correct.
     known: usize,
 }
@@ -124,7 +124,7 @@ impl Writer {
 }
 
 impl Recent {
-    /// Keeps the newest [`COMPARED`] checksums.
+    /// Keeps the newest [`COMPARED_ENTRIES`] checksums.
     pub(crate) fn of(newest_first: impl IntoIterator<Item = u32>) -> Self {
         let mut recent = Self::default();
         for (slot, sum) in recent.sums.iter_mut().zip(newest_first) {
@@ -155,7 +155,7 @@ impl Recent {
     }
 }
 
-impl LogObject {
+impl LogChunk {
     /// The index of the last entry, or `after` if there are none.
     pub(crate) fn last(&self) -> Index {
         Index(self.after.0 + self.entries.len() as u64)
@@ -188,4 +188,4 @@ impl LogObject {
 
 /// The number of entries at the end of a lineage that are compared with a member's log. Clones can end with a few
 /// identical entries, such as no-ops after elections, so one is too few. Each costs four bytes per chunk.
-pub(crate) const COMPARED: usize = 16;
+pub(crate) const COMPARED_ENTRIES: usize = 16;

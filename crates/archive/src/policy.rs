@@ -29,13 +29,13 @@ pub struct Policy {
     /// The interval between expiry runs, and the maximum interval between checks of the bucket.
     pub check_every: Duration,
     /// The interval between an idle cluster's heartbeats.
-    pub beat_every: Duration,
+    pub heartbeat_every: Duration,
 }
 
 impl Policy {
     /// Returns the default policy for a retention period.
     #[must_use]
-    pub fn keeping(retention: Duration) -> Self {
+    pub fn with_retention(retention: Duration) -> Self {
         Self {
             retention,
             // Each object is built in memory, and a failed request uploads all of it again.
@@ -44,14 +44,14 @@ impl Policy {
             base_after_bytes: 256 << 20,
             // The intervals shrink with a short retention period, so that each occurs several times within it.
             check_every: Duration::from_secs(3600).min(retention / 2),
-            beat_every: (retention / 10).clamp(MIN_HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL),
+            heartbeat_every: (retention / 10).clamp(MIN_HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL),
         }
     }
 
     /// The time within which a running cluster writes its next log chunk. Each chunk records this value, and another
     /// cluster waits this long before it takes over the backup location.
     pub(crate) fn lease(&self) -> Duration {
-        self.beat_every + self.beat_every.min(ELECTION_ALLOWANCE)
+        self.heartbeat_every + self.heartbeat_every.min(ELECTION_ALLOWANCE)
     }
 
     /// Decides whether a new base should follow `base`, given that the uploaded log ends at `head`.

@@ -13,7 +13,7 @@
 use quorate_node::codec::frame::ClusterId;
 
 use crate::error::{Damage, DamageKind};
-use crate::objects::{LogObject, Writer};
+use crate::objects::{LogChunk, Writer};
 
 /// Tracks the writers of the log chunks after a base.
 pub(crate) struct Provenance {
@@ -33,7 +33,7 @@ impl Provenance {
     }
 
     /// Returns the next chunk, unless it contains entries from another cluster.
-    pub(crate) fn admit(&mut self, name: &str, chunk: LogObject) -> Result<LogObject, Damage> {
+    pub(crate) fn admit(&mut self, name: &str, chunk: LogChunk) -> Result<LogChunk, Damage> {
         if self.continues_chain(&chunk.writer) {
             self.previous = Some(chunk.writer.clone());
             return Ok(chunk);

@@ -1,8 +1,8 @@
 //! Reads a *base* (a full backup) from the bucket to confirm that its objects are intact.
 //!
-//! A base consists of numbered *parts* and an *end object*, which holds its metadata and marks it as finished. A listing
-//! does not reveal corruption, so a base is read before it is marked as finished, and again before older bases are
-//! deleted in reliance on it.
+//! A base consists of numbered *parts* and an *end object*, which holds its metadata and marks it as finished. A
+//! listing does not reveal corruption, so a base is read before it is marked as finished, and again before older bases
+//! are deleted in reliance on it.
 //!
 //! Invariants:
 //!

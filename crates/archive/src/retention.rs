@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::bucket::Object;
     use crate::names::{BaseName, Cursor, Piece};
-    use crate::objects::{LogObject, Point, Recent, Writer};
+    use crate::objects::{LogChunk, Point, Recent, Writer};
 
     const OURS: Incarnation = Incarnation(1);
     const THEIRS: Incarnation = Incarnation(2);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     fn open(lineage: u64, directory: Incarnation) -> Tip {
-        let chunk = LogObject {
+        let chunk = LogChunk {
             writer: Writer {
                 cluster: ClusterId(1),
                 directories: vec![directory],
@@ -230,7 +230,7 @@ mod tests {
         Tip {
             lineage: Lineage(lineage),
             last: 0,
-            sound: Ok((0, chunk)),
+            newest_readable: Ok((0, chunk)),
             is_open: true,
         }
     }

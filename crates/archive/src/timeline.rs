@@ -173,7 +173,7 @@ impl Timeline {
     /// counting as safe after a restart with another URL.
     pub(crate) fn save(&self, location: u32) -> Archived {
         Archived {
-            place: location,
+            url_checksum: location,
             safe: self.highest_safe.0,
             began: self.began.map_or(0, millis_of),
             current: self.current_at,

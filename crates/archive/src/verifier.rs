@@ -25,7 +25,7 @@ use crate::bucket::Object;
 use crate::error::{ArchiveError, or_unreadable};
 use crate::head::Head;
 use crate::names::{BaseName, Piece};
-use crate::objects::{LogObject, Part};
+use crate::objects::{LogChunk, Part};
 
 /// The objects that a leader has verified. Progress survives a failed request.
 #[derive(Debug, Default)]
@@ -178,7 +178,7 @@ impl Verifier {
     }
 
     /// Whether `chunk` continues the verified log, or the base if it is the first chunk.
-    fn is_next_chunk(&self, base: BaseName, chunk: &LogObject) -> bool {
+    fn is_next_chunk(&self, base: BaseName, chunk: &LogChunk) -> bool {
         if let Some(end) = &self.end {
             return end.is_continued_by(chunk);
         }
@@ -262,7 +262,7 @@ impl Verifier {
             }
             downloaded = downloaded.saturating_add(listed.bytes);
 
-            let Ok(chunk) = or_unreadable(&listed.name, reading.next_as(LogObject::decode))? else {
+            let Ok(chunk) = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))? else {
                 return Ok(Verification::Invalid);
             };
             let is_unverified = position == self.log.len();

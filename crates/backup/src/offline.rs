@@ -273,7 +273,7 @@ impl OfflineState {
             digest: Sha256::new(),
         };
         // The first pages of the file name its last ones, so the state is read once to compute the layout
-        // (ADR 0019).
+        // (docs/internals/design/backup.md).
         let written = measure(&contents, &mut self.versions(&backup))
             .and_then(|plan| write(&mut out, plan, &contents, &mut self.versions(&backup)));
         written.map_err(|error| match error {

@@ -132,7 +132,8 @@ impl Command {
         match self {
             Self::Put(_) | Self::LeaseGrant { .. } => true,
             Self::Txn(txn) => txn.may_put(),
-            // Some of these grow a little, but without them nobody could make room again (ADR 0029).
+            // Some of these grow a little, but without them nobody could make room again
+            // (docs/internals/design/storage.md).
             Self::DeleteRange(_)
             | Self::Compact { .. }
             | Self::LeaseRevoke { .. }

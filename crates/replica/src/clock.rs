@@ -8,8 +8,8 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 pub use quorate_node::clock::{ClockReading, LeaseClock, Trust};
 
-/// The latest result of the node's [`ClusterClock`](quorate_node::cluster_clock::ClusterClock), for other threads. It runs
-/// on by the monotonic clock, so setting this machine's clock does not move it.
+/// The latest result of the node's [`ClusterClock`](quorate_node::cluster_clock::ClusterClock), for other threads. It
+/// runs on by the monotonic clock, so setting this machine's clock does not move it.
 #[derive(Default)]
 pub(crate) struct ClusterTime(Mutex<Option<(Duration, Instant)>>);
 

@@ -1,4 +1,5 @@
-//! The state of a machine's [supervisor](quorate_node::application::supervisor) that a node's threads and handles share.
+//! The state of a machine's [supervisor](quorate_node::application::supervisor) that a node's threads and handles
+//! share.
 //!
 //! The supervisor stands between the log and the user's state. It adds versions, time, timers and published changes,
 //! and compares the members' states. A version is "in effect" once the log has recorded it.

@@ -80,7 +80,8 @@ impl ManagedServer {
         config
     }
 
-    /// Starts a member. Without usable data it first waits until the cluster assigns it a member ID, however long that takes.
+    /// Starts a member. Without usable data it first waits until the cluster assigns it a member ID, however long that
+    /// takes.
     ///
     /// # Errors
     /// As [`Server::start`]. Damage is an error only in a cluster of one member.

@@ -162,7 +162,8 @@ fn who_answers_a_client_remembers_what_is_committed() {
     check_kind(Kind::Forgetting, &[5_500_086, 5_500_226, 5_500_569]);
 }
 
-/// A leader answered a write and went back to an old copy before any other node knew of the commit (ADR 0022).
+/// A leader answered a write and went back to an old copy before any other node knew of the commit
+/// (docs/internals/design/membership.md).
 #[test]
 fn a_commit_that_only_the_forgetting_node_knew_of_is_excused() {
     let options = Options {

@@ -2,7 +2,7 @@
 //!
 //! Each bit changes a CRC-32C in a way of its own, and no two bits change it as one does. Worse damage to `n` bits
 //! of data passes for one flipped bit in `n` of 2^32 cases. So callers correct large parts only if no other copy
-//! exists (ADR 0045).
+//! exists (docs/internals/design/storage.md).
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,5 @@
-//! The freeing of large files that were removed, in small steps on a thread of its own (ADR 0039).
+//! The freeing of large files that were removed, in small steps on a thread of its own
+//! (docs/internals/design/storage.md).
 //!
 //! A file system that frees many blocks at once can stall every sync on its device. So the name goes at once, and the
 //! file is then shortened step by step.

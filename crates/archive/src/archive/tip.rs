@@ -16,7 +16,7 @@ use quorate_node::storage::predecessor::Predecessor;
 use super::{Archive, LogListing};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
-use crate::objects::{LogObject, Writer};
+use crate::objects::{LogChunk, Writer};
 
 /// The end of a lineage's log.
 pub(crate) struct Tip {
@@ -24,7 +24,7 @@ pub(crate) struct Tip {
     /// The number of the last listed chunk, whether or not it is readable.
     pub(crate) last: u64,
     /// The number and contents of the newest readable chunk, or the error that ended the search for one.
-    pub(crate) sound: Result<(u64, LogObject), ArchiveError>,
+    pub(crate) newest_readable: Result<(u64, LogChunk), ArchiveError>,
     /// Whether the tip is readable and no other lineage has superseded this one.
     pub(crate) is_open: bool,
 }
@@ -57,19 +57,19 @@ impl Archive {
         let unreadable = |error| Tip {
             lineage,
             last,
-            sound: Err(error),
+            newest_readable: Err(error),
             is_open: false,
         };
 
         let mut damage = None;
         for (&number, object) in listing.iter().rev() {
-            match self.reading([object]).next_as(LogObject::decode) {
+            match self.reading([object]).next_as(LogChunk::decode) {
                 Ok(chunk) => {
                     return Ok(Some(Tip {
                         lineage,
                         last,
                         is_open: chunk.closed_for.is_none(),
-                        sound: Ok((number, chunk)),
+                        newest_readable: Ok((number, chunk)),
                     }));
                 }
                 Err(error @ ArchiveError::Damaged(_)) => damage = Some(error),
@@ -115,14 +115,14 @@ impl Tip {
     }
 
     /// The last chunk, if it is readable. Unlike [`Self::object`], it shows where the log really ends.
-    pub(crate) fn last_chunk(&self) -> Option<&LogObject> {
-        let (number, chunk) = self.sound.as_ref().ok()?;
+    pub(crate) fn last_chunk(&self) -> Option<&LogChunk> {
+        let (number, chunk) = self.newest_readable.as_ref().ok()?;
         (*number == self.last).then_some(chunk)
     }
 
     /// The newest readable chunk.
-    pub(crate) fn object(&self) -> Option<&LogObject> {
-        self.sound.as_ref().ok().map(|(_, object)| object)
+    pub(crate) fn object(&self) -> Option<&LogChunk> {
+        self.newest_readable.as_ref().ok().map(|(_, object)| object)
     }
 
     /// True if the lineage was written by the cluster of `writer`, or by a copy of that cluster.

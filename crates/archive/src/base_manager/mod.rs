@@ -1,7 +1,7 @@
 //! Schedules a leader's slow backup work: checking the bucket, uploading full backups and deleting expired history.
 //!
-//! A *lineage* is one cluster history without gaps, stored as *bases* (full backups) and a log. The *head* is the end of
-//! the uploaded log. A *check* determines whether a restore from the newest base would reach the head. Uploads and
+//! A *lineage* is one cluster history without gaps, stored as *bases* (full backups) and a log. The *head* is the end
+//! of the uploaded log. A *check* determines whether a restore from the newest base would reach the head. Uploads and
 //! expiry are *jobs* that advance in short steps, so that checks can run in between.
 //!
 //! Invariants:

@@ -37,7 +37,7 @@ use crate::check::CurrentBase;
 use crate::error::ArchiveError;
 use crate::head::Head;
 use crate::names::{BaseName, Piece};
-use crate::objects::{Answer, BaseEnd, LogObject, Part, Point, distance};
+use crate::objects::{Answer, BaseEnd, LogChunk, Part, Point, distance};
 use crate::read_back::{ReadBack, ReadStep};
 use crate::verifier::Verifier;
 
@@ -282,7 +282,7 @@ fn confirm_replay_start(archive: &Archive, base: BaseName) -> Result<(), Archive
     Ok(())
 }
 
-fn ends_at_replay_start(chunk: &LogObject, base: BaseName) -> bool {
+fn ends_at_replay_start(chunk: &LogChunk, base: BaseName) -> bool {
     let has_same_boundary = chunk.bytes_through() == base.log.bytes;
     // A restore skips this chunk, so it would miss any entry that the base does not include.
     let is_included_in_base = chunk.last() <= base.point.index;

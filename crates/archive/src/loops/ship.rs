@@ -1,8 +1,8 @@
 //! Decides when a member uploads ("ships") its log to the backup, and which entries are eligible.
 //!
 //! The [`Shipper`] performs the upload. Its *head* is the end of the uploaded log in a *lineage* (one cluster history).
-//! The *tracker* is the state shared with the other backup loops and the health checks. A *restore point* is a log index
-//! with its revision and time.
+//! The *tracker* is the state shared with the other backup loops and the health checks. A *restore point* is a log
+//! index with its revision and time.
 //!
 //! Invariants:
 //!

@@ -1,6 +1,6 @@
 //! Encodes backup objects as protobuf, and decides whether decoded contents are well-formed.
 //!
-//! A [`LogObject`] is a *log chunk*: consecutive committed entries, with *points* that give the revision and time at
+//! A [`LogChunk`] is a *log chunk*: consecutive committed entries, with *points* that give the revision and time at
 //! some of their indexes. A [`BaseEnd`] is the metadata of a full backup. Their fields are documented on those types
 //! and in `docs/internals/formats/archive.md`.
 //!
@@ -22,10 +22,10 @@ use quorate_node::codec::{Incarnation, stored};
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, EntryId, Index, Term};
 
-use super::{BaseEnd, LogObject, Point, Recent, Writer, millis_of, time_at};
+use super::{BaseEnd, LogChunk, Point, Recent, Writer, millis_of, time_at};
 use crate::names::{Lineage, NUMBER_LIMIT};
 
-impl LogObject {
+impl LogChunk {
     pub(crate) fn encode(&self) -> Vec<u8> {
         // Indexes are not stored, so the decoder would silently renumber entries that do not follow `after`.
         if let Some(last) = self.entries.last() {
@@ -254,10 +254,10 @@ mod tests {
             let recent = vec![7; directories.len()];
             let rest = WireLog { as_of: !millis, lease: Some(u32::MAX), closed_for: Some(after), ..WireLog::default() };
             let wire = WireLog { recent, directories, after, bytes_before, points, terms, bodies, ..rest };
-            if let Some(object) = LogObject::decode(wire.encode_to_vec().into()) {
+            if let Some(object) = LogChunk::decode(wire.encode_to_vec().into()) {
                 prop_assert!(object.last() >= object.after && object.bytes_through() >= bytes_before);
                 prop_assert!(object.reached().to_string().ends_with("Z)"));
-                prop_assert_eq!(LogObject::decode(object.encode().into()), Some(object));
+                prop_assert_eq!(LogChunk::decode(object.encode().into()), Some(object));
             }
         }
     }

@@ -23,7 +23,7 @@ use quorate_raft::{Entry, EntryId, Payload};
 use super::{Moment, Replayed};
 use crate::archive::{Archive, Base, LogListing, ProgressMeter};
 use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
-use crate::objects::{LogObject, Point, time_at};
+use crate::objects::{LogChunk, Point, time_at};
 use crate::provenance::Provenance;
 
 /// The result of replaying an undamaged log.
@@ -78,7 +78,7 @@ pub(super) fn apply_log<M: Machine>(
         expected_number = number + 1;
 
         meter.count(listed)?;
-        let read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
+        let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
         // A chunk from another cluster's backup can have a valid checksum and matching indexes.
         let chunk = match read.and_then(|chunk| provenance.admit(&listed.name, chunk)) {
             Ok(chunk) => chunk,
@@ -110,7 +110,7 @@ pub(super) fn apply_log<M: Machine>(
 }
 
 /// Returns the part of `chunk` after the entry `last`, or `None` if the chunk does not continue that entry.
-fn continuation(mut chunk: LogObject, last: EntryId) -> Option<LogObject> {
+fn continuation(mut chunk: LogChunk, last: EntryId) -> Option<LogChunk> {
     // The writes between `last` and the start of the chunk would be lost.
     let leaves_gap = chunk.after > last.index;
     // A committed entry never changes, so another term at the same index means a diverged log.
@@ -141,7 +141,7 @@ impl<M: Machine> LogReplay<'_, M> {
     }
 
     /// Applies the entries up to the target. Breaks if the chunk has a point after the target.
-    fn apply_chunk(&mut self, chunk: LogObject) -> Result<ControlFlow<()>, ArchiveError> {
+    fn apply_chunk(&mut self, chunk: LogChunk) -> Result<ControlFlow<()>, ArchiveError> {
         // Stop at the first point after the target, even if a clock went backwards and later points seem to qualify.
         let included_count = chunk
             .points

@@ -1,6 +1,6 @@
 //! Uploads ("ships") a leader's committed entries to the backup.
 //!
-//! A *lineage* is one cluster history without gaps, stored as consecutively numbered *log chunks* ([`LogObject`]). The
+//! A *lineage* is one cluster history without gaps, stored as consecutively numbered *log chunks* ([`LogChunk`]). The
 //! *head* summarizes the last chunk. A *heartbeat* is a chunk without entries, which shows that an idle cluster is
 //! running. A *restore point* is a log index with its revision and time.
 //!
@@ -33,7 +33,7 @@ use crate::bucket::Creation;
 use crate::error::ArchiveError;
 use crate::head::Head;
 use crate::names::Lineage;
-use crate::objects::{COMPARED, LogObject, Point, Recent, Writer};
+use crate::objects::{COMPARED_ENTRIES, LogChunk, Point, Recent, Writer};
 use crate::policy::{MAX_HEARTBEAT_INTERVAL, Policy};
 
 /// The writer of a lineage's log.
@@ -90,7 +90,7 @@ impl Shipper {
     /// The index after which a member should retain its log if the lineage ends at `shipped`. A new leader needs the
     /// last shipped entries to recognize the lineage as its own, and would otherwise have to start another.
     pub(crate) fn needs_after(shipped: Index) -> Index {
-        Index(shipped.0.saturating_sub(COMPARED as u64))
+        Index(shipped.0.saturating_sub(COMPARED_ENTRIES as u64))
     }
 
     pub(crate) fn head(&self) -> Option<Head> {
@@ -112,7 +112,7 @@ impl Shipper {
     pub(crate) fn is_idle(&self, applied: Index, now: Duration) -> bool {
         let is_shipped = self.head.is_some_and(|head| head.last >= applied);
         // Without heartbeats, a restored cluster would assume that this one has stopped, and take over its backup.
-        let is_heartbeat_due = now >= self.written_at + self.policy.beat_every;
+        let is_heartbeat_due = now >= self.written_at + self.policy.heartbeat_every;
         is_shipped && !is_heartbeat_due
     }
 
@@ -225,7 +225,7 @@ impl Shipper {
         source: &Source<'_>,
         goal: Point,
     ) -> Result<Option<Head>, ArchiveError> {
-        let first = LogObject {
+        let first = LogChunk {
             writer: source.writer.clone(),
             after: goal.index,
             entries: Vec::new(),
@@ -282,7 +282,7 @@ impl Shipper {
         // In object storage, the read would double an idle cluster's requests. A stray heartbeat contains no entries,
         // so it cannot change a restored state.
         let is_heartbeat = goal.index <= head.last;
-        let is_infrequent = self.policy.beat_every >= MAX_HEARTBEAT_INTERVAL;
+        let is_infrequent = self.policy.heartbeat_every >= MAX_HEARTBEAT_INTERVAL;
         self.archive.bucket.is_file_system() || !(is_heartbeat && is_infrequent)
     }
 
@@ -309,14 +309,14 @@ impl Shipper {
     }
 
     /// Builds the chunk that continues `head` with `entries`.
-    fn next_chunk(&self, head: &Head, entries: Vec<Entry>, source: &Source<'_>) -> LogObject {
+    fn next_chunk(&self, head: &Head, entries: Vec<Entry>, source: &Source<'_>) -> LogChunk {
         let last = Index(head.last.0 + entries.len() as u64);
         let mut points = source.points.to_vec();
         points.retain(|point| point.index > head.last && point.index <= last);
         // The first point at an index is the closest to the time of the write.
         points.dedup_by_key(|point| point.index);
 
-        LogObject {
+        LogChunk {
             writer: source.writer.clone(),
             after: head.last,
             recent: head.recent.after(&entries),
@@ -332,7 +332,7 @@ impl Shipper {
         }
     }
 
-    fn create(&self, lineage: Lineage, number: u64, chunk: &LogObject) -> Result<Creation, ArchiveError> {
+    fn create(&self, lineage: Lineage, number: u64, chunk: &LogChunk) -> Result<Creation, ArchiveError> {
         let (creation, _) = self.archive.create(lineage.log_object(number), &chunk.encode())?;
         Ok(creation)
     }
@@ -368,7 +368,7 @@ fn next_lineage(lineages: &[Lineage], tips: &[Tip], bases: &[Base]) -> Lineage {
 /// Returns the checksums of the entries that end at `last`, as far back as the log has them.
 fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
     let mut sums = Vec::new();
-    for index in (1..=last.0).rev().take(COMPARED).map(Index) {
+    for index in (1..=last.0).rev().take(COMPARED_ENTRIES).map(Index) {
         let Some(entries) = read(log, index, index, 0)? else {
             break;
         };

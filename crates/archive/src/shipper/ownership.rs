@@ -35,7 +35,7 @@ use super::{Source, read_recent};
 use crate::archive::{Base, Tip};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
-use crate::objects::LogObject;
+use crate::objects::LogChunk;
 
 /// The evidence collected by earlier attempts. It is kept only in memory.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub(super) struct Ownership {
 /// Permission to write to the backup location.
 pub(super) enum Claim<'a> {
     /// Append after `chunk`, the last chunk of `tip`.
-    Continue { tip: &'a Tip, chunk: &'a LogObject },
+    Continue { tip: &'a Tip, chunk: &'a LogChunk },
     /// Start a new lineage, after closing the given one.
     Start { closing: Option<&'a Tip> },
 }
@@ -119,7 +119,7 @@ impl Ownership {
     ) -> Result<Claim<'a>, ArchiveError> {
         let mut related = Vec::new();
         for tip in tips.iter().filter(|tip| tip.is_of(source.writer)) {
-            let (number, chunk) = tip.sound.as_ref().map_err(Clone::clone)?;
+            let (number, chunk) = tip.newest_readable.as_ref().map_err(Clone::clone)?;
             let comparison = self.compare(tip.lineage, chunk, source)?;
             // Appending to a closed lineage would reopen it and undo its successor's takeover.
             if comparison == Comparison::Equal && tip.is_open && is_end_intact(tip, *number, chunk, bases) {
@@ -137,7 +137,7 @@ impl Ownership {
     fn compare(
         &mut self,
         lineage: Lineage,
-        chunk: &LogObject,
+        chunk: &LogChunk,
         source: &Source<'_>,
     ) -> Result<Comparison, ArchiveError> {
         // Entries that this member never had must not be mistaken for entries that it has compacted.
@@ -179,7 +179,7 @@ impl Ownership {
             return Ok(None);
         };
         // An unreadable lineage, such as one encrypted with another key, may belong to a running cluster.
-        let (_, newest_chunk) = newest.sound.as_ref().map_err(Clone::clone)?;
+        let (_, newest_chunk) = newest.newest_readable.as_ref().map_err(Clone::clone)?;
 
         // An open, matching lineage gets here only if its end is corrupt or lost. It takes precedence, because a
         // newer related lineage may belong to a clone.
@@ -233,12 +233,7 @@ impl Ownership {
     }
 
     /// Fails until the lineage has had no new chunk for the lease recorded in `chunk`.
-    fn await_lease_expiry(
-        &mut self,
-        tip: &Tip,
-        chunk: &LogObject,
-        now: Duration,
-    ) -> Result<(), ArchiveError> {
+    fn await_lease_expiry(&mut self, tip: &Tip, chunk: &LogChunk, now: Duration) -> Result<(), ArchiveError> {
         // The writer's lease applies, because its heartbeat interval may be longer than this member's.
         let lease = chunk.lease.unwrap_or(self.default_lease);
 
@@ -262,7 +257,7 @@ impl Ownership {
 }
 
 /// Whether the newest readable chunk of a lineage is, as far as the bucket shows, the last one written to it.
-fn is_end_intact(tip: &Tip, number: u64, chunk: &LogObject, bases: &[Base]) -> bool {
+fn is_end_intact(tip: &Tip, number: u64, chunk: &LogChunk, bases: &[Base]) -> bool {
     // A later, corrupt chunk occupies the next name and cannot be overwritten.
     let is_last_listed = number == tip.last;
     // A base is finished only after the log has reached it, so a base beyond the end proves that chunks were lost.

@@ -21,8 +21,8 @@ use quorate_raft::Index;
 
 use crate::archive::{Archive, Base, LogListing, ProgressMeter, Tip, bytes_of};
 use crate::error::{ArchiveError, Damage, or_unreadable};
-use crate::names::{Lineage, NUMBER_LIMIT, OBJECTS_IN_A_FOLDER};
-use crate::objects::{LogObject, Point};
+use crate::names::{CHUNKS_PER_DIRECTORY, Lineage, NUMBER_LIMIT};
+use crate::objects::{LogChunk, Point};
 use crate::provenance::Provenance;
 
 /// The objects of all surveyed lineages.
@@ -216,7 +216,7 @@ impl Inventory {
                 provenance = Some(Provenance::new(base.remove()));
             }
 
-            let mut read = or_unreadable(&listed.name, reading.next_as(LogObject::decode))?;
+            let mut read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
             if let Some(provenance) = &mut provenance {
                 read = read.and_then(|chunk| provenance.admit(&listed.name, chunk));
             }
@@ -255,7 +255,7 @@ impl Inventory {
 }
 
 impl Extent {
-    pub(super) fn of(chunk: &LogObject) -> Self {
+    pub(super) fn of(chunk: &LogChunk) -> Self {
         Self {
             after: chunk.after,
             last: chunk.last(),
@@ -279,7 +279,7 @@ fn download_base(
 fn may_await_first_base(log: &LogListing) -> bool {
     // A busy cluster fills a folder in about half an hour. Without a limit, an upload that never succeeds would never
     // be reported.
-    let is_young = end_of(log) <= OBJECTS_IN_A_FOLDER;
+    let is_young = end_of(log) <= CHUNKS_PER_DIRECTORY;
     // Expiry deletes chunk 1 only if the lineage has a base. If both are gone, that base was lost.
     let has_whole_log = log.contains_key(&1);
     is_young && has_whole_log

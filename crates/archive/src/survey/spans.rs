@@ -26,7 +26,7 @@ use super::inventory::{Extent, Inventory};
 use super::{Loss, Span, Survey};
 use crate::archive::{Archive, Base};
 use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
-use crate::objects::{LogObject, Point};
+use crate::objects::{LogChunk, Point};
 
 /// A span that later bases may still extend.
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ struct Reach {
 
 struct NumberedChunk {
     number: u64,
-    chunk: LogObject,
+    chunk: LogChunk,
 }
 
 /// Adds the spans and losses of a lineage to `survey`. Consumes the inventory's bases, and adds any damage found to it.
@@ -160,7 +160,7 @@ impl Reach {
     }
 
     /// Advances the time to that of the last chunk passed.
-    fn update_time(&mut self, chunk: &LogObject, base: Point) {
+    fn update_time(&mut self, chunk: &LogChunk, base: Point) {
         if chunk.last() > base.index {
             // A lagging member can save a base long after its entries were written. The base's time proves nothing
             // about later entries, so it is replaced even if it is later.
@@ -275,7 +275,7 @@ fn first_readable(
 ) -> Result<Option<NumberedChunk>, ArchiveError> {
     for number in numbers {
         let listed = &inventory.log[&number];
-        let read = archive.reading([listed]).next_as(LogObject::decode);
+        let read = archive.reading([listed]).next_as(LogChunk::decode);
         match or_unreadable(&listed.name, read)? {
             Ok(chunk) => return Ok(Some(NumberedChunk { number, chunk })),
             Err(damage) => {

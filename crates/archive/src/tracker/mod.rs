@@ -192,7 +192,7 @@ impl Tracker {
     /// The backup section of the health report that this member sends to its peers.
     pub(crate) fn report(&self, now: SystemTime) -> BackupReport {
         BackupReport {
-            place: Some(Self::url_checksum(&self.url)),
+            url_checksum: Some(Self::url_checksum(&self.url)),
             lag: self.timeline.lag(now),
             predecessor: self.predecessor,
             retention_seconds: Some(self.agreement.own.retention_seconds),
@@ -225,7 +225,7 @@ impl Tracker {
         let mut lag = Duration::ZERO;
         for (node, member) in &verdict.members {
             // Progress at another location does not apply to this one. Release 0.2.0 reports no URL, and is trusted.
-            let has_other_url = member.backup.place.is_some_and(|url| url != own_url);
+            let has_other_url = member.backup.url_checksum.is_some_and(|url| url != own_url);
             if *node == verdict.node || has_other_url {
                 continue;
             }

@@ -105,8 +105,8 @@ fn problem(error: &serde_saphyr::Error, text: &str) -> String {
     }
 }
 
-/// The line whose tab at the beginning is the reason for the error `said` at `error_line`. The parser can name the end of
-/// what it understood, which is in a line above.
+/// The line whose tab at the beginning is the reason for the error `said` at `error_line`. The parser can name the end
+/// of what it understood, which is in a line above.
 fn line_with_tab(text: &str, error_line: u64, said: &str) -> Option<usize> {
     let before = usize::try_from(error_line).ok()?.checked_sub(1)?;
     let lines = (1..).zip(text.lines()).skip(before);

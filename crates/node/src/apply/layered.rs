@@ -1,4 +1,5 @@
-//! Chooses whether a snapshot saves the whole state or only the changes since an earlier one (ADR 0063).
+//! Chooses whether a snapshot saves the whole state or only the changes since an earlier one
+//! (docs/internals/design/storage.md).
 //!
 //! Either can be saved as a layer: a file that later snapshots share. Only a machine that keeps its data as records in
 //! segment files can have layers.

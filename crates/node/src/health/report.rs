@@ -60,7 +60,7 @@ pub struct Report {
 pub struct BackupReport {
     /// The checksum of its URL. A member ignores what peers report of a backup with another URL. Release 0.2.0 reports
     /// none.
-    pub place: Option<u32>,
+    pub url_checksum: Option<u32>,
     /// The age of the oldest write that is not in it.
     pub lag: Duration,
     /// The earlier cluster whose backup this cluster may take over.
@@ -114,7 +114,7 @@ impl Report {
             state: self.program.map_or(0, |program| program.state),
             archived_index: self.archived_index.0,
             can_rewind: self.program.is_some_and(|program| program.can_rewind),
-            backup_place: self.backup.place,
+            backup_url_checksum: self.backup.url_checksum,
             backup_lag: micros(self.backup.lag),
             backup_retention_seconds: self.backup.retention_seconds,
             backup_key: self.backup.key,
@@ -179,7 +179,7 @@ impl Report {
             }),
             archived_index: Index(wire.archived_index),
             backup: BackupReport {
-                place: wire.backup_place,
+                url_checksum: wire.backup_url_checksum,
                 retention_seconds: wire.backup_retention_seconds,
                 key: wire.backup_key,
                 auto_restore: wire.backup_auto_restore,
@@ -233,7 +233,7 @@ struct WireReport {
     #[prost(bool, tag = "17")]
     can_rewind: bool,
     #[prost(fixed32, optional, tag = "18")]
-    backup_place: Option<u32>,
+    backup_url_checksum: Option<u32>,
     #[prost(uint64, tag = "19")]
     backup_lag: u64,
     /// The id of the cluster, and the two numbers of its end if it has one.

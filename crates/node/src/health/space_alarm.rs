@@ -1,4 +1,5 @@
-//! Decides when a member's lack of disk space or memory must stop the growth of the whole cluster (ADR 0029).
+//! Decides when a member's lack of disk space or memory must stop the growth of the whole cluster
+//! (docs/internals/design/storage.md).
 //!
 //! - While the other voters form a quorum that has space, the member raises no alarm. It falls behind once its log's
 //!   reserve is used up, and catches up when space returns.

@@ -56,8 +56,8 @@ pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
 pub use lifecycle::{Actions, Blocker, Inputs, Lifecycle, Next, Stop};
 pub use manual_change::ListConflict;
 pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
-pub use old_data::{Examination, is_whole};
-pub use process_status::{Answers, Membership, PriorData, ProcessStatus, QUESTION, State, Unjoined};
+pub use old_data::{Examination, is_intact};
+pub use process_status::{Answers, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
 
 /// True for this node itself and, on a leader, for each member that it has had contact with within an election

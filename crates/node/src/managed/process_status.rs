@@ -22,7 +22,7 @@ use crate::codec::frame::ClusterId;
 use crate::codec::{DecodeError, WireConfiguration};
 
 /// The body of a status request. Released versions expect exactly these bytes.
-pub const QUESTION: &[u8] = b"standing";
+pub const STATUS_REQUEST: &[u8] = b"standing";
 
 /// The identity and membership state that a process reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub struct Membership {
     pub durable_index: Index,
     /// True if it knows of no corrupt record. Release 0.2.0 does not report it, so it reads as false. A peer counts
     /// only such members as copies when it decides whether to delete its old data.
-    pub is_whole: bool,
+    pub is_intact: bool,
 }
 
 /// The statuses received in one round, by address. An address that did not answer has no entry.
@@ -155,14 +155,14 @@ impl Answers {
 }
 
 impl ProcessStatus {
-    /// The status of a running node. See [`Membership::is_whole`].
+    /// The status of a running node. See [`Membership::is_intact`].
     #[must_use]
     pub fn of_member(
         name: &str,
         cluster: ClusterId,
         status: &Status,
         wanted: &Wanted,
-        is_whole: bool,
+        is_intact: bool,
     ) -> Self {
         let member = Membership {
             cluster,
@@ -173,7 +173,7 @@ impl ProcessStatus {
             is_wanted: wanted.named(name).is_some(),
             list_checksum: Some(wanted.checksum()),
             durable_index: status.durable_index,
-            is_whole,
+            is_intact,
         };
         Self {
             name: name.to_owned(),
@@ -205,7 +205,7 @@ impl ProcessStatus {
                 is_wanted: member.is_wanted,
                 list_checksum: member.list_checksum,
                 durable_index: member.durable_index.0,
-                is_whole: member.is_whole,
+                is_intact: member.is_intact,
             })),
         };
 
@@ -247,7 +247,7 @@ impl ProcessStatus {
                 is_wanted: wire.is_wanted,
                 list_checksum: wire.list_checksum,
                 durable_index: Index(wire.durable_index),
-                is_whole: wire.is_whole,
+                is_intact: wire.is_intact,
             })),
         };
         Ok(Self { name, state })
@@ -316,7 +316,7 @@ struct WireMembership {
     #[prost(uint64, tag = "8")]
     durable_index: u64,
     #[prost(bool, tag = "9")]
-    is_whole: bool,
+    is_intact: bool,
 }
 
 const VERSION: u8 = 1;

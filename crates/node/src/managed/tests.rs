@@ -93,7 +93,7 @@ fn invalid_members_file_reports_the_problem_without_quoting_the_line() {
 fn only_the_process_at_the_listed_address_bootstraps_a_single_member_cluster() {
     let wanted: Wanted = "a=h:1".parse().unwrap();
     let [mut found, mut other] = [1, 2].map(|id| Joiner::new("a", NodeId(id), PriorData::Nothing));
-    let asked = other.questions(&wanted).into_iter();
+    let asked = other.addresses_to_poll(&wanted).into_iter();
     let answers = Answers(
         asked
             .map(|address| (address, found.process_status(&wanted)))
@@ -121,7 +121,7 @@ fn single_member_does_not_bootstrap_while_an_existing_cluster_connects_to_it() {
     let mut alone = Joiner::new("a", NodeId(1), PriorData::Nothing);
     for round in 0..100 {
         if round % 4 == 0 {
-            alone.note_call(ClusterId(8));
+            alone.on_peer_connection(ClusterId(8));
         }
         assert_eq!(
             alone.decide(&wanted, &answers),
@@ -241,7 +241,7 @@ fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
         expects_cluster: false,
     };
     assert_eq!(process.start(&inputs.wanted)?, None);
-    process.questions(&inputs);
+    process.addresses_to_poll(&inputs);
     while process.decide(&inputs, &Answers::default())? != Some(Next::Restore) {}
     write_node_files(disk, Directory::NEW_DATA, "new");
     for text in data {
@@ -350,12 +350,12 @@ fn examples() -> [ProcessStatus; 3] {
         is_wanted: true,
         list_checksum: None,
         durable_index: Index::ZERO,
-        is_whole: false,
+        is_intact: false,
     };
     let later = Membership {
         list_checksum: Some(9),
         durable_index: Index(4),
-        is_whole: true,
+        is_intact: true,
         ..member.clone()
     };
     [

@@ -19,7 +19,7 @@ pub const FILE: &str = "ARCHIVED";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Archived {
     /// The checksum of the backup's URL. A member that starts with another URL ignores the file.
-    pub place: u32,
+    pub url_checksum: u32,
     /// The highest index that has been in that backup.
     pub safe: u64,
     /// The time at which the first write was in it, or 0. If it is set, a member that starts without a backup in its
@@ -44,7 +44,7 @@ impl Archived {
             .map(|line| numbers(line))
             .collect::<Option<_>>()?;
         Some(Self {
-            place: url_checksum.try_into().ok()?,
+            url_checksum: url_checksum.try_into().ok()?,
             safe,
             began,
             current,
@@ -59,7 +59,7 @@ impl Archived {
     pub fn write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         let mut text = format!(
             "{TITLE}\nformat 1\nbackup {} {} {} {}\n",
-            self.place, self.safe, self.began, self.current
+            self.url_checksum, self.safe, self.began, self.current
         );
         let line =
             |[index, revision, time, since]: &[u64; 4]| format!("point {index} {revision} {time} {since}\n");
@@ -89,7 +89,7 @@ mod tests {
         let disk = quorate_wal::MemDisk::new();
         let points = vec![[95, 41, 1802, 1]];
         let archived = Archived {
-            place: 7,
+            url_checksum: 7,
             safe: 90,
             began: 1800,
             current: 1803,

@@ -1,4 +1,5 @@
-//! Correcting flipped bits in the files of a data directory before a node starts in it (ADR 0045).
+//! Correcting flipped bits in the files of a data directory before a node starts in it
+//! (docs/internals/design/storage.md).
 //!
 //! A file is changed only if its checksums match afterwards. A segment is instead rebuilt when it is opened.
 

@@ -1,4 +1,4 @@
-//! Keeps a running node's files when another program deletes or replaces them (ADR 0073).
+//! Keeps a running node's files when another program deletes or replaces them (docs/internals/design/storage.md).
 //!
 //! A deleted file stays readable while it is open. [`FileGuard`] is a [`Disk`] that keeps all of a node's files open,
 //! and writes a missing one again, byte for byte. That needs no other member and no knowledge of the file's format.

@@ -1,4 +1,4 @@
-//! Opening a data directory that may be damaged (ADR 0045).
+//! Opening a data directory that may be damaged (docs/internals/design/storage.md).
 //!
 //! Flipped bits in the small files and in the log are corrected. In place of a damaged or missing snapshot the node
 //! takes the first of these that it can get: an older one of its own, another member's, or the damaged one with a bit

@@ -1,4 +1,5 @@
-//! Limits the size of the log, and frees expendable files when disk space is low ("room is scarce"; ADR 0044).
+//! Limits the size of the log, and frees expendable files when disk space is low ("room is scarce";
+//! docs/internals/design/storage.md).
 //!
 //! - Before the snapshot, the log keeps about [`Allowance::retained_bytes`] at most, however few entries that are.
 //! - The only member with data keeps its log back to its older snapshot, because nobody can send it another one.

@@ -1,4 +1,4 @@
-//! An empty file whose name records how far a data directory has come (ADR 0073).
+//! An empty file whose name records how far a data directory has come (docs/internals/design/storage.md).
 //!
 //! ```text
 //! WATERMARK-6f1c…-7-1234        (the incarnation, the number of a process run, a commit index)

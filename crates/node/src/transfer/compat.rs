@@ -1,6 +1,7 @@
 //! Sends a listed snapshot to a member whose release is too old to read one.
 //!
-//! A listed snapshot names the segment files that hold its records (ADR 0031). Its export contains the data itself.
+//! A listed snapshot names the segment files that hold its records (docs/internals/design/storage.md). Its export
+//! contains the data itself.
 //!
 //! An offer names the number of chunks, so the machine exports twice: once to count, and once to send. No copy of the
 //! state is kept, on the disk or in memory.

@@ -57,7 +57,7 @@ impl Archiving {
         let setup = Setup {
             archive: Archive::new(Arc::clone(&store) as _, keys),
             url: url.clone(),
-            policy: Policy::keeping(settings.retention),
+            policy: Policy::with_retention(settings.retention),
             auto_restore: settings.auto_restore,
             identity,
             kind,
@@ -103,7 +103,7 @@ impl Archiving {
 
     /// Waits until all applied entries are backed up, if this node uploads them and the backup location works.
     pub(crate) async fn flush(&self) {
-        let hurry = self.hurry();
+        let hurry = self.start_flush();
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         while hurry.is_pending() && Instant::now() < deadline {
             in_runtime(|| sleep(FLUSH_TIMEOUT / 100)).await;

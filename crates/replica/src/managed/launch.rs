@@ -147,7 +147,9 @@ impl Managed {
         let origin = match next {
             Next::Retry => return Ok(None),
             Next::Open => return launcher.launch(None).await,
-            Next::Begin(assignment) => return launcher.launch(Some((assignment, Start::Bootstrap))).await,
+            Next::Bootstrap(assignment) => {
+                return launcher.launch(Some((assignment, Start::Bootstrap))).await;
+            }
             Next::Join(assignment) => {
                 let id = format!("{:016x}", assignment.node.0);
                 tracing::info!(

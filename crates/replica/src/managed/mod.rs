@@ -227,7 +227,7 @@ impl Managed {
             Stopped::Failed(_) | Stopped::QueryPanicked => Stop::Failed,
         };
         slot.as_mut()
-            .is_some_and(|bound| bound.lifecycle.comes_back(stop, &self.wanted()))
+            .is_some_and(|bound| bound.lifecycle.on_stopped(stop, &self.wanted()))
     }
 
     /// Calls the lifecycle on a blocking thread, with the directory that is currently at `data_dir`.

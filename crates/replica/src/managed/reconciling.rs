@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Actions, Examination, Lifecycle, ProcessStatus, ROUND, is_whole};
+use quorate_node::managed::{Actions, Examination, Lifecycle, ProcessStatus, ROUND, is_intact};
 use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
 use tokio::sync::{oneshot, watch};
@@ -44,7 +44,7 @@ struct ReconcilerTask<M: Machine> {
     requests: Option<Arc<Requests>>,
     /// True if no damaged record is known. Cached each round, because the loop's thread must not wait for the segments.
     /// A member that has rejoined asks for it, to decide whether its old data is still needed.
-    is_whole: Arc<AtomicBool>,
+    is_intact: Arc<AtomicBool>,
     log_throttle: LogThrottle<String>,
 }
 
@@ -90,10 +90,10 @@ impl Managed {
             health: Arc::clone(&node.health),
             requests: node.requests.clone(),
             // False until the first check, so that no peer deletes old data on an unverified claim.
-            is_whole: Arc::default(),
+            is_intact: Arc::default(),
             log_throttle: LogThrottle::once_in(LOG_PERIOD),
         };
-        let answering = self.publish_status(replica, Arc::clone(&task.is_whole));
+        let answering = self.publish_status(replica, Arc::clone(&task.is_intact));
         let questioner = Questioner::new(tls.into(), self.shared.local.get().cloned());
         tokio::spawn(async move {
             Arc::new(task).run(questioner).await;
@@ -102,15 +102,15 @@ impl Managed {
     }
 
     /// Lets other processes query this member's status. An in-memory process answers until the result is dropped.
-    fn publish_status<M: Machine>(&self, replica: &Replica<M>, is_whole: Arc<AtomicBool>) -> Arc<Answering> {
+    fn publish_status<M: Machine>(&self, replica: &Replica<M>, is_intact: Arc<AtomicBool>) -> Arc<Answering> {
         let node = &replica.shared;
         let cluster = node.cluster;
         let shared = Arc::clone(&self.shared);
         let status = node.status.clone();
         let process_status = move || {
             let wanted = shared.list.get();
-            let is_whole = is_whole.load(Ordering::Relaxed);
-            ProcessStatus::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_whole)
+            let is_intact = is_intact.load(Ordering::Relaxed);
+            ProcessStatus::of_member(&shared.name, cluster, &status.borrow(), &wanted, is_intact)
         };
 
         if let Some(requests) = &node.requests {
@@ -170,7 +170,8 @@ impl<M: Machine> ReconcilerTask<M> {
 
         // This reads the Raft status again, because it may have changed while the answers were pending.
         let moved = self.with_lifecycle(move |task, lifecycle, status| {
-            task.is_whole.store(is_whole(&task.snapshots), Ordering::Relaxed);
+            task.is_intact
+                .store(is_intact(&task.snapshots), Ordering::Relaxed);
             let actions = lifecycle.reconcile(status, &wanted, &answers, origin.elapsed());
             task.carry_out(actions, status);
             lifecycle
@@ -231,13 +232,13 @@ impl<M: Machine> ReconcilerTask<M> {
         let halted = actions.halted.map(|advice| {
             format!("the cluster is unavailable because a quorum of members is not reachable. {advice}")
         });
-        let not_deleted = actions.not_deleted.map(|error| {
+        let deletion_error = actions.deletion_error.map(|error| {
             format!(
                 "failed to delete obsolete data in the data directory's `set-aside` \
                 subdirectory: {error}"
             )
         });
-        for warning in halted.into_iter().chain(not_deleted) {
+        for warning in halted.into_iter().chain(deletion_error) {
             if self.log_throttle.is_due(warning.clone(), Instant::now()) {
                 tracing::warn!("{warning}");
             }

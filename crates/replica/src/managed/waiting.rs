@@ -111,7 +111,7 @@ impl Managed {
             let inputs = inputs.clone();
             let port = Arc::clone(port);
             move |lifecycle| {
-                let addresses = lifecycle.questions(&inputs);
+                let addresses = lifecycle.addresses_to_poll(&inputs);
                 *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);
                 Ok(addresses)
             }
@@ -138,7 +138,7 @@ fn finish_round(
     // A node that dialed this address as a peer proves that a cluster exists, even if that node is not listed. The
     // lifecycle must know this before it decides, or it could bootstrap a second cluster.
     if let Some(cluster) = port.caller.lock().take() {
-        lifecycle.note_call(cluster);
+        lifecycle.on_peer_connection(cluster);
     }
     let next = lifecycle.decide(inputs, answers)?;
     *port.process_status.lock() = lifecycle.process_status(&inputs.wanted);
@@ -160,7 +160,7 @@ fn severity_of(blocker: Option<Blocker<'_>>, waited: Duration) -> Severity {
         blocker,
         Some(Blocker::Joining(
             PriorData::Nothing | PriorData::Declared,
-            Wait::ForAnswers(_) | Wait::ForAgreement | Wait::ForMajority(_) | Wait::ForLeader
+            Wait::ForAnswers(_) | Wait::ForAgreement | Wait::ForQuorum(_) | Wait::ForLeader
         ))
     );
     if is_expected {

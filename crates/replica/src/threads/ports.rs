@@ -191,7 +191,8 @@ impl<M: Machine> Ports for ThreadPorts<M> {
     }
 
     fn apply(&mut self, task: ApplyTask<Proposer<M>, Read<M>>) {
-        // The commit index is on its way to the disk before anybody sees these entries (ADR 0022).
+        // The commit index is on its way to the disk before anybody sees these entries
+        // (docs/internals/design/membership.md).
         self.wake_log();
         let queries = task.reads.into_iter().filter_map(|(index, read)| match read {
             Read::Query(reader) => Some((index, reader)),

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
-use quorate_node::managed::QUESTION;
+use quorate_node::managed::STATUS_REQUEST;
 use quorate_node::timeouts::{HANDSHAKE, SLOW_PEER};
 use quorate_node::transfer::TransferError;
 use quorate_raft::NodeId;
@@ -306,7 +306,7 @@ impl Connection {
                     let answer = Frame::Introduction(shared.introduce(&inquiry));
                     self.write(&answer).await?;
                 }
-                Frame::Request(body) if body == QUESTION => {
+                Frame::Request(body) if body == STATUS_REQUEST => {
                     let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
                     self.write(&shared.requests.process_status()).await?;

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::managed::{Answers, ProcessStatus, QUESTION};
+use quorate_node::managed::{Answers, ProcessStatus, STATUS_REQUEST};
 use quorate_node::timeouts::{LOG_PERIOD, QUESTION_TIMEOUT};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -99,7 +99,7 @@ impl Questioner {
 
 async fn ask_one(address: &str, security: Option<&Security>) -> Result<ProcessStatus, ConnectionError> {
     let mut connection = Connection::connect_once(address, security).await?;
-    let question = Frame::Request(Bytes::from_static(QUESTION));
+    let question = Frame::Request(Bytes::from_static(STATUS_REQUEST));
     match connection.ask(&question, MAX_ANSWER_BYTES).await? {
         Frame::Response(body) => Ok(ProcessStatus::decode(&body)?),
         other => Err(ConnectionError::Unexpected(other.name())),
@@ -165,7 +165,7 @@ async fn answer_one(
     let frame = connection.read(MAX_HANDSHAKE_BYTES).await?;
     let process_status = waiting.process_status.lock().clone();
     let answer = match frame {
-        Frame::Request(body) if body == QUESTION => {
+        Frame::Request(body) if body == STATUS_REQUEST => {
             Frame::Response(process_status.ok_or(ConnectionError::Closed)?.encode())
         }
         _ if process_status.is_none() => Frame::Refusal(Refusal::because(

@@ -150,5 +150,6 @@ fn write_markers_or_warn(directory: &OsDisk) {
 /// A crash between the pruning of a marker and the next check prevents the next start, so the interval is short. A
 /// check normally costs one directory listing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Long enough for the 13 syncs of a rewrite on a healthy disk, and short enough that a hung disk barely delays shutdown.
+/// Long enough for the 13 syncs of a rewrite on a healthy disk, and short enough that a hung disk barely delays
+/// shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

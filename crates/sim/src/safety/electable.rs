@@ -20,7 +20,7 @@ impl Safety {
         };
         let votes_for = |members: &Configuration, log: EntryId| {
             let keeps_data = |voter: &NodeId| is_left(*voter) && !self.witnesses.contains(voter);
-            // Entries that only witnesses have do not count as committed (ADR 0006).
+            // Entries that only witnesses have do not count as committed (docs/internals/design/membership.md).
             is_quorum(members, |voter| is_left(voter) && self.is_no_newer(voter, log))
                 && members.voters().iter().any(keeps_data)
         };

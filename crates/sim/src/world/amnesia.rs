@@ -119,7 +119,7 @@ impl Amnesia {
         self.named || running.any(|process| refuses(process.driver.status()))
     }
 
-    /// True if one of the losses has happened that no member can notice (ADR 0022).
+    /// True if one of the losses has happened that no member can notice (docs/internals/design/membership.md).
     pub(super) fn is_loss_undetectable(&self) -> bool {
         self.replaced || self.alike || self.commit_forgotten
     }

@@ -205,8 +205,8 @@ impl World {
             return Ok(());
         }
         if self.oracle.have_guarantees_ended() {
-            // A member that had forgotten something took part (ADR 0022). A lost write is then excused if a member has
-            // reported it, or if no member could notice it.
+            // A member that had forgotten something took part (docs/internals/design/membership.md). A lost write is
+            // then excused if a member has reported it, or if no member could notice it.
             return match linearizable::check(history) {
                 Err(error)
                     if !(self.amnesia.is_loss_reported(&self.cluster)

@@ -9,7 +9,8 @@
 //! - The log records the version in effect and the [`Shape`](super::encoding::Shape) of its commands, once every
 //!   member runs the same [`Program`]. All members skip a command that does not fit them, and its caller is told.
 //! - A command that a member cannot read whole stops that member.
-//! - Time comes from the stamps of commands, and from the leader when a timer is due. Only [`Notices::rewind`] takes it back.
+//! - Time comes from the stamps of commands, and from the leader when a timer is due. Only [`Notices::rewind`] takes it
+//!   back.
 //! - A member whose state differs from that of the others stops or heals. What is not compared is a finding.
 //! - Members with a large state pause for comparisons and snapshots in turns.
 //! - Members of releases without a supervisor ignore stamps and the end of a snapshot. They announce no program, so the

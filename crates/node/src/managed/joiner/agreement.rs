@@ -15,7 +15,8 @@
 //! - A candidate ID agrees to at most one cluster, and a cluster needs the agreement of all its members. Two clusters
 //!   therefore never share a member ID.
 //! - The agreement is only in memory. A crash also discards the candidate ID, so it cannot agree a second time. Peers
-//!   that are still waiting see the new ID and start over. To peers that have started, it is a member that lost its data.
+//!   that are still waiting see the new ID and start over. To peers that have started, it is a member that lost its
+//!   data.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +54,7 @@ impl Joiner {
         let initial_data = match self.backup {
             Backup::Absent => InitialData::Empty,
             Backup::Restorable => InitialData::Backup,
-            Backup::Unknown(_) | Backup::Kept => unreachable!("bootstrap would ignore a backup"),
+            Backup::Unknown(_) | Backup::RestoreDisabled => unreachable!("bootstrap would ignore a backup"),
         };
         let proposal = Proposal::new(joiners, initial_data);
 

@@ -49,7 +49,7 @@ pub enum Backup {
     /// The backup location could not be read, for this reason.
     Unknown(String),
     /// A backup exists, and automatic restore is disabled.
-    Kept,
+    RestoreDisabled,
     /// A backup exists, and automatic restore is enabled.
     Restorable,
 }
@@ -112,7 +112,7 @@ impl Joiner {
     }
 
     /// Records that a node of `cluster` has connected to this process, and so expects a member at its address.
-    pub fn note_call(&mut self, cluster: ClusterId) {
+    pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         self.expected_by = Some(cluster);
         self.quiet_rounds = 0;
     }
@@ -133,7 +133,7 @@ impl Joiner {
 
     /// Starts a round. Returns the addresses to poll.
     #[must_use]
-    pub fn questions(&self, wanted: &Wanted) -> Vec<String> {
+    pub fn addresses_to_poll(&self, wanted: &Wanted) -> Vec<String> {
         // A sole member polls its own address, because no peer could notice a second process with its name.
         if let [sole_member] = wanted.members() {
             return vec![sole_member.address.clone()];
@@ -231,7 +231,7 @@ impl Joiner {
             // An outage of the backup location must not be mistaken for an empty backup.
             Backup::Unknown(reason) => Err(Wait::ForBackup(reason.clone())),
             // A restore loses the writes that were not backed up, so the operator has to allow it.
-            Backup::Kept => Err(Wait::ForPermission),
+            Backup::RestoreDisabled => Err(Wait::ForPermission),
             // Some member is configured to join an existing cluster, or sees a backup that this one does not.
             Backup::Absent if !declared.is_empty() => Err(Wait::Declared(declared)),
             Backup::Absent | Backup::Restorable => Ok(()),
@@ -278,7 +278,7 @@ impl Survey<'_> {
     fn check_all_are_empty(&self) -> Result<(), Wait> {
         // A cluster without a leader still has data, and may regain its quorum.
         if !self.running.is_empty() {
-            return Err(Wait::ForMajority(self.running.clone()));
+            return Err(Wait::ForQuorum(self.running.clone()));
         }
         // An empty majority is not enough: the unreachable member may have the last copy of the data.
         if !self.unreachable.is_empty() {

@@ -26,7 +26,7 @@ pub enum Wait {
     /// The peers form this cluster, but the local data belongs to another. Joining would set that data aside.
     Foreign(ClusterId),
     /// These members are running, so a cluster exists, but it has no leader that could add this process.
-    ForMajority(Vec<String>),
+    ForQuorum(Vec<String>),
     /// These members did not answer. One of them may have the last copy of the data.
     ForAnswers(Vec<String>),
     /// These members have corrupt or outdated data, and no member is running. An empty cluster would hide the loss.
@@ -68,7 +68,7 @@ impl fmt::Display for Wait {
                  different cluster. {}",
                 Cause::OtherCluster.advice()
             ),
-            Self::ForMajority(running) => write!(
+            Self::ForQuorum(running) => write!(
                 f,
                 "the cluster has no leader, so this member cannot be added. Start the members that are \
                  down. If their data is lost, follow the recovery instructions logged by member {}",

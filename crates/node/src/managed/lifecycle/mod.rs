@@ -4,7 +4,7 @@
 //! new member ID. The caller runs the nodes and the network, and executes each [`Next`] step.
 //!
 //! ```text
-//! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> comes_back ─> start
+//! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> on_stopped ─> start
 //!        ├─ Recover ─> end_recovery ─> start           ^
 //!        └─ decide … ─┬─ Open, Begin, Join ────────────┘
 //!                     ├─ Restore ─> end_recovery ─> start
@@ -123,7 +123,7 @@ pub enum Next {
     /// Start a node from the existing data.
     Open,
     /// Start an initial member of a new cluster in the empty directory.
-    Begin(Assignment),
+    Bootstrap(Assignment),
     /// Start a new member of an existing cluster in the empty directory.
     Join(Assignment),
     /// Build a single-member cluster in [`Directory::NEW_DATA`] from the local data, which belongs to this cluster.
@@ -161,7 +161,8 @@ impl Lifecycle {
         }
     }
 
-    /// Inspects the data directory. Returns `None` if rounds of [`Self::questions`] and [`Self::decide`] must follow.
+    /// Inspects the data directory. Returns `None` if rounds of [`Self::addresses_to_poll`] and [`Self::decide`] must
+    /// follow.
     ///
     /// # Errors
     /// Fails if the disk fails or is too full, or if another process has locked the directory.

@@ -64,7 +64,7 @@ pub struct Actions {
     /// True if old data was deleted in this round.
     pub has_deleted: bool,
     /// The error that prevented the deletion of old data.
-    pub not_deleted: Option<StorageError>,
+    pub deletion_error: Option<StorageError>,
 }
 
 impl Lifecycle {
@@ -108,7 +108,7 @@ impl Lifecycle {
         let State::Running(running) = &mut self.state else {
             return Vec::new();
         };
-        let mut addresses = running.reconciler.questions(status, wanted, now);
+        let mut addresses = running.reconciler.addresses_to_poll(status, wanted, now);
 
         // The reconciler polls nothing in a healthy cluster. But a survivor that is not polled would look unreachable
         // and stop this node, and deleting old data early requires peers to confirm their copies.
@@ -185,7 +185,7 @@ impl Lifecycle {
     }
 
     /// Records why the node has stopped. Returns true if the caller should call [`Self::start`] again.
-    pub fn comes_back(&mut self, stop: Stop, wanted: &Wanted) -> bool {
+    pub fn on_stopped(&mut self, stop: Stop, wanted: &Wanted) -> bool {
         let State::Running(running) = &self.state else {
             return false;
         };

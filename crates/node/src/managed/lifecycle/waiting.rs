@@ -1,7 +1,8 @@
 //! The rounds of a managed process that runs no node. Decides when the wait ends, and when old data is set aside.
 //!
-//! In each *round*, the caller requests the status of the processes at the addresses from [`Lifecycle::questions`],
-//! and passes the answers to [`Lifecycle::decide`]. The process waits for one of three things:
+//! In each *round*, the caller requests the status of the processes at the addresses from
+//! [`Lifecycle::addresses_to_poll`], and passes the answers to [`Lifecycle::decide`]. The process waits for one of
+//! three things:
 //!
 //! - An [`Assignment`]: a configuration that includes its new member ID. The [`Joiner`] decides when it has one.
 //! - Disk space to *set aside* corrupt data, which means moving it to the `set-aside` subdirectory.
@@ -38,13 +39,13 @@ pub(super) struct Joining {
 
 impl Lifecycle {
     /// Starts a round in which no node is running. Returns the addresses to poll.
-    pub fn questions(&mut self, inputs: &Inputs) -> Vec<String> {
+    pub fn addresses_to_poll(&mut self, inputs: &Inputs) -> Vec<String> {
         if let State::NoUsableData(found) = self.state {
             self.start_joiner(found, inputs);
         }
         if let State::Joining(joining) = &mut self.state {
             joining.joiner.set_backup(inputs.backup.clone());
-            return joining.joiner.questions(&inputs.wanted);
+            return joining.joiner.addresses_to_poll(&inputs.wanted);
         }
 
         let mut addresses = inputs.wanted.others(&self.name);
@@ -65,9 +66,9 @@ impl Lifecycle {
     }
 
     /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap.
-    pub fn note_call(&mut self, cluster: ClusterId) {
+    pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         if let State::Joining(joining) = &mut self.state {
-            joining.joiner.note_call(cluster);
+            joining.joiner.on_peer_connection(cluster);
         }
     }
 
@@ -156,7 +157,7 @@ impl Lifecycle {
                 Ok(Some(Next::Restore))
             }
             JoinDecision::Bootstrap(assignment) => Ok(Some(
-                self.start_if_empty(Assigned::default(), Next::Begin(assignment)),
+                self.start_if_empty(Assigned::default(), Next::Bootstrap(assignment)),
             )),
             JoinDecision::Join(assignment) => {
                 let assigned = self.prepare_join(&assignment, answers)?;

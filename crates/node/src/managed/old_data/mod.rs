@@ -113,15 +113,15 @@ impl OldData {
         let superseded = std::mem::take(&mut self.superseded);
         if !superseded.is_empty() {
             // After a failure, these directories are deleted with the rest of the old data.
-            actions.not_deleted = self.directory.delete_set_aside(&superseded).err();
+            actions.deletion_error = self.directory.delete_set_aside(&superseded).err();
         }
 
         let may_rely_on_peers = self.may_rely_on_peers(&examination, status, answers);
         let has_verified_copy = examination.confirm_verified_copy();
         if has_verified_copy || may_rely_on_peers {
             examination.close_old_segments();
-            actions.not_deleted = self.directory.delete_set_aside(examination.directories()).err();
-            if actions.not_deleted.is_none() {
+            actions.deletion_error = self.directory.delete_set_aside(examination.directories()).err();
+            if actions.deletion_error.is_none() {
                 actions.has_deleted = self.exists;
                 self.exists = false;
                 // Some directories are recognized only once the configuration is known. It may arrive with the
@@ -169,7 +169,7 @@ impl OldData {
         // A peer can learn that an entry is committed before it has synced the entry, and lose it in a crash.
         let is_durable = peer.durable_index >= peer.commit_index;
         // A peer with a corrupt record may need this very data for its repair.
-        let is_intact = peer.is_whole;
+        let is_intact = peer.is_intact;
 
         is_other_member && is_full_voter(&peer.members, peer.node) && is_up_to_date && is_durable && is_intact
     }
@@ -188,9 +188,9 @@ impl OldData {
     }
 }
 
-/// True if the node knows of no corrupt record. Peers receive this as [`Membership::is_whole`].
+/// True if the node knows of no corrupt record. Peers receive this as [`Membership::is_intact`].
 #[must_use]
-pub fn is_whole(snapshots: &Snapshots) -> bool {
+pub fn is_intact(snapshots: &Snapshots) -> bool {
     snapshots
         .records()
         .is_none_or(|records| records.segments().usage().damaged_records == 0)

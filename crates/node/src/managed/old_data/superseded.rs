@@ -50,7 +50,7 @@ pub(crate) fn superseded(directory: &Directory, assignment: &Assignment, answers
 /// True if a voter of this cluster that stores data, unlike a witness, reports no corrupt record.
 fn voter_has_intact_copy(assignment: &Assignment, answers: &Answers) -> bool {
     answers.members().any(|peer| {
-        peer.cluster == assignment.cluster && is_full_voter(&assignment.members, peer.node) && peer.is_whole
+        peer.cluster == assignment.cluster && is_full_voter(&assignment.members, peer.node) && peer.is_intact
     })
 }
 

@@ -1,8 +1,9 @@
 //! Decides which processes a running member polls, and tracks how long failures have lasted. Performs no I/O.
 //!
-//! In each *round*, the caller requests the status of the processes at the addresses from [`Reconciler::questions`],
-//! and passes the answers to [`Reconciler::decide`]. A leader then plans a change that makes the membership match the
-//! *members file* ([`Wanted`]). A member without a leader checks whether it was removed or quorum is lost.
+//! In each *round*, the caller requests the status of the processes at the addresses from
+//! [`Reconciler::addresses_to_poll`], and passes the answers to [`Reconciler::decide`]. A leader then plans a change
+//! that makes the membership match the *members file* ([`Wanted`]). A member without a leader checks whether it was
+//! removed or quorum is lost.
 //!
 //! A *listed* name or address is in the members file, and a *recorded* one is in the Raft configuration. A member is
 //! *active* if the leader has had contact with it within an election timeout. The *survivor* is the member that an
@@ -117,7 +118,7 @@ impl Reconciler {
     }
 
     /// Starts a round. Returns the addresses to poll.
-    pub fn questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
+    pub fn addresses_to_poll(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         self.observe(status, wanted, now);
 
         let needs_answers = if status.role == RoleKind::Leader {

@@ -49,12 +49,12 @@ fn new_leader(members: Configuration) -> Status {
 }
 
 /// The answer of node 2, which runs under `name` and has the same log as `status`.
-fn answer_of_second(name: &str, status: &Status, list: &str, is_whole: bool) -> Answers {
+fn answer_of_second(name: &str, status: &Status, list: &str, is_intact: bool) -> Answers {
     let own = Status {
         id: NodeId(2),
         ..status.clone()
     };
-    let answer = ProcessStatus::of_member(name, CLUSTER, &own, &list.parse().unwrap(), is_whole);
+    let answer = ProcessStatus::of_member(name, CLUSTER, &own, &list.parse().unwrap(), is_intact);
     Answers([("b:1".to_owned(), answer)].into())
 }
 
@@ -62,7 +62,7 @@ fn answer_of_second(name: &str, status: &Status, list: &str, is_whole: bool) -> 
 fn decide(status: &Status, list: &str, answers: &Answers) -> Option<Action> {
     let mut reconciler = Reconciler::new("a", CLUSTER, Duration::from_secs(1)).joined_at(Index(10));
     let wanted = list.parse().unwrap();
-    reconciler.questions(status, &wanted, Duration::ZERO);
+    reconciler.addresses_to_poll(status, &wanted, Duration::ZERO);
     reconciler.decide(status, &wanted, answers, Duration::from_secs(60))
 }
 
@@ -139,7 +139,7 @@ fn only_attempts_between_the_voters_data_and_the_newest_are_superseded() {
         (&[9, 3, 10, 4], true, &["set-aside/3"]),
         (&[10, 11, 4], true, &["set-aside/2"]),
     ];
-    for (ids, is_whole, expected) in cases {
+    for (ids, is_intact, expected) in cases {
         let disk = MemDisk::new();
         let directory = directory(&disk);
         for (number, id) in (1..).zip(ids) {
@@ -157,7 +157,7 @@ fn only_attempts_between_the_voters_data_and_the_newest_are_superseded() {
             node: NodeId(5),
             members: replacing(),
         };
-        let answers = answer_of_second("b", &status(), LIST, is_whole);
+        let answers = answer_of_second("b", &status(), LIST, is_intact);
         let expected = Vec::from_iter(expected.iter().map(Path::new));
         assert_eq!(
             old_data::superseded(&directory, &assignment, &answers),

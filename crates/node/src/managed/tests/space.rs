@@ -32,7 +32,7 @@ fn member_asks_to_join_once_space_returns() {
     let next = process.decide(&inputs, &Answers::default()).unwrap();
     assert_eq!(next, Some(Next::Retry));
     assert_eq!(process.start(&inputs.wanted).unwrap(), None);
-    process.questions(&inputs);
+    process.addresses_to_poll(&inputs);
     assert!(process.process_status(&inputs.wanted).is_some());
 }
 
@@ -65,7 +65,7 @@ fn waiting_for_space() -> WaitingMember {
     let mut process = Lifecycle::new("a", directory);
     assert!(process.on_damage(&damage, &inputs.wanted));
     assert_eq!(process.start(&inputs.wanted).unwrap(), None);
-    process.questions(&inputs);
+    process.addresses_to_poll(&inputs);
     assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), None);
     // Without a status, the leader cannot admit a new member ID.
     assert!(process.process_status(&inputs.wanted).is_none());

@@ -184,11 +184,11 @@ pub(super) fn wanted_members(
             ));
         }
         let host = checker.drawn_by()[node];
-        let is_whole = cluster.node(host).is_some_and(|it| {
+        let is_intact = cluster.node(host).is_some_and(|it| {
             (it.view().id, it.view().leader) == (*node, Some(status.id))
                 && it.apply.applier.applied().index >= write.index
         });
-        if !is_whole {
+        if !is_intact {
             return Err(format!(
                 "{} (member ID {node}) is not following the leader or is missing acknowledged writes",
                 machine(host)

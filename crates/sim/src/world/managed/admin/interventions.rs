@@ -131,7 +131,8 @@ impl Admin {
             && named.any(|host| is_ready(host) || matches!(hosts.host(host).next, Some(Next::Recover(_))))
     }
 
-    /// Copies the line from the log of the survivor into the list, if the cluster cannot go on. True if the list changes.
+    /// Copies the line from the log of the survivor into the list, if the cluster cannot go on. True if the list
+    /// changes.
     pub(in crate::world::managed) fn consider_recovery(
         &mut self,
         env: &mut Environment,

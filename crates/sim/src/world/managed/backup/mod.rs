@@ -128,8 +128,8 @@ impl ContinuousBackup {
         Self {
             with_data: match (seed % 13, scenario) {
                 (0 | 5 | 6, Scenario::Healing) => Backup::Restorable,
-                (11, Scenario::Healing | Scenario::Backup) => Backup::Kept,
-                (_, Scenario::Backup) if has_records(seed) => Backup::Kept,
+                (11, Scenario::Healing | Scenario::Backup) => Backup::RestoreDisabled,
+                (_, Scenario::Backup) if has_records(seed) => Backup::RestoreDisabled,
                 (_, Scenario::Backup) => Backup::Restorable,
                 _ => Backup::Absent,
             },
@@ -147,7 +147,7 @@ impl ContinuousBackup {
                 } else {
                     RETENTION
                 },
-                ..Policy::keeping(RETENTION)
+                ..Policy::with_retention(RETENTION)
             },
             interleaving: Chance::percent(*rng.pick(&[0, 20, 80])),
             ledger: Ledger::default(),
@@ -176,7 +176,7 @@ impl ContinuousBackup {
             archive: self.connect(&self.store, part.place, Some(identity.cluster)),
             url: "the bucket".to_owned(),
             policy: if part.is_staging {
-                Policy::keeping(RETENTION / 10)
+                Policy::with_retention(RETENTION / 10)
             } else {
                 self.policy
             },

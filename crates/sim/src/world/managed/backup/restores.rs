@@ -83,7 +83,8 @@ impl ContinuousBackup {
         ledger.heirs.insert(cluster, (now, is_restore));
     }
 
-    /// True if a restore of the latest state needs no choice of an operator. A refusal must have a reason in the bucket.
+    /// True if a restore of the latest state needs no choice of an operator. A refusal must have a reason in the
+    /// bucket.
     pub(in crate::world::managed) fn is_restorable(
         &mut self,
         env: &mut Environment,

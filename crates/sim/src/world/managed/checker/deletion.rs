@@ -55,7 +55,8 @@ impl ManagedChecker {
                 return Ok(());
             }
         }
-        // Others may lose their disks at any time, even during the round. So only a full disk or a witness relies on them.
+        // Others may lose their disks at any time, even during the round. So only a full disk or a witness relies on
+        // them.
         let began = hosts.host(host).round.began;
         let lost = self.lost.iter();
         let lately_lost = lost.filter(|(at, data)| *at >= began && data.is_in_use());
@@ -91,7 +92,7 @@ fn check_records(
     hosts: &Hosts,
     host: usize,
 ) -> Checked {
-    let is_whole = |host: usize| {
+    let is_intact = |host: usize| {
         let Some(records) = cluster.records_of(machine(host)) else {
             return false;
         };
@@ -100,7 +101,7 @@ fn check_records(
             .from(Position::START)
             .is_ok_and(|mut all| all.all(|(_, record)| record.is_ok()))
     };
-    let is_safe = is_whole(host) || hosts.hosts().filter(|other| is_whole(*other)).count() >= 2;
+    let is_safe = is_intact(host) || hosts.hosts().filter(|other| is_intact(*other)).count() >= 2;
     if corruption.may_have_damage(machine(host)) {
         env.reach_healing(HealingMark::RepairedFromOldData);
     }

@@ -47,7 +47,7 @@ pub(in crate::world) struct ManagedChecker {
 
     /// True once a manual membership change was accepted in the healed cluster.
     has_manual_change: bool,
-    /// True once an old copy has taken part, which ends Raft's promises (ADR 0022).
+    /// True once an old copy has taken part, which ends Raft's promises (docs/internals/design/membership.md).
     has_forgotten: bool,
     /// A broken rule that was found where none can be returned.
     found: Option<Violation>,
@@ -142,7 +142,7 @@ impl ManagedChecker {
     ) -> Checked {
         let is_unlisted = match next {
             _ if hosts.host(host).is_copy => false,
-            Next::Begin(place) if self.clusters.iter().all(|history| history.id != place.cluster) => {
+            Next::Bootstrap(place) if self.clusters.iter().all(|history| history.id != place.cluster) => {
                 let founders = place.members.members();
                 let is_unlisted = self.check_unjoined(env, hosts, host, &founders, list)?
                     | self.check_backup(env, hosts, backup, host, &founders)?;
@@ -182,7 +182,7 @@ impl ManagedChecker {
 
                 false
             }
-            Next::Begin(_) | Next::Open | Next::Recover(_) | Next::Retry => false,
+            Next::Bootstrap(_) | Next::Open | Next::Recover(_) | Next::Retry => false,
         };
         if is_unlisted {
             self.is_forked = true;
@@ -217,15 +217,15 @@ impl ManagedChecker {
             let has_stand_in = founding.any(|by| *by != at && hosts.host(*by).name == other.name);
             let is_asked = list.named(letter(other.name)).is_some() && !has_stand_in;
             let begins_apart = match &other.next {
-                Some(Next::Begin(place)) => place.members.members().is_disjoint(founders),
+                Some(Next::Bootstrap(place)) => place.members.members().is_disjoint(founders),
                 Some(Next::Restore) => hosts.agreed_with(at).all(|node| !founders.contains(&node)),
                 Some(_) | None => false,
             };
             is_unlisted |= other.unmounted.is_some() || !is_asked && begins_apart;
             for data in other.volume.all() {
                 let is_apart = self.of(data.cluster).founders.is_disjoint(founders);
-                // After its host has agreed, an old copy may be put back or a disk be mounted, or a leader that no list has
-                // may add it.
+                // After its host has agreed, an old copy may be put back or a disk be mounted, or a leader that no list
+                // has may add it.
                 let is_mounted_since = other.mounted > hosts.host(host).round.began;
                 let is_later =
                     data.condition == Condition::Stale || founders.contains(&data.node) || is_mounted_since;
@@ -326,7 +326,8 @@ impl ManagedChecker {
             .is_some_and(|it| it.view().id == node)
     }
 
-    /// No empty cluster begins if one of its members can know that the backup has data. True if it has some all the same.
+    /// No empty cluster begins if one of its members can know that the backup has data. True if it has some all the
+    /// same.
     fn check_backup(
         &self,
         env: &Environment,

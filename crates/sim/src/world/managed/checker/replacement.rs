@@ -177,7 +177,7 @@ pub(in crate::world::managed) fn check_set_aside(
     host: usize,
     actions: &Actions,
 ) -> Checked {
-    if actions.stop.is_some() || actions.not_deleted.is_some() {
+    if actions.stop.is_some() || actions.deletion_error.is_some() {
         return Ok(());
     }
     let Some(place) = hosts.host_mut(host).joined.take() else {

@@ -102,7 +102,7 @@ impl Hosts {
     }
 
     /// Tells the process on `peer` that a member of this cluster has dialed it.
-    pub(in crate::world::managed) fn note_call(
+    pub(in crate::world::managed) fn on_peer_connection(
         &mut self,
         env: &Environment,
         peer: usize,
@@ -112,7 +112,7 @@ impl Hosts {
         let called = self.host_mut(peer);
         if let Some(lifecycle) = &mut called.lifecycle {
             called.called = Some(now);
-            lifecycle.note_call(cluster);
+            lifecycle.on_peer_connection(cluster);
         }
     }
 

@@ -99,7 +99,7 @@ impl Hosts {
         let addresses = match node {
             _ if own.round.is_made.is_some() => own.list.others(letter(own.name)),
             Some(status) => lifecycle.reconciler_questions(&status, &own.list, inputs.now),
-            None => lifecycle.questions(&inputs),
+            None => lifecycle.addresses_to_poll(&inputs),
         };
         own.round = Round {
             list: Some(inputs.wanted),
@@ -188,7 +188,7 @@ impl Hosts {
 
     pub(in crate::world::managed) fn trace_decision(&self, env: &mut Environment, host: usize, next: &Next) {
         self.trace(env, host, || match next {
-            Next::Begin(place) => format!(
+            Next::Bootstrap(place) => format!(
                 "is bootstrapping cluster {} with {}",
                 place.cluster, place.members
             ),

@@ -1,4 +1,5 @@
-//! The data directories on a host's disk, as the checker knows them. It finds each by its identity, wherever that has moved.
+//! The data directories on a host's disk, as the checker knows them. It finds each by its identity, wherever that has
+//! moved.
 
 use std::path::Path;
 use std::sync::Arc;

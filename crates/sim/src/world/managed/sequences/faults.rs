@@ -439,9 +439,9 @@ impl World {
     fn start_on_copy(&mut self, host: usize, lasts: Duration, rng: &mut Rng) {
         let source = *rng.pick(&Vec::from_iter(self.hosts.hosts()));
         let is_plain = |it: usize| self.hosts.host(it).unmounted.is_none() && self.cluster.node(it).is_some();
-        let is_whole = !self.admin.has_twins()
+        let is_intact = !self.admin.has_twins()
             && wanted_members(&self.env, &self.cluster, &self.hosts, &self.admin, &self.checker).is_ok();
-        if source == host || !is_whole || !is_plain(host) || !is_plain(source) {
+        if source == host || !is_intact || !is_plain(host) || !is_plain(source) {
             return;
         }
         self.env.reach_healing(HealingMark::StartedOnCopy);

@@ -37,7 +37,7 @@ impl World {
             .running(machine(host))
             .admission
             .hello(to, StreamKind::Messages);
-        self.hosts.note_call(&self.env, peer, hello.cluster);
+        self.hosts.on_peer_connection(&self.env, peer, hello.cluster);
         let welcome = match self.admit(peer, hello.from, |it, roster, found| {
             it.on_hello(&hello, roster, found)
         })? {

@@ -231,7 +231,8 @@ impl World {
         !callers.is_empty()
     }
 
-    /// Empties the disks with data of other clusters than the chosen one, once health reports any. True if there were some.
+    /// Empties the disks with data of other clusters than the chosen one, once health reports any. True if there were
+    /// some.
     fn clear_other_clusters(&mut self, subject: Option<ClusterId>) -> bool {
         let recoverable = subject.filter(|cluster| {
             self.admin
@@ -272,7 +273,7 @@ impl World {
     fn needs_backup(&mut self, subject: Option<ClusterId>) -> Checked<bool> {
         let is_forbidden = match self.backup.filled_since() {
             Some(_) => {
-                *self.backup.with_data() == Backup::Kept
+                *self.backup.with_data() == Backup::RestoreDisabled
                     || !self.backup.is_restorable(&mut self.env, &mut self.keyspace)?
             }
             None => self.admin.says_existing(&self.clients),

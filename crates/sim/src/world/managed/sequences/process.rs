@@ -68,7 +68,7 @@ impl World {
         self.on_node_stopped(host)?;
         let own = self.hosts.host_mut(host);
         let lifecycle = own.lifecycle.as_mut();
-        if lifecycle.is_some_and(|it| it.comes_back(stop, &own.list)) {
+        if lifecycle.is_some_and(|it| it.on_stopped(stop, &own.list)) {
             self.plan(host, Next::Retry);
         } else if own.lifecycle.take().is_some() && own.is_listed() {
             self.env.schedule(ROUND, ScheduledEvent::Restart(machine(host)));
@@ -139,7 +139,7 @@ impl World {
     pub(super) fn plan(&mut self, host: usize, next: Next) {
         let delay = match next {
             Next::Restore | Next::Recover(_) => self.env.managed_rng().span(Duration::ZERO, LONGEST_RECOVERY),
-            Next::Open | Next::Begin(_) | Next::Join(_) | Next::Retry => self
+            Next::Open | Next::Bootstrap(_) | Next::Join(_) | Next::Retry => self
                 .env
                 .managed_rng()
                 .tail(Duration::from_millis(1), Duration::from_millis(10)),
@@ -153,7 +153,7 @@ impl World {
         match self.hosts.host(host).next.clone().expect("it has decided") {
             Next::Retry => self.resume(host),
             Next::Open => self.launch(host, None),
-            Next::Begin(place) => self.launch(host, Some((&place, place.members.clone()))),
+            Next::Bootstrap(place) => self.launch(host, Some((&place, place.members.clone()))),
             Next::Join(place) => self.launch(host, Some((&place, Configuration::unknown()))),
             next @ (Next::Recover(_) | Next::Restore) => {
                 self.hosts.host_mut(host).round.is_made = Some(self.make_cluster(host, &next)?);
@@ -364,7 +364,7 @@ impl World {
 
     fn carry_out(&mut self, host: usize, status: &Status, actions: Actions, has_left: bool) -> Checked {
         let node = machine(host);
-        if let Some(error) = actions.not_deleted {
+        if let Some(error) = actions.deletion_error {
             return self.stop_failed(node, &error);
         }
         if let Some(reason) = actions
