@@ -116,20 +116,16 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     if let Some(note) = rotation.and_then(|rotation| rotation.note()) {
         tracing::warn!("{note}");
     }
-    for note in &options.notes {
-        tracing::warn!("{note}");
-    }
-    for note in options.corruption.notes() {
-        tracing::warn!("{note}");
-    }
-    warn_of_unread_variables();
-    let (members_file, further) = (options.cluster.members_file.clone(), options.start_options()?);
+    warn_about_options(&options);
+    let members_file = options.cluster.members_file.clone();
+    let further = options.start_options()?;
     let config = options.into_config()?;
     let name = config.name.clone();
     let managed = members_file.map(|file| ManagedServer::new(config.clone(), further.clone(), file));
     let managed = managed.transpose()?;
     log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
-    let (supervisor, mut stop) = (SystemdNotifier::from_environment(), pin!(stop));
+    let supervisor = SystemdNotifier::from_environment();
+    let mut stop = pin!(stop);
     loop {
         let started = match &managed {
             None => Server::start_with(config.clone(), further.clone()).await,
@@ -180,6 +176,16 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         server.shutdown().await;
         return outcome;
     }
+}
+
+fn warn_about_options(options: &Options) {
+    for note in &options.notes {
+        tracing::warn!("{note}");
+    }
+    for note in options.corruption.notes() {
+        tracing::warn!("{note}");
+    }
+    warn_of_unread_variables();
 }
 
 /// Tells the log and systemd that a node has started, that it is ready, and that it still works.
