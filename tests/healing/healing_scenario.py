@@ -1,15 +1,16 @@
-"""The steps and checks of which the trials are made."""
+"""Steps and assertions shared by the healing scenarios."""
 
 import random
 import re
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from launcher import RELAY_PORT, Cluster, Failure, Node, Unanswered
+import pytest
+from launcher import RELAY_PORT, Cluster, Node, Unanswered
 from relays import Relays
 from writer import Writer
 
@@ -21,14 +22,14 @@ RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 
 @dataclass
 class Scenario:
+    """A cluster under checked writes, and the steps that healing scenarios apply to it."""
+
     cluster: Cluster
     writer: Writer
     relays: Relays
     rng: random.Random
-    volumes: int
+    # How much data `bootstrap` writes.
     megabytes: int
-    # The seconds from the start of each member with a destroyed volume until it voted again.
-    healing_times: list[float] = field(default_factory=list)
 
     def add(self, names: str) -> list[Node]:
         nodes = [self.cluster.add(name) for name in names]
@@ -49,10 +50,11 @@ class Scenario:
     def bootstrap(
         self, names: str = "abc", witness: str = "", flags: Iterable[str] = ()
     ) -> tuple[list[Node], dict[str, str]]:
-        """Starts a cluster with data. Returns its nodes in random order, and their ids."""
+        """Starts a cluster with data. Returns its nodes in random order, and their IDs."""
         nodes = self.add(names)
         for node in nodes:
-            node.is_witness, node.flags = node.name == witness, list(flags)
+            node.is_witness = node.name == witness
+            node.flags = list(flags)
         self.cluster.write_file(nodes)
         self.start(nodes)
         self.cluster.settle()
@@ -61,27 +63,27 @@ class Scenario:
         return self.rng.sample(nodes, len(nodes)), self.cluster.settle()
 
     def wait_until_healed(self, before: dict[str, str], replaced: list[Node]) -> dict[str, str]:
-        """Waits until the replaced nodes vote under new ids. All others must have kept theirs."""
+        """Waits until the replaced nodes vote under new IDs. All others must have kept theirs."""
         names = {node.name for node in replaced}
         after = self.cluster.settle(gone=[before[name] for name in names])
-        if any(after[name] != before[name] for name in before.keys() & after.keys() - names):
-            raise Failure(f"a member with intact data has got a new id: {before} became {after}")
+        for name in (before.keys() & after.keys()) - names:
+            assert after[name] == before[name], f"member {name!r} has intact data but a new ID"
         return after
 
     def assert_waiting(self, node: Node) -> None:
-        """Checks that a node without a place is alive and not ready, and serves no clients."""
+        """Checks that a node without an assignment is alive and not ready, and serves no clients."""
         self.cluster.wait(f"{node.name} to be alive", lambda: node.probe("/livez")[0] == 200)
         status, reason = self.cluster.wait(f"the readiness of {node.name}", lambda: node.probe("/readyz"))
-        if status != 503 or not reason.strip():
-            raise Failure(f"{node.name} must wait, but its /readyz answers {status} {reason!r}")
+        assert status == 503, f"{node.name} must wait, but its /readyz answers {status} {reason!r}"
+        assert reason.strip(), f"{node.name} must wait, but its /readyz answers {status} {reason!r}"
         try:
             answer = node.status()
         except Unanswered:
             return
-        raise Failure(f"{node.name} must wait, but it serves clients: {answer}")
+        pytest.fail(f"{node.name} must wait, but it serves clients: {answer}")
 
     def assert_no_quorum(self, empty: list[Node]) -> None:
-        """Checks that the empty nodes get no place, and that no node takes a write."""
+        """Checks that the empty nodes get no assignment, and that no node takes a write."""
         for node in empty:
             self.assert_waiting(node)
         self.cluster.pause(WATCH_SECONDS)
@@ -94,7 +96,7 @@ class Scenario:
                 self.writer.put(node, "small/without a majority", b"refused", timeout=0.3)
             except Unanswered:
                 continue
-            raise Failure(f"{node.name} has acknowledged a write without a majority")
+            pytest.fail(f"{node.name} has acknowledged a write without a quorum")
 
     def verify_writes(self) -> None:
         """Checks that writes succeed, and that each member has all that were acknowledged."""
@@ -133,7 +135,7 @@ def return_volume(node: Node) -> None:
 
 
 def mark_log(scenario: Scenario, node: Node) -> None:
-    """Writes the entry for `damage_log` and some more, because damage at a log's end looks like a torn write."""
+    """Writes the entry for `corrupt_log` and some more, because corruption at the tail looks like a torn write."""
     for number in range(4):
         key = f"small/mark {number}"
         scenario.cluster.wait("a write", partial(scenario.writer.put, node, key, b"marked"))
@@ -142,11 +144,11 @@ def mark_log(scenario: Scenario, node: Node) -> None:
 
 def corrupt_log(node: Node) -> None:
     """Flips more bits of the marked entry than a member can correct."""
-    place = find_in_log(node, "small/mark 0")
-    if not place:
-        raise Failure(f"the log of {node.name} has lost the marked entry")
-    with place[0].open("r+b") as file:
-        file.seek(place[1])
+    location = find_in_log(node, "small/mark 0")
+    assert location, f"the log of {node.name} has lost the marked entry"
+    path, offset = location
+    with path.open("r+b") as file:
+        file.seek(offset)
         file.write(b"damaged here")
 
 

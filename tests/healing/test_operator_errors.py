@@ -1,11 +1,13 @@
-"""Trials in which an operator makes a mistake and undoes it. The cluster must then be whole, with the same ids."""
+"""An operator makes a mistake and corrects it. Members with intact data must keep their IDs."""
 
+import random
 import shutil
 import signal
 import subprocess
 from functools import partial
 from pathlib import Path
 
+import pytest
 from healing_scenario import (
     FREQUENT_SNAPSHOTS,
     WATCH_SECONDS,
@@ -15,7 +17,9 @@ from healing_scenario import (
     take_volume,
     wait_for_log,
 )
-from launcher import CLIENT_PORT, PEER_PORT, RELAY_PORT, Failure, Node, Skipped, encode
+from launcher import CLIENT_PORT, PEER_PORT, RELAY_PORT, Cluster, Node, encode
+from relays import Relays
+from writer import Writer
 
 
 def restart_all(scenario: Scenario, nodes: list[Node]) -> None:
@@ -24,58 +28,66 @@ def restart_all(scenario: Scenario, nodes: list[Node]) -> None:
     scenario.start(nodes)
 
 
-def wrong_port(scenario: Scenario) -> None:
-    """Every file has the port for clients on every line, also while all members restart."""
+def test_client_ports_in_members_file_do_not_stop_writes(scenario: Scenario, cluster: Cluster, writer: Writer) -> None:
+    """Every members file lists client ports instead of peer ports, even across a restart of all members."""
     nodes, ids = scenario.bootstrap()
+
     for node in nodes:
-        node.write_file(scenario.cluster.text.replace(f":{PEER_PORT}", f":{CLIENT_PORT}"))
-    wait_for_log(scenario, scenario.cluster.leader(), "reloaded the members file")
-    scenario.cluster.pause(WATCH_SECONDS)
+        node.write_file(cluster.text.replace(f":{PEER_PORT}", f":{CLIENT_PORT}"))
+    wait_for_log(scenario, cluster.leader(), "reloaded the members file")
+    cluster.pause(WATCH_SECONDS)
     restart_all(scenario, nodes)
-    scenario.writer.progress()
+    writer.progress()
     wait_for_log(scenario, nodes[0], "has a members file that differs")
-    scenario.cluster.write_file(nodes)
+    cluster.write_file(nodes)
     scenario.wait_until_healed(ids, [])
 
 
-def cut_off_file(scenario: Scenario) -> None:
-    """The leader's file lists only the leader, while another member is down for long."""
+def test_truncated_members_file_removes_no_member(scenario: Scenario, cluster: Cluster) -> None:
+    """The leader's members file lists only the leader during a long outage of another member."""
     nodes, ids = scenario.bootstrap()
-    leader = scenario.cluster.leader()
+
+    leader = cluster.leader()
     follower = next(node for node in nodes if node is not leader)
     leader.write_file(f"{leader.name}={leader.host}:{PEER_PORT}")
     follower.kill()
+
     # This takes longer than the silence after which an unlisted member is removed.
     wait_for_log(scenario, leader, "has a members file that differs")
-    scenario.cluster.write_file(nodes)
-    scenario.cluster.start(follower)
+    cluster.write_file(nodes)
+    cluster.start(follower)
     scenario.wait_until_healed(ids, [])
 
 
-def empty_and_alone(scenario: Scenario) -> None:
-    """A member loses its volume, and its file lists only itself. It must begin no cluster."""
+def test_wiped_member_listed_alone_does_not_bootstrap(scenario: Scenario, cluster: Cluster) -> None:
     (victim, *_), ids = scenario.bootstrap()
+
     victim.destroy()
     victim.write_file(f"{victim.name}={victim.host}:{PEER_PORT}")
-    scenario.cluster.start(victim)
+    cluster.start(victim)
     wait_for_log(scenario, victim, "expects a member at this peer address")
     scenario.assert_waiting(victim)
-    victim.write_file(scenario.cluster.text)
+    victim.write_file(cluster.text)
     scenario.wait_until_healed(ids, [victim])
 
 
-def copies_elsewhere(scenario: Scenario) -> None:
+@pytest.mark.parametrize("is_managed", [True, False], ids=["managed", "unmanaged"])
+def test_cloned_cluster_does_not_disturb_original(scenario: Scenario, cluster: Cluster, is_managed: bool) -> None:
     """Copies of all directories run at other addresses with their own file. Then each original restarts."""
+    cluster.is_managed = is_managed
     nodes, ids = scenario.bootstrap()
-    copies = [scenario.cluster.add(node.name) for node in nodes]
+
+    copies = [cluster.add(node.name) for node in nodes]
     for node, copy in zip(nodes, copies, strict=True):
         node.send(signal.SIGSTOP)
         shutil.copytree(node.data, copy.data, dirs_exist_ok=True)
         node.send(signal.SIGCONT)
         copy.write_file("\n".join(f"{each.name}={each.host}:{PEER_PORT}" for each in copies))
-    # One copy lacks a start of its original. The starts of the others are ahead of their originals' from the first on.
+
+    # This restart puts one original ahead of its copy. The other copies get ahead of their originals when they start.
     restart_all(scenario, nodes[:1])
     scenario.wait_until_healed(ids, [])
+
     for _ in range(2):
         restart_all(scenario, copies)
         for copy in copies:
@@ -85,31 +97,36 @@ def copies_elsewhere(scenario: Scenario) -> None:
         scenario.wait_until_healed(ids, [])
 
 
-def all_move(scenario: Scenario) -> None:
-    """All members move at once, two of them to another's old address. No leader can record that."""
+def test_all_members_change_address_at_once(scenario: Scenario, cluster: Cluster) -> None:
+    """Two members take over another member's old address. There is no leader to record the change beforehand."""
     nodes, ids = scenario.bootstrap()
-    hosts = [f"{scenario.cluster.network}.100", *(node.host for node in nodes)]
+
+    hosts = [f"{cluster.network}.100", *(node.host for node in nodes)]
     for node, host in zip(nodes, hosts, strict=False):
         node.kill()
         node.host = host
-    scenario.cluster.write_file(nodes)
+    cluster.write_file(nodes)
     scenario.start(nodes)
-    if scenario.cluster.settle() != ids:
-        raise Failure("a member that has only moved has got a new id")
+    assert cluster.settle() == ids, "a member that only changed its address has a new ID"
 
     def is_recorded(node: Node) -> bool:
         members = node.call("cluster/member/list", {})["members"]
         return f"{node.host}:{PEER_PORT}" in str([it["peerURLs"] for it in members if it["ID"] == ids[node.name]])
 
     for node in nodes:
-        scenario.cluster.wait(f"the new address of {node.name}", partial(is_recorded, node))
+        cluster.wait(f"the new address of {node.name}", partial(is_recorded, node))
 
 
-def two_put_back(scenario: Scenario) -> None:
-    """Two machines return to earlier disks and go on. The third keeps the writes that they lack, also after a restart."""
+@pytest.mark.parametrize("is_managed", [True, False], ids=["managed", "unmanaged"])
+def test_member_keeps_writes_that_rolled_back_quorum_lost(
+    scenario: Scenario, cluster: Cluster, writer: Writer, is_managed: bool
+) -> None:
+    """Two members revert to old disks and accept writes. The third keeps its diverged log, even after a restart."""
+    cluster.is_managed = is_managed
     nodes, ids = scenario.bootstrap()
-    scenario.writer.close()
-    cluster, leader = scenario.cluster, scenario.cluster.leader()
+
+    writer.close()
+    leader = cluster.leader()
     keeper, other = (node for node in nodes if node is not leader)
     earlier = [leader, other]
 
@@ -132,21 +149,22 @@ def two_put_back(scenario: Scenario) -> None:
     put(leader, "second history", 1)
     keeper.send(signal.SIGCONT)
     wait_for_log(scenario, keeper, "Both histories are kept")
-    # The log says so before the disk has it.
-    cluster.wait("the record of that", lambda: "disputed" in (keeper.data / "PROGRESS").read_text())
+
+    # The member logs the divergence before it persists it.
+    cluster.wait("the divergence to be persisted", lambda: "disputed" in (keeper.data / "PROGRESS").read_text())
     keeper.kill()
     put(leader, "second history", 300)
     cluster.start(keeper)
     cluster.pause(2 * WATCH_SECONDS)
     wait_for_log(scenario, keeper, "that were missing from a leader's log")
-    if "cause=behind" in keeper.log():
-        raise Failure("health says that a member which refuses its leader catches up by itself")
+    assert "cause=behind" not in keeper.log(), "health says that a member which refuses its leader catches up by itself"
+
     keeper.kill()
     backup = keeper.folder / "backup.db"
     command = [str(cluster.binary), "snapshot", "save", str(backup), "--data-dir", str(keeper.data)]
     subprocess.run(command, check=True, capture_output=True)
-    if b"only here" not in backup.read_bytes():
-        raise Failure("the last copy of 40 acknowledged writes was overwritten")
+    assert b"only here" in backup.read_bytes(), "the last copy of 40 acknowledged writes was overwritten"
+
     # The operator chooses the second history.
     keeper.destroy()
     if not cluster.is_managed:
@@ -154,22 +172,23 @@ def two_put_back(scenario: Scenario) -> None:
         cluster.call(leader, "cluster/member/add", {"peerURLs": [f"http://{keeper.host}:{PEER_PORT}"]})
     cluster.start(keeper)
     cluster.settle()
-    scenario.writer.resume(leader)
+    writer.resume(leader)
 
 
-def renamed(scenario: Scenario) -> None:
-    """An empty process with a new name takes the address of a member, and all files say so."""
+def test_new_member_takes_over_address_of_wiped_member(scenario: Scenario, cluster: Cluster) -> None:
     nodes, ids = scenario.bootstrap()
+
     nodes[0].destroy()
     nodes[0].name = "renamed"
-    scenario.cluster.write_file(nodes)
-    scenario.cluster.start(nodes[0])
+    cluster.write_file(nodes)
+    cluster.start(nodes[0])
     scenario.wait_until_healed(ids, [])
 
 
-def on_anothers_copy(scenario: Scenario) -> None:
+def test_starting_on_copy_of_another_member_is_harmless(scenario: Scenario, cluster: Cluster, writer: Writer) -> None:
     """Each member in turn is started on a copy of the next one's directory, and then on its own again."""
     nodes, ids = scenario.bootstrap()
+
     for victim, source in zip(nodes, nodes[1:] + nodes[:1], strict=True):
         own = victim.folder / "own"
         victim.kill()
@@ -177,71 +196,65 @@ def on_anothers_copy(scenario: Scenario) -> None:
         source.send(signal.SIGSTOP)
         shutil.copytree(source.data, victim.data)
         source.send(signal.SIGCONT)
-        scenario.cluster.start(victim)
+        cluster.start(victim)
         # A member logs one cause only once a minute.
         if victim is nodes[0]:
             wait_for_log(
                 scenario, source, f'member "{victim.name}" is using the data directory of member "{source.name}"'
             )
-        scenario.cluster.pause(3)
-        scenario.cluster.wait("a write", partial(scenario.writer.put, source, f"small/beside {victim.name}", b"copy"))
+        cluster.pause(3)
+        cluster.wait("a write", partial(writer.put, source, f"small/beside {victim.name}", b"copy"))
         victim.kill()
         shutil.rmtree(victim.data)
         own.rename(victim.data)
-        scenario.cluster.start(victim)
+        cluster.start(victim)
         scenario.wait_until_healed(ids, [])
 
 
-def unmanaged_copies(scenario: Scenario) -> None:
-    """As copies-elsewhere, without a file of members."""
-    scenario.cluster.is_managed = False
-    copies_elsewhere(scenario)
-
-
-def unmanaged_put_back(scenario: Scenario) -> None:
-    """As two-put-back, without a file of members."""
-    scenario.cluster.is_managed = False
-    two_put_back(scenario)
-
-
-def mistyped_update(scenario: Scenario) -> None:
-    """Without a file, `member update` gives every member a wrong port. Writes go on, and so it can be corrected."""
-    scenario.cluster.is_managed = False
+def test_mistyped_member_update_can_be_corrected(
+    scenario: Scenario, cluster: Cluster, writer: Writer, relays: Relays
+) -> None:
+    """In an unmanaged cluster, `member update` gives every member a wrong port. The cluster keeps its quorum."""
+    cluster.is_managed = False
     nodes, ids = scenario.bootstrap()
 
     def update(node: Node, port: int) -> None:
         body = {"ID": ids[node.name], "peerURLs": [f"http://{node.host}:{port}"]}
-        scenario.cluster.call(nodes[0], "cluster/member/update", body)
+        cluster.call(nodes[0], "cluster/member/update", body)
 
     for node in nodes:
         update(node, CLIENT_PORT)
     for node in nodes:
         wait_for_log(scenario, node, "cause=address_differs")
-    scenario.writer.progress()
+    writer.progress()
     update(nodes[0], PEER_PORT)
+
     # The connections end. Only the flags then tell the first member where the others are.
     restart_all(scenario, nodes[1:])
-    scenario.writer.progress()
+    writer.progress()
     for node in nodes[1:]:
         update(node, PEER_PORT)
     scenario.wait_until_healed(ids, [])
+
     # A member that also answers at its new address is dialed there without a restart.
-    scenario.relays.serve(nodes[2])
+    relays.serve(nodes[2])
     update(nodes[2], RELAY_PORT)
     wait_for_log(scenario, nodes[0], "the peer moved to a new address")
+
     # A true move is announced in the same way, while the member still answers at its old address.
     mover = nodes[1]
-    mover.host = f"{scenario.cluster.network}.100"
+    mover.host = f"{cluster.network}.100"
     update(mover, PEER_PORT)
-    scenario.cluster.pause(WATCH_SECONDS)
-    scenario.cluster.write_file(nodes)
+    cluster.pause(WATCH_SECONDS)
+    cluster.write_file(nodes)
     restart_all(scenario, [mover])
     scenario.wait_until_healed(ids, [])
 
 
-def deleted_files(scenario: Scenario) -> None:
+def test_running_member_rewrites_deleted_files(scenario: Scenario) -> None:
     """One running member loses its log, and another all but one file. Both report it, and rewrite the files."""
     nodes, ids = scenario.bootstrap()
+
     for victim, pattern in zip(nodes, ("wal/0*.wal", "**/*"), strict=False):
         victim.send(signal.SIGSTOP)
         for path in sorted(victim.data.glob(pattern), reverse=True):
@@ -257,134 +270,156 @@ def deleted_files(scenario: Scenario) -> None:
         scenario.wait_until_healed(ids, [])
 
 
-def wrong_name_or_kind(scenario: Scenario) -> None:
+def test_wrong_name_and_wrong_witness_role_are_reported(scenario: Scenario, cluster: Cluster) -> None:
     """One member is started under another's name, and a second one is listed as a witness by accident."""
     (first, second, third), ids = scenario.bootstrap()
-    name, first.name = first.name, third.name
+
+    name = first.name
+    first.name = third.name
     restart_all(scenario, [first])
-    second.write_file(scenario.cluster.text.replace(f"{second.host}:{PEER_PORT}", f"{second.host}:{PEER_PORT} witness"))
+    second.write_file(cluster.text.replace(f"{second.host}:{PEER_PORT}", f"{second.host}:{PEER_PORT} witness"))
     wait_for_log(scenario, first, "started with a different name")
     wait_for_log(scenario, second, "is listed as a witness")
     first.name = name
-    second.write_file(scenario.cluster.text)
+    second.write_file(cluster.text)
     restart_all(scenario, [first])
     scenario.wait_until_healed(ids, [])
 
 
-def half_full(scenario: Scenario) -> None:
-    """A member is damaged on a disk that has no room for a second copy. It heals, and no write is refused."""
-    unshare = ["unshare", "--map-root-user", "--mount"]
-    may_mount = [*unshare, "mount", "-t", "tmpfs", "quorate", str(scenario.cluster.folder)]
-    if not shutil.which("unshare") or subprocess.run(may_mount, check=False, capture_output=True).returncode:
-        raise Skipped("a small disk needs unshare of util-linux, and the right to use it")
+def test_corrupt_member_heals_without_space_for_second_copy(
+    scenario: Scenario, cluster: Cluster, mount_namespace: list[str]
+) -> None:
+    """The replacement must not raise the NOSPACE alarm, which would stop writes on all members."""
     scenario.megabytes = max(scenario.megabytes, 60)
     (victim, *_), ids = scenario.bootstrap(flags=FREQUENT_SNAPSHOTS)
+
     take_volume(victim)
     taken = victim.folder / "taken"
     (taken / "PROGRESS").write_text("damaged")
-    # Beside the old data there is room for a new log and its reserve, which take 72 MiB, and for half of the values.
+
+    # Beside the old data there is space for a new log and its reserve, which take 72 MiB, and for half of the values.
     size = sum(path.stat().st_size for path in taken.rglob("*")) + (72 << 20) + scenario.megabytes * 500_000
+
     # Only the process sees this disk, which ends with it.
     mount = f'mount -t tmpfs -o size={size},mode=700 quorate "$1" && cp -a --sparse=never "$0/." "$1" && shift'
-    victim.wrapper = [*unshare, "sh", "-c", f'{mount} && exec "$@"', str(taken), str(victim.data)]
-    scenario.cluster.start(victim)
+    victim.wrapper = [*mount_namespace, "sh", "-c", f'{mount} && exec "$@"', str(taken), str(victim.data)]
+    cluster.start(victim)
     process = victim.process
     assert process
 
     def has_healed() -> bool:
-        if any("NOSPACE alarm" in node.log() for node in scenario.cluster.nodes):
-            raise Failure("the repair of one member has stopped the writes of all")
+        assert not any("NOSPACE alarm" in node.log() for node in cluster.nodes), (
+            "the repair of one member has stopped the writes of all"
+        )
         return victim.is_ready() and not Path(f"/proc/{process.pid}/root{victim.data}/set-aside").exists()
 
-    scenario.cluster.wait("the member to vote, and its old data to be deleted", has_healed)
+    cluster.wait("the member to vote, and its old data to be deleted", has_healed)
     scenario.wait_until_healed(ids, [victim])
-    scenario.cluster.pause(WATCH_SECONDS)
+
+    cluster.pause(WATCH_SECONDS)
     has_healed()
 
 
-def last_good_value(scenario: Scenario) -> None:
-    """Of two members with data, one has a rotten value, and the other needs a new id. Its old data repairs both."""
+def test_set_aside_data_repairs_corrupt_value(
+    scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random
+) -> None:
+    """One full member has a corrupt value. The only intact copy is in the old data of the one being replaced."""
     nodes, ids = scenario.bootstrap(witness="c", flags=FREQUENT_SNAPSHOTS)
+
     source, victim = (node for node in nodes if not node.is_witness)
-    value = scenario.rng.randbytes(100_000)
-    scenario.cluster.wait("a write", partial(scenario.writer.put, source, "large/rotten", value))
+    value = rng.randbytes(100_000)
+    cluster.wait("a write", partial(writer.put, source, "large/rotten", value))
+
     # After some snapshots, the value is no longer replayed from the log.
     for number in range(400):
-        scenario.cluster.wait("a write", partial(scenario.writer.put, source, f"small/later {number}", b"later"))
+        cluster.wait("a write", partial(writer.put, source, f"small/later {number}", b"later"))
 
     def find_value(node: Node) -> list[tuple[Path, int]]:
         files = (path for path in (node.data / "segments").rglob("*") if path.is_file())
         return [(path, at) for path in files if (at := path.read_bytes().find(value[5000:5032])) >= 0]
 
-    scenario.cluster.wait("the value to be in a segment", lambda: find_value(source) and find_value(victim))
+    cluster.wait("the value to be in a segment", lambda: find_value(source) and find_value(victim))
     victim.kill()
     (victim.data / "PROGRESS").write_text("damaged")
+
     # The source needs all that the witness has, to be elected again. The restart empties its memory.
-    scenario.writer.progress(10)
-    scenario.writer.close()
+    writer.progress(10)
+    writer.close()
     source.kill()
     for path, offset in find_value(source):
         with path.open("r+b") as file:
             file.seek(offset)
             file.write(b"rotten" * 100)
     scenario.start([source, victim])
-    scenario.writer.resume(source)
+    writer.resume(source)
     scenario.wait_until_healed(ids, [victim])
-    scenario.cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
+
+    cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
 
 
-def old_majority(scenario: Scenario) -> None:
-    """After a recovery, the lost members return with their data and the line. They acknowledge no write."""
+def test_old_quorum_with_recover_line_accepts_no_writes(
+    scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random
+) -> None:
+    """After a recovery, the lost members return with their data and the `recover` line."""
     (survivor, *lost), _ = scenario.bootstrap()
+
     for node in lost:
         node.kill()
     recover_from(scenario, survivor)
-    scenario.writer.progress()
-    old_cluster, old_revision = next(iter(scenario.writer.revisions.items()))
-    if is_survivor_down := scenario.rng.random() < 0.5:
+    writer.progress()
+    old_cluster, old_revision = next(iter(writer.revisions.items()))
+    is_survivor_down = rng.random() < 0.5
+    if is_survivor_down:
         survivor.kill()
     scenario.start(lost)
+
     # This is longer than an election.
-    scenario.cluster.pause(2 * WATCH_SECONDS)
-    if scenario.writer.revisions[old_cluster] != old_revision:
-        raise Failure("the old cluster has acknowledged writes that the new one lacks")
+    cluster.pause(2 * WATCH_SECONDS)
+    assert writer.revisions[old_cluster] == old_revision, (
+        "the old cluster has acknowledged writes that the new one lacks"
+    )
     if is_survivor_down:
         wait_for_log(scenario, lost[0], "may have bootstrapped a new cluster")
-        scenario.cluster.start(survivor)
-    scenario.cluster.settle()
+        cluster.start(survivor)
+    cluster.settle()
 
 
-def old_majority_without_line(scenario: Scenario) -> None:
-    """The lost members return with files that lack the line. They wait, also through a restart of the survivor."""
+def test_old_quorum_without_recover_line_accepts_no_writes(
+    scenario: Scenario, cluster: Cluster, writer: Writer
+) -> None:
+    """After a recovery, the lost members return with their old members files. The survivor then restarts."""
     (survivor, *lost), _ = scenario.bootstrap()
-    old_text = scenario.cluster.text
+
+    old_text = cluster.text
     for node in lost:
         node.kill()
     recover_from(scenario, survivor)
-    scenario.writer.progress()
-    old_cluster, old_revision = next(iter(scenario.writer.revisions.items()))
+    writer.progress()
+    old_cluster, old_revision = next(iter(writer.revisions.items()))
     for node in lost:
         node.write_file(old_text)
     scenario.start(lost)
-    scenario.cluster.pause(WATCH_SECONDS)
+    cluster.pause(WATCH_SECONDS)
     survivor.kill()
-    scenario.cluster.pause(2 * WATCH_SECONDS)
-    if scenario.writer.revisions[old_cluster] != old_revision:
-        raise Failure("the old cluster has acknowledged writes that the new one lacks")
-    scenario.cluster.start(survivor)
+    cluster.pause(2 * WATCH_SECONDS)
+    assert writer.revisions[old_cluster] == old_revision, (
+        "the old cluster has acknowledged writes that the new one lacks"
+    )
+    cluster.start(survivor)
     for node in lost:
         wait_for_log(scenario, node, "was recovered as a new cluster from the surviving member")
+
     # One gets the line, and the other follows the advice in its log.
-    lost[0].write_file(scenario.cluster.text)
+    lost[0].write_file(cluster.text)
     take_volume(lost[1])
-    scenario.cluster.start(lost[1])
-    scenario.cluster.settle()
+    cluster.start(lost[1])
+    cluster.settle()
 
 
-def survivor_put_back(scenario: Scenario) -> None:
-    """The survivor of a recovery returns to its earlier disk, with the line: first alone, then beside the others."""
+def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, cluster: Cluster, writer: Writer) -> None:
+    """After a recovery, the survivor reverts to its earlier disk: first alone, then while the other members run."""
     (survivor, *others), _ = scenario.bootstrap()
-    cluster = scenario.cluster
+
     for node in others:
         node.destroy()
     wait_for_log(scenario, survivor, "This member's line is")
@@ -394,9 +429,9 @@ def survivor_put_back(scenario: Scenario) -> None:
     scenario.start(others)
     recover_from(scenario, survivor)
     ids = cluster.settle()
-    scenario.writer.progress()
-    scenario.writer.close()
-    old_cluster, new_cluster = scenario.writer.revisions
+    writer.progress()
+    writer.close()
+    old_cluster, new_cluster = writer.revisions
 
     def put_back() -> None:
         survivor.destroy()
@@ -410,11 +445,13 @@ def survivor_put_back(scenario: Scenario) -> None:
     for node in others:
         node.kill()
     put_back()
-    # Nobody can tell it of the first recovery.
-    if cluster.wait("a second recovery", next_cluster) == new_cluster:
-        raise Failure("two clusters have one id")
+
+    # No running member knows about the first recovery.
+    assert cluster.wait("a second recovery", next_cluster) != new_cluster, "two clusters have one id"
+
     scenario.start(others)
     cluster.wait("health to name the two clusters", lambda: any("cause=other_cluster" in it.log() for it in others))
     put_back()
     scenario.wait_until_healed(ids, [survivor])
-    scenario.writer.resume(survivor)
+
+    writer.resume(survivor)
