@@ -5,8 +5,9 @@ import re
 import shutil
 from functools import partial
 
+import pytest
 from backed import BackedCluster, run, succeed
-from launcher import Failure, Node, Skipped, Unanswered
+from launcher import Node, Unanswered
 
 # How long to watch for something that must not happen. A slow machine weakens that check, but cannot fail it.
 WATCH_SECONDS = 1.5
@@ -14,11 +15,12 @@ SECRET_VARIABLES = "AWS_SECRET_ACCESS_KEY", "AZURE_STORAGE_ACCOUNT_KEY"
 PROGRESS_LINE = re.compile(r"quorate: read .+ of about .+ from the backup")
 
 
-def require_program(program: str) -> str:
-    """The path of a program without which the scenario is skipped."""
-    if not (path := shutil.which(program)):
-        raise Skipped(f"the program {program} is not on the PATH")
-    return path
+def require_program(*names: str) -> str:
+    """Returns the path of the first of these programs that is installed, or skips the test."""
+    for name in names:
+        if path := shutil.which(name):
+            return path
+    pytest.skip(f"needs {' or '.join(names)} on the PATH")
 
 
 def assert_output(cluster: BackedCluster, text: str, *words: str) -> None:
@@ -26,10 +28,9 @@ def assert_output(cluster: BackedCluster, text: str, *words: str) -> None:
     variables = (cluster.store.environment, cluster.environment)
     secrets = [each[name] for each in variables for name in SECRET_VARIABLES if name in each]
     secrets += re.findall(r"\S{32,}", cluster.key.read_text("latin-1").replace("\0", "")) if cluster.key else []
-    if any(secret in text for secret in secrets):
-        raise Failure(f"a secret is shown: {text}")
-    if missing := [word for word in words if word not in text]:
-        raise Failure(f"{missing[0]!r} is missing from: {text}")
+    assert not any(secret in text for secret in secrets), f"a secret is shown: {text}"
+    for word in words:
+        assert word in text, f"{word!r} is missing from: {text}"
 
 
 def assert_command_fails(cluster: BackedCluster, command: list[str], *words: str) -> None:
@@ -37,8 +38,8 @@ def assert_command_fails(cluster: BackedCluster, command: list[str], *words: str
     result = run(command, cluster.variables())
     # A slow machine adds lines about the progress.
     errors = [line for line in result.stderr.splitlines() if not PROGRESS_LINE.fullmatch(line)]
-    if result.returncode != 1 or len(errors) != 1:
-        raise Failure(f"{' '.join(command)} must fail with one line, but: {result}")
+    assert result.returncode == 1, f"{' '.join(command)} must fail with one line, but: {result}"
+    assert len(errors) == 1, f"{' '.join(command)} must fail with one line, but: {result}"
     assert_output(cluster, result.stdout + result.stderr, *words)
 
 
@@ -50,8 +51,7 @@ def assert_restore_fails(cluster: BackedCluster, flags: list[str], *words: str) 
     for target in (["--file", str(folder / "old.db")], ["--data-dir", str(folder / "data")]):
         assert_command_fails(cluster, cluster.command("restore", *flags, *target), *words)
     left = {path.name: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-    if left != {"old.db": b"an earlier file"}:
-        raise Failure(f"a refused restore has left or changed files: {list(left)}")
+    assert left == {"old.db": b"an earlier file"}, f"a refused restore has left or changed files: {list(left)}"
 
 
 def assert_reports(cluster: BackedCluster, node: Node, *words: str) -> None:
@@ -75,8 +75,8 @@ def assert_backup_rejected(cluster: BackedCluster, *words: str) -> None:
     cluster.pause(WATCH_SECONDS)
     cluster.kill_all()
     after = cluster.store.contents()
-    if changed := [name for name in before | after if before.get(name) != after.get(name)]:
-        raise Failure(f"a cluster that reports {words} has changed {changed}")
+    changed = [name for name in before | after if before.get(name) != after.get(name)]
+    assert not changed, f"a cluster that reports {words} has changed {changed}"
 
 
 def assert_members_wait(cluster: BackedCluster, reason: str) -> None:
@@ -95,7 +95,7 @@ def assert_members_wait(cluster: BackedCluster, reason: str) -> None:
             answer = node.status()
         except Unanswered:
             continue
-        raise Failure(f"{node.name} must wait, but it serves clients: {answer}")
+        pytest.fail(f"{node.name} must wait, but it serves clients: {answer}")
     cluster.kill_all()
 
 
@@ -118,7 +118,7 @@ def restart(cluster: BackedCluster, node: Node) -> None:
 
 
 def write_objects(cluster: BackedCluster, count: int) -> None:
-    """Adds at least that many log objects with entries."""
+    """Adds at least that many log chunks with entries."""
     for number in range(count):
         cluster.put(f"key {number}")
         cluster.wait_for_backup(lineage=None)

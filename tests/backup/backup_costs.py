@@ -113,7 +113,8 @@ def measure_restore(scenario: Scenario, options: argparse.Namespace) -> None:
 
 def measure_puts(scenario: Scenario, options: argparse.Namespace) -> None:
     """Loads two clusters of three members in turn, of which one has a backup. Each pair begins with the other one."""
-    backed, plain = backed_cluster(scenario, options), scenario.new_cluster()
+    backed = backed_cluster(scenario, options)
+    plain = scenario.new_cluster()
     plain.url = None
     rounds: dict[BackedCluster, list[Round]] = {backed: [], plain: []}
     for cluster in rounds:
@@ -136,7 +137,8 @@ def measure_puts(scenario: Scenario, options: argparse.Namespace) -> None:
 def measure_round(cluster: BackedCluster, options: argparse.Namespace) -> Round:
     """The CPU time includes the work that the backup does after the last put."""
     leader = cluster.leader()
-    cpu, revision = cpu_seconds(cluster), current_revision(cluster, leader)
+    cpu = cpu_seconds(cluster)
+    revision = current_revision(cluster, leader)
     result = bench(cluster, options, "--duration", f"{options.seconds}s")
     if cluster.url:
         cluster.wait("the backup", lambda: cluster.lag(leader) == 0)

@@ -1,12 +1,16 @@
-"""What one scenario has, and the checks that several trials share."""
+"""Creates the clusters, stores and writers of a backup scenario.
+
+backup_costs.py also uses this module, so it must not import pytest.
+"""
 
 import random
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from backed import BackedCluster
-from launcher import Failure, Skipped
+from launcher import Cluster
 from stores import Bucket, BucketRelay, Folder, Service, Store
 from writer import Writer
 
@@ -15,45 +19,39 @@ from writer import Writer
 class Scenario:
     binary: Path
     workdir: Path
-    # Without a service, the backup goes to a folder.
+    # Without a service, the backup goes to a directory.
     service: Service | None
     rng: random.Random
     is_long: bool
     restores: int
     cleanup: ExitStack
-    clusters: list[BackedCluster] = field(default_factory=list)
-    figures: list[str] = field(default_factory=list)
-    # The program of release 0.2.0.
-    old_binary: Path | None = None
+    # Reports a named measurement.
+    record: Callable[[str, object], None] = print
+    clusters: list[Cluster] = field(default_factory=list)
 
     def new_cluster(self, store: Store | None = None) -> BackedCluster:
-        """A cluster without members, with a new place for its backup or that of another cluster."""
+        """A cluster without members, which backs up to `store` or to a new backup location."""
         number = len(self.clusters) + 1
         store = store or (Bucket(self.service) if self.service else Folder(self.workdir / f"backup-{number}"))
-        self.clusters.append(BackedCluster(self.binary, self.workdir / f"cluster-{number}", store))
-        return self.cleanup.enter_context(closing(self.clusters[-1]))
-
-    def old(self) -> Path:
-        if not self.old_binary:
-            raise Skipped("it needs --old")
-        return self.old_binary
+        cluster = BackedCluster(self.binary, self.workdir / f"cluster-{number}", store)
+        self.clusters.append(cluster)
+        return self.cleanup.enter_context(closing(cluster))
 
     def missing_url(self) -> str:
-        """The URL of a bucket or a folder that does not exist."""
+        """The URL of a bucket or a directory that does not exist."""
         return f"{self.service.scheme}://missing/folder" if self.service else str(self.workdir / "missing")
 
     def members(self) -> str:
-        """The names of the members of a scenario for which one is enough in the short form."""
+        """Member names for a scenario that works with any cluster size: one member, or three with --long."""
         return "abc" if self.is_long else "a"
 
     def quick_heartbeats(self) -> list[str]:
-        """The flags with which a successor waits 20 seconds in the short form, instead of 50."""
+        """The flags with which a successor waits 20 seconds instead of 50. There are none with --long."""
         return [] if self.is_long else ["--backup-retention", "100s"]
 
     def start_relay(self, cluster: BackedCluster) -> BucketRelay:
         """Puts a relay between the members and the bucket. Commands still reach the bucket directly."""
-        if not self.service:
-            raise Failure("this scenario needs a bucket")
+        assert self.service, "this scenario needs a bucket"
         relay = self.cleanup.enter_context(closing(BucketRelay(f"{cluster.network}.1", self.service)))
         cluster.environment |= relay.environment
         return relay
@@ -65,7 +63,7 @@ class Scenario:
         return writer
 
     def record_duration(self, what: str, seconds: float, limit: float) -> None:
-        """Reports a time. Only the long form, which needs a quiet machine, fails if it is too long."""
-        self.figures.append(f"{what}: {seconds:.2f} s")
-        if self.is_long and seconds > limit:
-            raise Failure(f"{what}: {seconds:.2f} s instead of {limit} s at most")
+        """Reports a duration. The limit is enforced only with --long, which needs an idle machine."""
+        self.record(what, f"{seconds:.2f} s")
+        if self.is_long:
+            assert seconds <= limit, f"{what}: {seconds:.2f} s instead of {limit} s at most"

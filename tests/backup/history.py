@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-from launcher import Cluster, Failure, Json, Node, Unanswered, encode
+from launcher import Cluster, Json, Node, Unanswered, encode
 
 ALL_KEYS = {"key": encode("\0"), "range_end": encode("\0")}
 KEYS = 60
@@ -126,6 +126,6 @@ class History:
 
     def check_moment(self, moment: float, revision: int) -> float:
         """Fails if the revision has a write from after the moment. Returns the age of the first write that it lacks."""
-        if later := [answer for answer in self.answers if answer.began > moment and answer.revision < revision]:
-            raise Failure(f"the state at {moment} has the revision {revision}, which is later than {later[0]}")
+        later = [answer for answer in self.answers if answer.began > moment and answer.revision < revision]
+        assert not later, f"the state at {moment} has the revision {revision}, which is later than {later[0]}"
         return max([0.0, *(moment - answer.ended for answer in self.answers if answer.revision > revision)])

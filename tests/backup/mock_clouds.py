@@ -200,5 +200,6 @@ class Google(Cloud):
 def cluster_with_mock(scenario: Scenario, kind: Callable[[str], Cloud] = Cloud) -> tuple[BackedCluster, Cloud]:
     cluster = scenario.new_cluster()
     cloud = scenario.cleanup.enter_context(closing(kind(f"{cluster.network}.1")))
-    cluster.store, cluster.url = cloud, cloud.url
+    cluster.store = cloud
+    cluster.url = cloud.url
     return cluster, cloud

@@ -5,8 +5,8 @@ import shutil
 from enum import Enum
 
 from backed import BackedCluster, succeed
+from backup_checks import require_program
 from history import State, current_revision, digest, read_keys, read_state
-from launcher import Failure
 
 QUICK_START = ["--heartbeat-interval", "10", "--election-timeout", "100"]
 
@@ -27,7 +27,8 @@ class Restorer:
 
     def start(self, target: Target, *moment: str) -> int:
         """Restores, starts a server on the result, and returns its revision."""
-        cluster, node = self.cluster, self.node
+        cluster = self.cluster
+        node = self.node
         node.kill()
         shutil.rmtree(node.data, ignore_errors=True)
         self.file.unlink(missing_ok=True)
@@ -35,9 +36,12 @@ class Restorer:
         destination = member if target is Target.DIRECTORY else ["--file", str(self.file)]
         revision: int = json.loads(cluster.backup("restore", "--output", "json", *moment, *destination))["revision"]
         if target is Target.ETCD:
-            succeed([find("etcdutl", "etcdctl"), "snapshot", "restore", str(self.file), *member], {"ETCDCTL_API": "3"})
+            succeed(
+                [require_program("etcdutl", "etcdctl"), "snapshot", "restore", str(self.file), *member],
+                {"ETCDCTL_API": "3"},
+            )
             urls = [*node.listen_flags(), "--advertise-client-urls", node.client_url]
-            node.spawn([find("etcd"), *member, *urls, *QUICK_START], {})
+            node.spawn([require_program("etcd"), *member, *urls, *QUICK_START], {})
         else:
             if target is Target.FILE:
                 succeed([str(cluster.binary), "snapshot", "restore", str(self.file), *member], {})
@@ -46,34 +50,28 @@ class Restorer:
         found = current_revision(cluster, node)
         # Leases can end as soon as the server runs.
         is_leased = any("lease" in key for key in read_keys(cluster, node, min(found, revision)))
-        if found < revision or (found > revision and not is_leased):
-            raise Failure(f"the restore of the revision {revision} into {target.value} has the revision {found}")
+        assert found >= revision, f"the restore of the revision {revision} into {target.value} has the revision {found}"
+        assert found == revision or is_leased, (
+            f"the restore of the revision {revision} into {target.value} has the revision {found}"
+        )
         return revision
 
     def assert_state(self, target: Target, revision: int, state: State) -> None:
         """Fails unless the running server has that state at the revision, and the leases of its latest keys."""
-        cluster, node = self.cluster, self.node
+        cluster = self.cluster
+        node = self.node
         keys = read_keys(cluster, node, revision)
         # etcd has another hash.
         found = (
             State(state.hash, len(keys), digest(keys)) if target is Target.ETCD else read_state(cluster, node, revision)
         )
-        if found != state:
-            raise Failure(f"the revision {revision}, restored into {target.value}, has {found} instead of {state}")
+        assert found == state, f"the revision {revision}, restored into {target.value}, has {found} instead of {state}"
         if target is not Target.ETCD:
             leases = {lease["ID"] for lease in cluster.call(node, "lease/leases", {}).get("leases", [])}
-            if orphans := [key for key in read_keys(cluster, node, 0) if key.get("lease") not in {None, *leases}]:
-                raise Failure(f"the restored revision {revision} has a key without its lease: {orphans[0]}")
+            orphans = [key for key in read_keys(cluster, node, 0) if key.get("lease") not in {None, *leases}]
+            assert not orphans, f"the restored revision {revision} has a key without its lease: {orphans[0]}"
         node.kill()
 
     def check(self, target: Target, revision: int, state: State, *flags: str) -> None:
-        if (found := self.start(target, "--revision", str(revision), *flags)) != revision:
-            raise Failure(f"the revision {found} was restored instead of {revision}")
+        assert self.start(target, "--revision", str(revision), *flags) == revision
         self.assert_state(target, revision, state)
-
-
-def find(*names: str) -> str:
-    for name in names:
-        if path := shutil.which(name):
-            return path
-    raise Failure(f"the program {names[-1]} is not on the PATH")

@@ -1,4 +1,4 @@
-"""The places of a backup, a folder or a bucket, and a relay that makes the bucket dead, hanging or slow."""
+"""Backup locations in a directory or a bucket, and a relay that makes the bucket dead, hanging or slow."""
 
 import os
 import re
@@ -21,7 +21,7 @@ REQUEST_LINE = re.compile(rb"(?:GET|PUT|POST|HEAD|DELETE) /\S* HTTP/1\.1\r\n")
 
 
 class Store(ABC):
-    """A place for one backup. The names of objects are relative to `url`."""
+    """The location of one backup. The names of objects are relative to `url`."""
 
     url: str
     environment: dict[str, str]

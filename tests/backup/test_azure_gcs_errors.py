@@ -1,8 +1,9 @@
-"""Trials with small servers of our own that answer as Azure and Google do, and with the errors that they document."""
+"""Error handling against mocks of Azure Blob Storage and Google Cloud Storage (GCS)."""
 
 import json
 from functools import partial
 
+import pytest
 from backed import BackedCluster, run
 from backup_checks import (
     assert_command_fails,
@@ -11,7 +12,6 @@ from backup_checks import (
     restored_revision,
 )
 from backup_scenario import Scenario
-from launcher import Failure
 from mock_clouds import (
     Answer,
     Azure,
@@ -26,10 +26,11 @@ from mock_clouds import (
 CREDENTIALS = "was denied"
 
 
-def azure_errors(scenario: Scenario) -> None:
-    """Each error of Azure gets its true cause, and the credentials are blamed only if they are wrong."""
+def test_azure_errors_are_diagnosed(scenario: Scenario, subtests: pytest.Subtests) -> None:
+    """Each message names the actual cause, and blames the credentials only if they are wrong."""
     skew = "Request date header too old: 'Thu, 01 Jan 2026 00:00:00 GMT'"
     assert_diagnoses(
+        subtests,
         *cluster_with_mock(scenario, Azure),
         (error(403, "AuthenticationFailed"), CREDENTIALS),
         (error(403, "AuthorizationPermissionMismatch"), CREDENTIALS),
@@ -46,9 +47,10 @@ def azure_errors(scenario: Scenario) -> None:
     )
 
 
-def google_errors(scenario: Scenario) -> None:
-    """The same with Google's."""
+def test_gcs_errors_are_diagnosed(scenario: Scenario, subtests: pytest.Subtests) -> None:
+    """Each message names the actual cause, and blames the credentials only if they are wrong."""
     assert_diagnoses(
+        subtests,
         *cluster_with_mock(scenario, partial(Google, scenario)),
         (error(403, "AccessDenied"), CREDENTIALS),
         (error(401, "AuthenticationRequired"), CREDENTIALS),
@@ -67,36 +69,35 @@ def detailed(answer: Answer, tag: str, text: str) -> Answer:
     return answer[0], answer[1].replace(b"</Error>", f"<{tag}>{text}</{tag}></Error>".encode())
 
 
-def assert_diagnoses(cluster: BackedCluster, cloud: Cloud, *cases: tuple[Answer, str]) -> None:
-    """Writes and restores a backup, and then reports all errors that do not get their words."""
+def assert_diagnoses(
+    subtests: pytest.Subtests, cluster: BackedCluster, cloud: Cloud, *cases: tuple[Answer, str]
+) -> None:
+    """Writes and restores a backup, and then checks the message for each error response."""
     cluster.bootstrap("a")
     last = cluster.put("key")
     cluster.wait_for_backup()
     cluster.kill_all()
-    if (found := restored_revision(cluster)) != last:
-        raise Failure(f"the revision {found} was restored instead of {last}")
-    wrong = []
+    assert restored_revision(cluster) == last
+
     for answer, words in cases:
-        cloud.fault = lambda _, answer=answer: answer  # type: ignore[misc]
-        result = run(cluster.command("list"), cloud.environment)
-        assert_output(cluster, text := result.stderr)
-        is_one_line = result.returncode == 1 and len(text.splitlines()) == 1
-        if not is_one_line or words not in text or (CREDENTIALS in text) != (words == CREDENTIALS):
-            wrong.append(f"\n  instead of {words!r}: {text.strip()}")
-    if wrong:
-        raise Failure(f"errors without their true cause:{''.join(wrong)}")
+        with subtests.test(answer[1].decode()):
+            cloud.fault = lambda _, answer=answer: answer  # type: ignore[misc]
+            result = run(cluster.command("list"), cloud.environment)
+            assert_output(cluster, result.stderr, words)
+            assert result.returncode == 1
+            assert len(result.stderr.splitlines()) == 1
+            assert (CREDENTIALS in result.stderr) == (words == CREDENTIALS)
 
 
-def azure_deletions(scenario: Scenario) -> None:
-    """Azure refuses each deletion of a batch, whose own status is 202. That is a finding until it allows them."""
+def test_denied_azure_deletions_are_reported(scenario: Scenario) -> None:
+    """Azure denies each deletion inside a batch response with status 202."""
     cluster, cloud = cluster_with_mock(scenario, Azure)
     status = "409 This operation is not permitted as the blob is immutable due to a policy."
     cloud.fault = lambda request: batch(request, status) if request.method == "POST" else None
     assert_reported_until_unlocked(cluster, cloud, "rejected a request to delete objects", "locks")
 
 
-def google_locked(scenario: Scenario) -> None:
-    """The same with a retention policy of Google."""
+def test_gcs_retention_policy_is_reported(scenario: Scenario) -> None:
     cluster, cloud = cluster_with_mock(scenario, partial(Google, scenario))
     cloud.fault = lambda request: error(403, "RetentionPolicyNotMet") if request.method == "DELETE" else None
     assert_reported_until_unlocked(cluster, cloud, "a bucket retention policy locks the objects")
@@ -112,8 +113,7 @@ def assert_reported_until_unlocked(cluster: BackedCluster, cloud: Cloud, *words:
     cluster.wait_for_no_finding()
 
 
-def federated(scenario: Scenario) -> None:
-    """The file of an external account of Google is refused as what it is, before any request."""
+def test_gcs_external_account_is_rejected_before_any_request(scenario: Scenario) -> None:
     cluster, cloud = cluster_with_mock(scenario, partial(Google, scenario))
     requests: list[Request] = []
     cloud.fault = requests.append
@@ -131,5 +131,4 @@ def federated(scenario: Scenario) -> None:
     start = [str(scenario.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
     for command in (cluster.command("list"), [*start, "--backup-url", cloud.url]):
         assert_command_fails(cluster, command, "external account", "use a service account key")
-    if requests:
-        raise Failure(f"a refused account has made requests: {[request.name for request in requests]}")
+    assert not requests, f"a refused account has made requests: {[request.name for request in requests]}"

@@ -1,9 +1,10 @@
-"""Trials in which objects or times could get lost without anybody being told."""
+"""Health checks report a backup that is missing, incomplete or lagging."""
 
 import shutil
 import signal
 import time
 
+import pytest
 from backed import utc
 from backup_checks import (
     WATCH_SECONDS,
@@ -14,29 +15,31 @@ from backup_checks import (
     restored_revision,
 )
 from backup_scenario import Scenario
-from launcher import Failure
+from store_marks import BUCKETS, with_stores
 from stores import Fault
 
 
-def unmounted(scenario: Scenario) -> None:
-    """An empty folder takes the place of the backup's. Nothing is written there, also after a restart."""
+@pytest.mark.quick
+def test_unmounted_directory_is_reported_and_stays_empty(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a")
-    folder, away = scenario.workdir / "backup-1", scenario.workdir / "away"
+    folder = scenario.workdir / "backup-1"
+    away = scenario.workdir / "away"
     folder.rename(away)
     folder.mkdir()
     for _ in range(2):
         assert_reports(cluster, node, "is empty", "mount the same backup volume")
-        if not cluster.lag(node) or list(folder.iterdir()):
-            raise Failure(f"the lag is {cluster.lag(node)}, and the mount point has {list(folder.iterdir())}")
+        assert cluster.lag(node)
+        assert not list(folder.iterdir())
         node.kill()
         cluster.start(node)
     folder.rmdir()
     away.rename(folder)
     last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
-    if [(span.first, span.last) for span in cluster.spans()] != [(1, last)]:
-        raise Failure(f"the backup has a gap: {cluster.spans()}")
+    assert [(span.first, span.last) for span in cluster.spans()] == [(1, last)], (
+        f"the backup has a gap: {cluster.spans()}"
+    )
 
     shutil.rmtree(folder / "lineage-000001")
     assert_reports(cluster, node, "create the subdirectory `lineage-000001`")
@@ -49,8 +52,9 @@ def unmounted(scenario: Scenario) -> None:
     assert_output(cluster, cluster.wait_for_finding(node), "started without a backup URL")
 
 
-def deleted(scenario: Scenario) -> None:
-    """An object of the log is deleted, and later all objects. Health says so, and the backup becomes whole again."""
+@with_stores(BUCKETS, quick="s3")
+def test_deleted_objects_are_reported_and_backup_resumes(scenario: Scenario) -> None:
+    """First one log chunk is deleted, and later all objects."""
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a")
     for number in range(2):
@@ -65,14 +69,13 @@ def deleted(scenario: Scenario) -> None:
         cluster.wait("a whole backup", lambda: cluster.put("more") and cluster.spans(), every=0.5)
         # The member may write one more copy into the old lineage before it begins a new one.
         cluster.wait_for_backup(lineage=None)
-        if restored_revision(cluster) < last:
-            raise Failure("the latest state cannot be restored")
+        assert restored_revision(cluster) >= last, "the latest state cannot be restored"
         for name in cluster.store.names():
             cluster.store.delete(name)
 
 
-def restarted(scenario: Scenario) -> None:
-    """The members restart while the bucket is dead. The lag and the times of the writes outlive that."""
+@with_stores(BUCKETS, quick="s3")
+def test_lag_and_timestamps_survive_restart_during_outage(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     relay = scenario.start_relay(cluster)
     nodes = cluster.bootstrap(scenario.members())
@@ -82,7 +85,8 @@ def restarted(scenario: Scenario) -> None:
         revision = cluster.put(f"key {number}")
         cluster.pause(WATCH_SECONDS)
         moments[revision] = time.time()
-    through_relay, cluster.environment = cluster.environment, {}
+    through_relay = cluster.environment
+    cluster.environment = {}
     assert_restore_fails(cluster, ["--time", utc(time.time())], "the latest restore point is revision 1 ")
     assert_command_fails(cluster, cluster.command("verify", "--max-age", "3s"), "older than --max-age")
     cluster.environment = through_relay
@@ -94,20 +98,22 @@ def restarted(scenario: Scenario) -> None:
         cluster.listed = nodes
         cluster.start(node)
         cluster.settle()
-    if (after := min(cluster.lag(node) for node in nodes)) < before:
-        raise Failure(f"restarts have cut the lag from {before} to {after}")
+    after = min(cluster.lag(node) for node in nodes)
+    assert after >= before, f"restarts have cut the lag from {before} to {after}"
+
     cluster.put("late")
     relay.set(None)
     cluster.wait_for_backup()
     cluster.backup("verify", "--max-age", "1h")
     for revision, moment in moments.items():
-        if (found := restored_revision(cluster, "--time", utc(moment))) != revision:
-            raise Failure(f"the state at {utc(moment)} had the revision {revision}, and {found} was restored")
+        found = restored_revision(cluster, "--time", utc(moment))
+        assert found == revision, f"the state at {utc(moment)} had the revision {revision}, and {found} was restored"
 
 
-def swapped(scenario: Scenario) -> None:
-    """The backup of another cluster is mounted in the place of this one's, and stays as it is."""
-    other, cluster = scenario.new_cluster(), scenario.new_cluster()
+@pytest.mark.quick
+def test_mounted_backup_of_another_cluster_stays_unchanged(scenario: Scenario) -> None:
+    other = scenario.new_cluster()
+    cluster = scenario.new_cluster()
     other.bootstrap("a")
     other.kill_all()
     (node,) = cluster.bootstrap("a")
@@ -118,5 +124,5 @@ def swapped(scenario: Scenario) -> None:
     (scenario.workdir / "backup-2").rename(scenario.workdir / "away")
     (scenario.workdir / "backup-1").rename(scenario.workdir / "backup-2")
     assert_reports(cluster, node, "another cluster")
-    if changed := cluster.store.contents().items() ^ before.items():
-        raise Failure(f"the other cluster's backup has changed: {[name for name, _ in changed]}")
+    changed = cluster.store.contents().items() ^ before.items()
+    assert not changed, f"the other cluster's backup has changed: {[name for name, _ in changed]}"

@@ -1,10 +1,11 @@
-"""Tests with backup settings that are mistaken, differ between members, or have changed."""
+"""Backup settings are wrong, differ between members, or change."""
 
 import os
 import secrets
 import shutil
 from pathlib import Path
 
+import pytest
 from backed import BackedCluster, make_key, run
 from backup_checks import (
     assert_command_fails,
@@ -18,18 +19,16 @@ from backup_checks import (
     write_objects,
 )
 from backup_scenario import Scenario
-from launcher import Failure, Skipped
 
 
 def assert_history_retained(cluster: BackedCluster) -> None:
     """Writes for longer than a new leader waits before it deletes anything."""
     write_objects(cluster, 8)
-    if cluster.spans()[0].first != 1:
-        raise Failure(f"one member's retention has deleted history: {cluster.spans()}")
+    assert cluster.spans()[0].first == 1, f"one member's retention has deleted history: {cluster.spans()}"
 
 
-def retention_differs(scenario: Scenario) -> None:
-    """A short retention is reported and deletes nothing, until all members have it."""
+@pytest.mark.quick
+def test_shorter_retention_applies_only_when_all_members_agree(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     first, second, third = cluster.bootstrap("abc")
     cluster.flags = ["--backup-retention", "2s"]
@@ -46,7 +45,8 @@ def retention_differs(scenario: Scenario) -> None:
     assert_history_retained(cluster)
 
     cluster.listed.append(third)
-    short, cluster.flags = cluster.flags, []
+    short = cluster.flags
+    cluster.flags = []
     cluster.start(third)
     assert_history_retained(cluster)
 
@@ -56,7 +56,7 @@ def retention_differs(scenario: Scenario) -> None:
     cluster.wait_for_no_finding()
 
 
-def settings_differ(scenario: Scenario) -> None:
+def test_follower_with_different_settings_is_reported(scenario: Scenario) -> None:
     """A follower with another key, another URL or no backup is reported before it becomes leader."""
     cluster = scenario.new_cluster()
     leader, _, follower = cluster.bootstrap("abc")
@@ -65,7 +65,8 @@ def settings_differ(scenario: Scenario) -> None:
         (str(shutil.copytree(cluster.store.url, scenario.workdir / "other")), None, "URL differs"),
         (None, None, "no backup URL is set"),
     ):
-        cluster.url, cluster.key = url, key
+        cluster.url = url
+        cluster.key = key
         cluster.move_leader(leader)
         restart(cluster, follower)
         cluster.move_leader(leader)
@@ -76,7 +77,8 @@ def settings_differ(scenario: Scenario) -> None:
         cluster.wait(f"health to report that {words}", is_reported, every=0.3)
 
 
-def misread_keys(scenario: Scenario) -> None:
+@pytest.mark.quick
+def test_ambiguous_key_file_is_rejected(scenario: Scenario) -> None:
     """A key with a comment after it and an unresolved reference are rejected with their line numbers."""
     cluster = scenario.new_cluster()
     (node,) = cluster.enlist("a")
@@ -91,16 +93,19 @@ def misread_keys(scenario: Scenario) -> None:
         assert_command_fails(cluster, start, "backup.key", words)
 
 
-def key_removed(scenario: Scenario) -> None:
+@pytest.mark.quick
+def test_removed_key_affects_only_objects_it_encrypted(scenario: Scenario) -> None:
     """A lineage and a full backup need a removed key. The rest is still listed, verified and restored."""
     cluster = scenario.new_cluster()
-    old, new = make_key(scenario.workdir / "old"), make_key(scenario.workdir / "new")
+    old = make_key(scenario.workdir / "old")
+    new = make_key(scenario.workdir / "new")
     both = scenario.workdir / "both"
     both.write_text(new.read_text() + old.read_text())
     cluster.key = old
     (node,) = cluster.bootstrap("a")
     write_objects(cluster, 2)
     node.kill()
+
     # A corrupt last object makes the member begin the next lineage.
     cluster.store.put(names_with(cluster, "/log/")[-1], b"")
     cluster.start(node)
@@ -113,19 +118,19 @@ def key_removed(scenario: Scenario) -> None:
     assert_output(cluster, cluster.backup("list"), "lineage-000001", "a different key", f"to {last}")
     assert_command_fails(cluster, cluster.command("verify"), "add that key", f"to {last}")
     assert_restore_fails(cluster, ["--revision", "2"], "a different key")
-    if restored_revision(cluster) != last:
-        raise Failure("the new key does not restore the latest state")
+    assert restored_revision(cluster) == last, "the new key does not restore the latest state"
+
     cluster.key = both
     restored_revision(cluster, "--revision", "2")
 
 
-def group_refused(scenario: Scenario) -> None:
+def test_backup_continues_when_chown_is_denied(scenario: Scenario) -> None:
     """A member that cannot give its files to the directory's group logs that, and still writes the backup."""
     if os.geteuid():
-        raise Skipped("only root can give the directory to another group")
+        pytest.skip("only root can give the directory to another group")
     without_chown = [require_program("setpriv"), "--bounding-set=-chown", "--inh-caps=-chown"]
     if run([*without_chown, str(scenario.binary), "--version"], {}).returncode:
-        raise Skipped("this process cannot drop capabilities")
+        pytest.skip("this process cannot drop capabilities")
     cluster = scenario.new_cluster()
     os.chown(cluster.store.url, 0, 4242)
     Path(cluster.store.url).chmod(0o770)

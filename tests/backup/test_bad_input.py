@@ -1,4 +1,4 @@
-"""Trials with bad input: each gets one sentence with what to do, and nothing is overwritten."""
+"""Bad input produces a one-line error with advice, and never overwrites anything."""
 
 import json
 import secrets
@@ -12,8 +12,8 @@ from backup_checks import (
 )
 from backup_scenario import Scenario
 from history import State, read_state
-from launcher import Failure
 from restored import Restorer, Target
+from store_marks import ALL_STORES, with_stores
 
 SECRET = "a value that only the key reveals"
 
@@ -32,8 +32,9 @@ def back_up_and_stop(cluster: BackedCluster) -> None:
     cluster.kill_all()
 
 
-def no_access(scenario: Scenario) -> None:
-    """The folder or the bucket is missing, or the credentials are wrong. The backup resumes once that is mended."""
+@with_stores(ALL_STORES, quick="s3")
+def test_backup_resumes_when_store_becomes_accessible(scenario: Scenario) -> None:
+    """The directory or bucket is missing, or the credentials are wrong."""
     cluster = scenario.new_cluster()
     cluster.bootstrap("a")
     back_up_and_stop(cluster)
@@ -52,14 +53,15 @@ def no_access(scenario: Scenario) -> None:
     back_up_and_stop(cluster)
 
 
-def wrong_key(scenario: Scenario) -> None:
-    """The key is wrong or missing. Then it is changed as the manual says."""
+@with_stores(ALL_STORES, quick="directory")
+def test_wrong_key_is_rejected_and_rotation_works(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     old = cluster.key = make_key(scenario.workdir / "old key")
     (node,) = cluster.bootstrap("a")
     back_up_and_stop(cluster)
-    if any(SECRET.encode() in content for content in cluster.store.contents().values()):
-        raise Failure("an encrypted backup shows a value")
+    assert not any(SECRET.encode() in content for content in cluster.store.contents().values()), (
+        "an encrypted backup shows a value"
+    )
     new = make_key(scenario.workdir / "new key")
     for cluster.key, advice in ((new, "add that key"), (None, "key")):
         assert_all_commands_fail(cluster, "is encrypted", advice)
@@ -72,8 +74,9 @@ def wrong_key(scenario: Scenario) -> None:
     Restorer(cluster).check(Target.DIRECTORY, revision, read_state(cluster, node, revision))
 
 
-def other_cluster(scenario: Scenario) -> None:
-    """Another cluster is given the same folder, and so is one with the same flags and wiped directories."""
+@with_stores(ALL_STORES, quick="s3")
+def test_unrelated_cluster_cannot_write_to_backup(scenario: Scenario) -> None:
+    """Covers a different cluster, and one with the same flags but wiped data directories."""
     cluster = scenario.new_cluster()
     cluster.bootstrap(scenario.members())
     back_up_and_stop(cluster)
@@ -85,8 +88,8 @@ def other_cluster(scenario: Scenario) -> None:
     assert_backup_rejected(cluster, "its own backup location")
 
 
-def copied_cluster(scenario: Scenario) -> None:
-    """A cluster runs on copies of the directories, after the original has gone on."""
+@with_stores(ALL_STORES, quick="directory")
+def test_stale_copy_of_cluster_cannot_write_to_backup(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     nodes = cluster.bootstrap(scenario.members())
     back_up_and_stop(cluster)
@@ -108,8 +111,9 @@ def copied_cluster(scenario: Scenario) -> None:
     back_up_and_stop(cluster)
 
 
-def damage(scenario: Scenario) -> None:
-    """An object is damaged, cut short or missing. `verify` names the lost revisions, and all others are restored."""
+@with_stores(ALL_STORES, quick="directory")
+def test_corrupt_object_loses_only_reported_revisions(scenario: Scenario) -> None:
+    """An object is corrupt, truncated or missing. `verify` names the lost revisions, and all others are restored."""
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a")
     for number in range(2):
@@ -119,7 +123,7 @@ def damage(scenario: Scenario) -> None:
     first_copy = [name for name in cluster.store.names() if "/bases/" in name]
     log = [name for name in cluster.store.names() if "/log/" in name]
 
-    # The next leader writes a second full copy, because the first one is incomplete.
+    # The next leader writes a second full backup, because the first one is incomplete.
     content = cluster.store.get(first_copy[-1])
     cluster.store.delete(first_copy[-1])
     cluster.start(node)
@@ -134,6 +138,7 @@ def damage(scenario: Scenario) -> None:
     second_copy = [name for name in cluster.store.names() if "/bases/" in name and name not in first_copy]
 
     restorer = Restorer(cluster)
+
     # Each object, with the revisions that must outlast its damage.
     cases = [(log[-1], {1, early - 1, last}), (second_copy[-1], set(states))]
     if scenario.is_long:
@@ -142,7 +147,7 @@ def damage(scenario: Scenario) -> None:
         content = cluster.store.get(name)
         offset = scenario.rng.randrange(len(content))
         flipped = content[:offset] + bytes([content[offset] ^ 1]) + content[offset + 1 :]
-        # A full copy without its end is an unfinished one, and no damage.
+        # A full backup without its end is an unfinished one, and no damage.
         harms = [flipped, content[:offset], *([] if ".end-" in name else [None])]
         for harmed in harms if scenario.is_long else [scenario.rng.choice(harms)]:
             cluster.store.delete(name)
@@ -160,8 +165,8 @@ def check_damage(restorer: Restorer, name: str, states: dict[int, State], kept: 
     for loss in report["losses"]:
         first = loss["after"]["revision"] + 1 if loss["after"] else 1
         lost.update(range(first, loss["before"]["revision"] if loss["before"] else len(states) + 1))
-    if lost & kept:
-        raise Failure(f"the damage of {name} must not cost the revisions {lost & kept}: {report}")
+    assert not lost & kept, f"the damage of {name} must not cost the revisions {lost & kept}: {report}"
+
     for revision, state in states.items():
         if revision in lost:
             assert_restore_fails(cluster, ["--revision", str(revision)])

@@ -1,24 +1,25 @@
-"""Trials in which a cluster loses all its members, or most of them."""
+"""A cluster loses all or most of its members, and its successor continues the backup."""
 
 import re
 import shutil
 import time
 from contextlib import nullcontext
 
+import pytest
 from backed import BackedCluster, make_key
 from backup_checks import assert_members_wait
 from backup_scenario import Scenario
 from history import current_revision, read_state
-from launcher import Failure
 from restored import Restorer, Target
+from store_marks import ALL_STORES, with_stores
 from writer import Writer
 
 RECOVER_LINE = re.compile(r"recover \w+ [0-9a-f]{16} \d+@\d+")
 BILLION = 1_000_000_000
 
 
-def all_killed(scenario: Scenario) -> None:
-    """All members are killed under load and restored by hand. The new cluster continues the backup."""
+@with_stores(ALL_STORES, quick="s3")
+def test_manually_restored_cluster_continues_backup(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     nodes = cluster.bootstrap("abc", *scenario.quick_heartbeats())
     writer = scenario.start_writer(cluster)
@@ -29,17 +30,10 @@ def all_killed(scenario: Scenario) -> None:
     assert_backup_continues(cluster, writer)
 
 
-def three_lost(scenario: Scenario) -> None:
-    """A managed cluster loses all volumes. It waits and says why, until it may restore itself."""
-    restore_by_itself(scenario, "abc")
-
-
-def one_lost(scenario: Scenario) -> None:
-    """The same with one member."""
-    restore_by_itself(scenario, "a")
-
-
-def restore_by_itself(scenario: Scenario, names: str) -> None:
+@pytest.mark.parametrize("names", ["abc", "a"], ids=["three_members", "one_member"])
+@with_stores(ALL_STORES, quick="directory")
+def test_auto_restore_after_losing_all_volumes(scenario: Scenario, names: str) -> None:
+    """The members wait and report why until they have --backup-auto-restore, the right key and the right URL."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     key = cluster.key = make_key(scenario.workdir / "key")
@@ -56,17 +50,18 @@ def restore_by_itself(scenario: Scenario, names: str) -> None:
     cluster.url = scenario.missing_url()
     assert_members_wait(cluster, "does not exist")
     cluster.url = cluster.store.url
-    if gone := set(before) - set(cluster.store.names()):
-        raise Failure(f"members without data have deleted {gone}")
+    gone = set(before) - set(cluster.store.names())
+    assert not gone, f"members without data have deleted {gone}"
 
     for node in scenario.rng.sample(nodes, len(nodes)):
         cluster.start(node)
-    if assert_backup_continues(cluster, writer) < BILLION:
-        raise Failure("the revision has not jumped")
+    revision = assert_backup_continues(cluster, writer)
+    assert revision >= BILLION, "the restore did not bump the revision"
 
 
-def lost_again(scenario: Scenario) -> None:
-    """A restored cluster is lost before it has written to the backup. The next restore has a higher revision still."""
+@with_stores(ALL_STORES)
+def test_second_auto_restore_raises_revision_again(scenario: Scenario) -> None:
+    """The restored cluster is lost before it has written to the backup."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     (node,) = cluster.bootstrap("a", "--backup-auto-restore")
@@ -76,13 +71,14 @@ def lost_again(scenario: Scenario) -> None:
         node.destroy()
         cluster.start(node)
         cluster.settle()
-        if (found := current_revision(cluster, node)) <= seen:
-            raise Failure(f"clients have seen the revision {seen}, and the restored one is {found}")
+        found = current_revision(cluster, node)
+        assert found > seen, f"clients have seen the revision {seen}, and the restored one is {found}"
         seen = cluster.put("seen")
 
 
-def restored_beside(scenario: Scenario) -> None:
-    """A person restores into the directory of a member that waits. It waits for the end of that, and serves the data."""
+@with_stores(ALL_STORES, quick="directory")
+def test_waiting_member_adopts_manual_restore(scenario: Scenario) -> None:
+    """An operator restores into the data directory of a running member, which waits for the restore to finish."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     (node,) = cluster.bootstrap("a")
@@ -95,12 +91,11 @@ def restored_beside(scenario: Scenario) -> None:
     cluster.wait("it to see the restore", lambda: "is waiting for a restore" in node.probe("/readyz")[1])
     cluster.backup("restore", *node.restore_flags())
     cluster.settle()
-    if (found := current_revision(cluster, node)) != revision:
-        raise Failure(f"the member serves the revision {found} instead of {revision}")
+    assert current_revision(cluster, node) == revision
 
 
-def recovered(scenario: Scenario) -> None:
-    """A managed cluster is recovered from its last member, and continues the backup."""
+@with_stores(ALL_STORES, quick="directory")
+def test_cluster_recovered_from_survivor_continues_backup(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     survivor, *lost = scenario.rng.sample(
@@ -136,8 +131,8 @@ def lose_everything(scenario: Scenario, cluster: BackedCluster, writer: Writer) 
     for node in cluster.listed:
         shutil.rmtree(node.data)
     (span,) = cluster.spans()
-    if span.last < safe:
-        raise Failure(f"the backup had the revision {safe}, and ends at {span.last}")
+    assert span.last >= safe, f"the backup had the revision {safe}, and ends at {span.last}"
+
     (cluster_id,) = writer.revisions
     writer.kept_until[cluster_id] = span.last
     scenario.record_duration("lost writes", max(0, killed - (writer.first_time_after(span.last) or killed)), limit=5)

@@ -1,4 +1,4 @@
-"""Trials with folders as companies have them: local by mistake, not mounted, without hard links, of several users."""
+"""Backup directories that are not shared, not mounted, without hard links, or used by several users."""
 
 import json
 import os
@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+import pytest
 from backed import BackedCluster, run, succeed
 from backup_checks import (
     assert_backup_rejected,
@@ -19,16 +20,17 @@ from backup_checks import (
 )
 from backup_scenario import Scenario
 from history import read_keys, read_state
-from launcher import CLIENT_PORT, Failure, Node, Skipped, encode
+from launcher import CLIENT_PORT, Node, encode
 from restored import Restorer, Target
 from stores import Folder
 
 # Numbers are enough, so no user is created.
-GROUP, FIRST_USER = 54320, 54321
+GROUP = 54320
+FIRST_USER = 54321
 
 
-def local_folders(scenario: Scenario) -> None:
-    """Each member has a folder of its own at the same path. The followers say so, and the next leader writes nothing."""
+def test_unshared_directories_are_reported(scenario: Scenario) -> None:
+    """Each member has its own directory at the same path. Followers report it, and later leaders write nothing."""
     cluster = scenario.new_cluster()
     cluster.url = "/proc/self/cwd/backup"
     nodes = cluster.enlist("abc")
@@ -50,16 +52,15 @@ def local_folders(scenario: Scenario) -> None:
         for node in nodes:
             assert_reports(cluster, node, "is empty", "the same backup volume on all members")
         cluster.wait("a lag on all members", lambda: all(cluster.lag(node) for node in nodes))
-        if folders[other].names():
-            raise Failure(f"its folder has {folders[other].names()}")
+        assert not folders[other].names()
     for other in others:
         folders[other].path.rmdir()
         folders[other].path.symlink_to(folders[owner].path)
     last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
-    # The first full copy may have the first write.
-    if cluster.spans() not in ([(1, 1, last)], [(1, first, last)]):
-        raise Failure(f"the backup has a gap: {cluster.spans()}")
+
+    # The first full backup may have the first write.
+    assert cluster.spans() in ([(1, 1, last)], [(1, first, last)]), f"the backup has a gap: {cluster.spans()}"
 
 
 def reports(node: Node, words: str) -> bool:
@@ -69,8 +70,7 @@ def reports(node: Node, words: str) -> bool:
     return any(each["text"].startswith(subject) and words in each["text"] for each in verdict["findings"])
 
 
-def not_mounted(scenario: Scenario) -> None:
-    """A cluster that has begun loses all volumes, and its backup is not mounted. It waits, and restores it later."""
+def test_auto_restore_waits_for_backup_to_be_mounted(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     nodes = cluster.bootstrap("abc", "--backup-auto-restore", *scenario.quick_heartbeats())
@@ -86,38 +86,39 @@ def not_mounted(scenario: Scenario) -> None:
     assert_members_wait(cluster, "existing")
     cluster.start_all()
     cluster.pause(3)
-    if cluster.store.names():
-        raise Failure(f"the mount point has {cluster.store.names()}")
+    assert not cluster.store.names()
+
     away.replace(folder)
     cluster.settle()
-    if (keys := [each["key"] for each in read_keys(cluster, cluster.leader(), 0)]) != [encode("kept")]:
-        raise Failure(f"the restored cluster has the keys {keys}")
+    assert [each["key"] for each in read_keys(cluster, cluster.leader(), 0)] == [encode("kept")]
 
 
-def no_hard_links(scenario: Scenario) -> None:
-    """The folder is a FUSE mount without hard links. Leaders change, objects expire, and a stranger is refused."""
-    for cache in ("off", "writes"):
-        store = Folder(mount(scenario, cache) / "backup")
-        store.put("file", b"content")
-        with suppress(OSError):
-            os.link(store.path / "file", store.path / "link")
-            raise Skipped("this rclone has hard links")
-        store.delete("file")
-        cluster = scenario.new_cluster(store)
-        cluster.bootstrap("abc", "--backup-retention", "6s")
-        rotate_leader_and_restore(cluster, written_in_place=store.path)
-        other = scenario.new_cluster(store)
-        other.enlist("a")
-        assert_backup_rejected(other, "its own backup location")
+@pytest.mark.parametrize("cache", ["off", "writes"], ids="cache_{}".format)
+def test_backup_works_without_hard_links(scenario: Scenario, cache: str) -> None:
+    """On a FUSE mount, leaders change, objects expire, and another cluster is rejected."""
+    store = Folder(mount(scenario, cache) / "backup")
+    store.put("file", b"content")
+    with suppress(OSError):
+        os.link(store.path / "file", store.path / "link")
+        pytest.skip("this rclone has hard links")
+    store.delete("file")
+    cluster = scenario.new_cluster(store)
+    cluster.bootstrap("abc", "--backup-retention", "6s")
+    rotate_leader_and_restore(cluster, written_in_place=store.path)
+    other = scenario.new_cluster(store)
+    other.enlist("a")
+    assert_backup_rejected(other, "its own backup location")
 
 
 def mount(scenario: Scenario, cache: str) -> Path:
-    """Mounts a local folder with rclone, until the scenario ends."""
-    rclone, fusermount = require_program("rclone"), require_program("fusermount3")
+    """Mounts a local directory with rclone, until the scenario ends."""
+    rclone = require_program("rclone")
+    fusermount = require_program("fusermount3")
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
-        raise Skipped("this user cannot use FUSE")
+        pytest.skip("this user cannot use FUSE")
     home = scenario.workdir / f"rclone-{cache}"
-    disk, point = home / "disk", home / "mount"
+    disk = home / "disk"
+    point = home / "mount"
     for folder in (disk, point):
         folder.mkdir(parents=True)
     command = [rclone, "mount", str(disk), str(point), "--vfs-cache-mode", cache, "--log-file", str(home / "log")]
@@ -127,15 +128,15 @@ def mount(scenario: Scenario, cache: str) -> Path:
     scenario.cleanup.callback(run, [fusermount, "-u", "-z", str(point)], {})
     scenario.new_cluster().wait("the mount", lambda: point.is_mount() or process.poll() is not None)
     if not point.is_mount():
-        raise Skipped(f"rclone cannot mount: {(home / 'log').read_text()}")
+        pytest.skip(f"rclone cannot mount: {(home / 'log').read_text()}")
     return point
 
 
-def several_users(scenario: Scenario) -> None:
-    """Each member has its own user id, and the folder is their group's. Only users of that group can restore."""
+def test_members_with_different_users_share_backup_by_group(scenario: Scenario) -> None:
+    """Only users in the directory's group can restore."""
     setpriv = require_program("setpriv")
     if os.geteuid():
-        raise Skipped("only root can change the user id")
+        pytest.skip("only root can change the user id")
 
     def as_user(user: int, group: int = GROUP) -> list[str]:
         return [setpriv, f"--reuid={user}", f"--regid={user}", f"--groups={group}"]
@@ -143,7 +144,7 @@ def several_users(scenario: Scenario) -> None:
     scenario.workdir.chmod(0o755)
     scenario.binary = Path(shutil.copy(scenario.binary, scenario.workdir))
     if run([*as_user(FIRST_USER), str(scenario.binary), "--version"], {}).returncode:
-        raise Skipped(f"other users cannot run programs in {scenario.workdir}")
+        pytest.skip(f"other users cannot run programs in {scenario.workdir}")
     cluster = scenario.new_cluster()
     os.chown(cluster.store.url, 0, GROUP)
     Path(cluster.store.url).chmod(0o775)
@@ -153,7 +154,8 @@ def several_users(scenario: Scenario) -> None:
     cluster.flags += ["--backup-retention", "6s"]
     cluster.start_and_back_up()
     rotate_leader_and_restore(cluster)
-    operator, home = FIRST_USER + 3, scenario.workdir / "operator"
+    operator = FIRST_USER + 3
+    home = scenario.workdir / "operator"
     home.mkdir()
     os.chown(home, operator, operator)
     restore = cluster.command("restore", "--file", str(home / "state.db"))
@@ -162,7 +164,7 @@ def several_users(scenario: Scenario) -> None:
 
 
 def freeze_between_objects(cluster: BackedCluster, folder: Path) -> bool:
-    """Freezes all members, unless one has a file of the folder open."""
+    """Freezes all members, unless one has a file of the directory open."""
     pids = [node.process.pid for node in cluster.listed if node.process]
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
@@ -176,7 +178,7 @@ def freeze_between_objects(cluster: BackedCluster, folder: Path) -> bool:
 
 
 def rotate_leader_and_restore(cluster: BackedCluster, written_in_place: Path | None = None) -> None:
-    """Lets each member lead until it has deleted the full copies of the one before, and restores the last state."""
+    """Lets each member lead until it has deleted the full backups of the one before, and restores the last state."""
     for node in cluster.listed:
         cluster.move_leader(node)
         revision = cluster.put("leader", node.name)

@@ -1,4 +1,4 @@
-"""Trials with key files as people save them."""
+"""Encodings and rotation of backup key files."""
 
 import re
 import secrets
@@ -12,7 +12,8 @@ from backup_checks import (
     restored_revision,
 )
 from backup_scenario import Scenario
-from launcher import Failure, Node
+from launcher import Node
+from store_marks import ALL_STORES, with_stores
 
 TITLE = b"The backup key of the production cluster\n"
 FRAME = b"-----BEGIN OPENSSH PRIVATE KEY-----\n"
@@ -56,13 +57,14 @@ def restart_and_read_fingerprint(cluster: BackedCluster, node: Node) -> str:
     cluster.put("next")
     cluster.wait_for_backup()
     assert_output(cluster, node.log())
-    if not (found := re.search(r"fingerprint\W+([0-9a-f]{8})\b", node.log())):
-        raise Failure(f"with the key file {cluster.key}, the log has no fingerprint")
+    found = re.search(r"fingerprint\W+([0-9a-f]{8})\b", node.log())
+    assert found, f"with the key file {cluster.key}, the log has no fingerprint"
     return found[1]
 
 
-def key_files(scenario: Scenario) -> None:
-    """A key is the same however it is saved, and a public line neither encrypts nor decrypts."""
+@with_stores(ALL_STORES)
+def test_key_is_independent_of_file_encoding(scenario: Scenario) -> None:
+    """Also checks that a title or a PEM header is never used as a key."""
     cluster = scenario.new_cluster()
     (node,) = cluster.enlist("a")
     for name, content in (("ssh key", ssh_key(scenario)), ("title", TITLE)):
@@ -70,15 +72,16 @@ def key_files(scenario: Scenario) -> None:
         start = [str(scenario.binary), "start", "--data-dir", str(node.data), *node.listen_flags()]
         start += ["--backup-url", cluster.store.url, "--backup-key-file", str(key)]
         assert_command_fails(cluster, start, "random key", "openssl rand")
-    if names := cluster.store.names():
-        raise Failure(f"a member without a key has written {names}")
+    names = cluster.store.names()
+    assert not names, f"a member without a key has written {names}"
 
-    forms, fingerprints = saved_forms(secrets.token_hex(32)), {}
+    forms = saved_forms(secrets.token_hex(32))
+    fingerprints = {}
     for name, content in forms.items():
         use_key_file(scenario, cluster, name, content)
         fingerprints[name] = restart_and_read_fingerprint(cluster, node)
-    if len(set(fingerprints.values())) != 1:
-        raise Failure(f"one key has several fingerprints: {fingerprints}")
+    assert len(set(fingerprints.values())) == 1, f"one key has several fingerprints: {fingerprints}"
+
     node.kill()
     for name, content in forms.items():
         use_key_file(scenario, cluster, name, content)
@@ -91,23 +94,26 @@ def key_files(scenario: Scenario) -> None:
         assert_command_fails(cluster, cluster.command("verify"), "a different key")
 
 
-def raw_key_changed(scenario: Scenario) -> None:
-    """A key of random bytes is changed as the manual says, and the fingerprint shows which key encrypts."""
+@with_stores(ALL_STORES)
+def test_binary_key_can_be_rotated(scenario: Scenario) -> None:
+    """The logged fingerprint shows which key encrypts."""
     cluster = scenario.new_cluster()
     (node,) = cluster.enlist("a")
-    raw, new = raw_key(scenario), make_key(scenario.workdir / "new").read_bytes()
+    raw = raw_key(scenario)
+    new = make_key(scenario.workdir / "new").read_bytes()
     fingerprints = []
     for content in (raw, raw + b"\n" + new, new + raw, new + raw + b"\n"):
         use_key_file(scenario, cluster, "key", content)
         fingerprints.append(restart_and_read_fingerprint(cluster, node))
         cluster.backup("verify")
-    if not fingerprints[0] == fingerprints[1] != fingerprints[2] == fingerprints[3]:
-        raise Failure(f"the first key must encrypt, but the fingerprints are {fingerprints}")
+    assert fingerprints[0] == fingerprints[1] != fingerprints[2] == fingerprints[3], (
+        f"the first key must encrypt, but the fingerprints are {fingerprints}"
+    )
 
 
-def old_key_files(scenario: Scenario) -> None:
-    """What release 0.2.0 has encrypted with any file is restored with it, and goes on with a new key at its top."""
-    old = scenario.old()
+@with_stores(ALL_STORES)
+def test_key_files_of_old_release_still_decrypt(scenario: Scenario, old_binary: Path) -> None:
+    """Backups that release 0.2.0 encrypted can be restored, and continue after a new key is prepended."""
     files = saved_forms(secrets.token_hex(32)) | {
         "title": TITLE,
         "ssh key": ssh_key(scenario),
@@ -115,15 +121,15 @@ def old_key_files(scenario: Scenario) -> None:
     }
     for name, content in files.items():
         cluster = scenario.new_cluster()
-        cluster.binary = old
+        cluster.binary = old_binary
         use_key_file(scenario, cluster, name, content)
         (node,) = cluster.bootstrap("a")
         revision = cluster.put("old")
         cluster.wait_for_backup()
         node.kill()
         cluster.binary = scenario.binary
-        if (found := restored_revision(cluster)) != revision:
-            raise Failure(f"with the key file {name!r}, the revision {found} was restored instead of {revision}")
+        found = restored_revision(cluster)
+        assert found == revision, f"with the key file {name!r}, the revision {found} was restored instead of {revision}"
         use_key_file(scenario, cluster, name, make_key(scenario.workdir / "new").read_bytes() + content)
         restart_and_read_fingerprint(cluster, node)
         node.kill()

@@ -1,7 +1,8 @@
-"""Trials in which two clusters meet in one backup, or one follows another."""
+"""Two clusters use the same backup location, concurrently or in succession."""
 
 import json
 import shutil
+from pathlib import Path
 
 from backup_checks import (
     assert_command_fails,
@@ -12,14 +13,16 @@ from backup_checks import (
 )
 from backup_scenario import Scenario
 from history import History, current_revision, read_keys
-from launcher import Failure, encode
+from launcher import encode
 from restored import Restorer, Target
+from store_marks import ALL_STORES, with_stores
 
 BILLION = 1_000_000_000
 
 
-def staging(scenario: Scenario) -> None:
-    """A second cluster with the same settings and a short retention restores itself beside an idle one."""
+@with_stores(ALL_STORES, quick="directory")
+def test_staging_copy_leaves_production_backup_unchanged(scenario: Scenario) -> None:
+    """A second cluster with a short retention restores itself from the backup of an idle cluster."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     (node,) = cluster.bootstrap("a", "--backup-auto-restore", *scenario.quick_heartbeats())
@@ -27,33 +30,37 @@ def staging(scenario: Scenario) -> None:
     cluster.wait_for_backup()
     before = cluster.store.contents()
     copy = scenario.new_cluster(cluster.store)
-    copy.is_managed, copy.flags = True, ["--backup-auto-restore", "--backup-retention", "2s"]
+    copy.is_managed = True
+    copy.flags = ["--backup-auto-restore", "--backup-retention", "2s"]
     copy.write_file([copy.add("a")])
     copy.start_all()
     copy.settle()
     assert_reports(copy, copy.listed[0], "its own backup location")
     cluster.put("later")
     last = cluster.wait_for_backup()
-    if [span.last for span in cluster.spans()] != [last] or before.items() - cluster.store.contents().items():
-        raise Failure(f"the copy has changed the backup: {cluster.spans()}")
-    if finding := cluster.finding(node, "backup_shared"):
-        raise Failure(f"the original has a finding: {finding}")
+    assert [span.last for span in cluster.spans()] == [last], f"the copy has changed the backup: {cluster.spans()}"
+    assert not before.items() - cluster.store.contents().items(), f"the copy has changed the backup: {cluster.spans()}"
+
+    finding = cluster.finding(node, "backup_shared")
+    assert not finding, f"the original has a finding: {finding}"
 
 
-def staging_stays(scenario: Scenario) -> None:
-    """A cluster loses its volumes while a copy for tests runs beside it, and restores its own data."""
+@with_stores(ALL_STORES)
+def test_production_restores_own_data_while_staging_copy_runs(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     cluster.is_managed = True
     (node,) = cluster.bootstrap("a", "--backup-auto-restore", "--backup-retention", "60s")
     cluster.put("production")
     cluster.wait_for_backup()
     copy = scenario.new_cluster(cluster.store)
-    copy.is_managed, copy.flags = True, cluster.flags
+    copy.is_managed = True
+    copy.flags = cluster.flags
     copy.enlist("a")
     copy.start_all()
     copy.put("staging")
     assert_reports(copy, copy.listed[0], "its own backup location")
     node.destroy()
+
     # A successor would wait 12 seconds with this retention. A restart must not make the copy forget what it has seen.
     for _ in range(2):
         copy.put("staging")
@@ -62,8 +69,9 @@ def staging_stays(scenario: Scenario) -> None:
         copy.start_all()
     cluster.start(node)
     cluster.settle()
-    if (keys := [each["key"] for each in read_keys(cluster, node, 0)]) != [encode("production")]:
-        raise Failure(f"production has restored the keys {keys} from {cluster.spans()}")
+    keys = [each["key"] for each in read_keys(cluster, node, 0)]
+    assert keys == [encode("production")], f"production has restored the keys {keys} from {cluster.spans()}"
+
     cluster.put("later")
     cluster.wait_for_backup(lineage=2)
     cluster.wait_for_no_finding()
@@ -71,8 +79,9 @@ def staging_stays(scenario: Scenario) -> None:
     cluster.backup("verify")
 
 
-def forgetful_heir(scenario: Scenario) -> None:
-    """A successor with a short retention deletes its own old objects, and none of the cluster before it."""
+@with_stores(ALL_STORES)
+def test_successor_retention_keeps_previous_lineage(scenario: Scenario) -> None:
+    """A successor with a short retention deletes only its own objects."""
     old = scenario.new_cluster()
     old.bootstrap("a", *scenario.quick_heartbeats())
     old.put("old")
@@ -95,17 +104,18 @@ def forgetful_heir(scenario: Scenario) -> None:
         new.kill_all()
         new.start_all()
     new.kill_all()
-    if changed := before.items() - old.store.contents().items():
-        raise Failure(f"the successor has deleted or changed {[name for name, _ in changed]}")
-    if old.spans()[0] != (1, 1, last):
-        raise Failure(f"the first lineage is no longer whole: {old.spans()}")
+    changed = before.items() - old.store.contents().items()
+    assert not changed, f"the successor has deleted or changed {[name for name, _ in changed]}"
+    assert old.spans()[0] == (1, 1, last), f"the first lineage is no longer whole: {old.spans()}"
+
     old.backup("verify")
 
 
-def upgraded(scenario: Scenario) -> None:
-    """Release 0.2.0 begins the lineage, leaders of both releases take turns in it, and this one continues it."""
+@with_stores(ALL_STORES)
+def test_rolling_upgrade_continues_lineage(scenario: Scenario, old_binary: Path) -> None:
+    """Release 0.2.0 starts the lineage. Leadership then alternates between the two releases."""
     cluster = scenario.new_cluster()
-    cluster.binary = scenario.old()
+    cluster.binary = old_binary
     nodes = cluster.bootstrap("abc")
     cluster.binary = scenario.binary
     history = History(cluster, scenario.rng)
@@ -122,19 +132,22 @@ def upgraded(scenario: Scenario) -> None:
     last = cluster.wait_for_backup()
     history.note()
     cluster.wait_for_no_finding()
-    if findings := [text for cause in ("backup_gap", "backup_shared") if (text := cluster.finding(nodes[0], cause))]:
-        raise Failure(f"the upgrade has left a finding: {findings}")
+    findings = [text for cause in ("backup_gap", "backup_shared") if (text := cluster.finding(nodes[0], cause))]
+    assert not findings, f"the upgrade has left a finding: {findings}"
+
     cluster.kill_all()
-    if [(span.lineage, span.first) for span in cluster.spans()] != [(1, 1)]:
-        raise Failure(f"the backup has a gap: {cluster.spans()}")
+    assert [(span.lineage, span.first) for span in cluster.spans()] == [(1, 1)], (
+        f"the backup has a gap: {cluster.spans()}"
+    )
     cluster.backup("verify", "--max-age", "5m")
     restorer = Restorer(cluster)
     for revision in (*scenario.rng.sample(range(1, last), min(scenario.restores, last - 1)), last):
         restorer.check(Target.DIRECTORY, revision, history.states[revision])
 
 
-def two_histories(scenario: Scenario) -> None:
-    """A cluster returns after a restored one has taken its place. Both keep their backups, and a restore asks."""
+@with_stores(ALL_STORES, quick="directory")
+def test_diverged_clusters_keep_separate_lineages(scenario: Scenario) -> None:
+    """The original cluster returns after a restored one has replaced it. A restore then requires --lineage."""
     old = scenario.new_cluster()
     (node,) = old.bootstrap("a", *scenario.quick_heartbeats())
     revision = old.put("old")
@@ -155,8 +168,7 @@ def two_histories(scenario: Scenario) -> None:
     assert_command_fails(old, old.command("verify"), "multiple clusters are writing")
     for lineage, last in ((3, revision + 1), (2, revision + 2)):
         flags = ["--lineage", str(lineage), "--file", str(scenario.workdir / "state.db"), "--output", "json"]
-        if (found := json.loads(old.backup("restore", *flags))["revision"]) != last:
-            raise Failure(f"the lineage {lineage} ends at {found} instead of {last}")
+        assert json.loads(old.backup("restore", *flags))["revision"] == last
 
     new.kill_all()
     for name in old.store.names():
@@ -166,8 +178,8 @@ def two_histories(scenario: Scenario) -> None:
     old.backup("verify")
 
 
-def back_twice(scenario: Scenario) -> None:
-    """A cluster goes back to the same revision twice, and its revision rises both times."""
+@with_stores(ALL_STORES, quick="directory")
+def test_repeated_restore_of_same_revision_bumps_it_further(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
     early = cluster.put("early")
@@ -177,5 +189,5 @@ def back_twice(scenario: Scenario) -> None:
         node.kill()
         shutil.rmtree(node.data)
         restore_and_start(cluster, "--revision", str(early), "--bump-revision", str(BILLION), "--mark-compacted")
-        if (found := current_revision(cluster, node)) != early + lineage * BILLION:
-            raise Failure(f"clients have seen the revision {seen}, and the restore has {found}")
+        found = current_revision(cluster, node)
+        assert found == early + lineage * BILLION, f"clients have seen the revision {seen}, and the restore has {found}"

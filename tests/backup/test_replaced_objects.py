@@ -1,4 +1,4 @@
-"""Tests in which objects of the backup are replaced, truncated or overwritten while the cluster runs."""
+"""Backup objects are moved, truncated or overwritten."""
 
 import json
 import os
@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from backed import BackedCluster, run
 from backup_checks import (
     assert_command_fails,
@@ -16,9 +17,9 @@ from backup_checks import (
 )
 from backup_scenario import Scenario
 from history import read_state
-from launcher import Failure
 from mock_clouds import Request, cluster_with_mock
 from restored import Restorer, Target
+from store_marks import ALL_STORES, with_stores
 
 
 def assert_backup_repaired(cluster: BackedCluster, *, is_idle: bool = False) -> None:
@@ -37,14 +38,21 @@ def assert_backup_repaired(cluster: BackedCluster, *, is_idle: bool = False) -> 
     cluster.kill_all()
     Restorer(cluster).check(Target.DIRECTORY, last, state)
     survey = json.loads(run(cluster.command("verify", "--output", "json"), cluster.store.environment).stdout)
-    if survey["spans"][-1]["last"]["revision"] != last or not survey["damage"]:
-        raise Failure(f"verify must report the damage, and revision {last} as restorable: {survey}")
+    assert survey["spans"][-1]["last"]["revision"] == last, (
+        f"verify must report the damage, and revision {last} as restorable: {survey}"
+    )
+    assert survey["damage"], f"verify must report the damage, and revision {last} as restorable: {survey}"
 
 
-def move_and_copy_again(scenario: Scenario, members: str) -> None:
+@pytest.mark.parametrize(
+    "members", [pytest.param("abc", marks=pytest.mark.quick), "a"], ids=["three_members", "one_member"]
+)
+def test_log_overwritten_after_move_is_repaired(scenario: Scenario, members: str) -> None:
+    """Copying again after a move overwrites log chunks. The leader reports it and writes a new full backup."""
     cluster = scenario.new_cluster()
     nodes = cluster.bootstrap(members)
-    old, new = Path(cluster.store.url), scenario.workdir / "new location"
+    old = Path(cluster.store.url)
+    new = scenario.workdir / "new location"
     shutil.copytree(old, new)
     write_objects(cluster, 3)
     cluster.url = str(new)
@@ -55,18 +63,7 @@ def move_and_copy_again(scenario: Scenario, members: str) -> None:
     assert_backup_repaired(cluster)
 
 
-def moved_one(scenario: Scenario) -> None:
-    """A second copy after a move overwrites log objects. The member reports it and writes a new full backup."""
-    move_and_copy_again(scenario, "a")
-
-
-def moved_three(scenario: Scenario) -> None:
-    """The same with a rolling restart of three members."""
-    move_and_copy_again(scenario, "abc")
-
-
-def moved_as_documented(scenario: Scenario) -> None:
-    """A backup that is moved as the manual describes keeps all revisions."""
+def test_documented_move_keeps_all_revisions(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     nodes = cluster.bootstrap("abc")
     cluster.url = str(shutil.copytree(cluster.store.url, scenario.workdir / "new location"))
@@ -77,16 +74,15 @@ def moved_as_documented(scenario: Scenario) -> None:
     last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
     cluster.backup("verify")
-    if cluster.spans() != [(1, 1, last)]:
-        raise Failure(f"the moved backup has a gap: {cluster.spans()}")
+    assert cluster.spans() == [(1, 1, last)], f"the moved backup has a gap: {cluster.spans()}"
 
 
 def rewrite(cluster: BackedCluster, name: str, change: Callable[[bytes], bytes]) -> None:
     cluster.store.put(name, change(cluster.store.get(name)))
 
 
-def base_truncated(scenario: Scenario) -> None:
-    """A part of the only full backup is truncated in a bucket."""
+@pytest.mark.quick
+def test_truncated_full_backup_is_repaired(scenario: Scenario) -> None:
     cluster, _ = cluster_with_mock(scenario)
     cluster.bootstrap("a")
     cluster.wait_for_no_finding()
@@ -94,8 +90,9 @@ def base_truncated(scenario: Scenario) -> None:
     assert_backup_repaired(cluster)
 
 
-def base_overwritten(scenario: Scenario) -> None:
-    """The full backup of an idle cluster is overwritten, and keeps its size and modification time."""
+@pytest.mark.quick
+def test_overwritten_full_backup_is_repaired_while_idle(scenario: Scenario) -> None:
+    """The overwritten file keeps its size and modification time."""
     cluster = scenario.new_cluster()
     cluster.bootstrap("a")
     cluster.wait_for_no_finding()
@@ -106,8 +103,8 @@ def base_overwritten(scenario: Scenario) -> None:
     assert_backup_repaired(cluster, is_idle=True)
 
 
-def replaced_while_down(scenario: Scenario) -> None:
-    """The full backup is overwritten while no member runs."""
+@with_stores(ALL_STORES)
+def test_full_backup_overwritten_during_downtime_is_repaired(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     cluster.bootstrap("abc")
     write_objects(cluster, 2)
@@ -118,9 +115,10 @@ def replaced_while_down(scenario: Scenario) -> None:
     assert_backup_repaired(cluster)
 
 
-def foreign_log(scenario: Scenario) -> None:
-    """Log objects from another cluster's backup are not restored, even if their indexes fit."""
-    other, cluster = scenario.new_cluster(), scenario.new_cluster()
+def test_log_chunks_of_another_cluster_are_rejected(scenario: Scenario) -> None:
+    """The chunks are not restored even if their log indexes fit."""
+    other = scenario.new_cluster()
+    cluster = scenario.new_cluster()
     for each, objects in ((other, 2), (cluster, 1)):
         each.bootstrap("a")
         write_objects(each, objects)
@@ -131,8 +129,7 @@ def foreign_log(scenario: Scenario) -> None:
     assert_command_fails(cluster, cluster.command("verify"), "written by a different cluster")
 
 
-def verified_once(scenario: Scenario) -> None:
-    """A full backup is downloaded once, and not again by the next leaders."""
+def test_new_leaders_do_not_download_full_backup_again(scenario: Scenario) -> None:
     cluster, cloud = cluster_with_mock(scenario)
     nodes = cluster.bootstrap("abc")
     cluster.wait_for_no_finding()
@@ -142,5 +139,5 @@ def verified_once(scenario: Scenario) -> None:
         cluster.move_leader(node)
         write_objects(cluster, 1)
         cluster.wait_for_no_finding()
-    if parts := [request.name for request in requests if ".part-" in request.name]:
-        raise Failure(f"leader changes have transferred {parts}")
+    parts = [request.name for request in requests if ".part-" in request.name]
+    assert not parts, f"leader changes have transferred {parts}"

@@ -1,4 +1,4 @@
-"""Trials of what a backup can restore."""
+"""Restoring revisions, points in time and subsets of the keyspace."""
 
 import itertools
 import json
@@ -12,15 +12,17 @@ from backup_scenario import Scenario
 from history import History, read_keys, read_state
 from launcher import Failure, encode
 from restored import Restorer, Target
+from store_marks import ALL_STORES, with_stores
 
 
-def plain_history(scenario: Scenario) -> None:
+@with_stores(ALL_STORES, quick="directory")
+def test_unencrypted_backup_restores_any_point(scenario: Scenario) -> None:
     """Random revisions and times are restored, across killed leaders, compactions and expiring leases."""
     restore_history(scenario, scenario.new_cluster())
 
 
-def secret_history(scenario: Scenario) -> None:
-    """The same with encryption."""
+@with_stores(ALL_STORES, quick="s3")
+def test_encrypted_backup_restores_any_point(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     cluster.key = make_key(scenario.workdir / "key")
     restore_history(scenario, cluster)
@@ -33,7 +35,8 @@ def restore_history(scenario: Scenario, cluster: BackedCluster) -> None:
     began = time.time()
     for _ in range(12 if scenario.is_long else 1):
         history.write(40)
-        (leader := cluster.leader()).kill()
+        leader = cluster.leader()
+        leader.kill()
         history.write(scenario.rng.randrange(40))
         cluster.start(leader)
         history.compact()
@@ -44,8 +47,10 @@ def restore_history(scenario: Scenario, cluster: BackedCluster) -> None:
     last = cluster.wait_for_backup()
     history.note()
     cluster.kill_all()
-    if len(spans := cluster.spans()) != 1 or spans[0].first != 1:
-        raise Failure(f"the backup has a gap: {spans}")
+    spans = cluster.spans()
+    assert len(spans) == 1, f"the backup has a gap: {spans}"
+    assert spans[0].first == 1, f"the backup has a gap: {spans}"
+
     cluster.backup("verify")
 
     restorer = Restorer(cluster)
@@ -58,7 +63,7 @@ def restore_history(scenario: Scenario, cluster: BackedCluster) -> None:
         else:
             revision = scenario.rng.choice(expiries if number % 7 == 0 else range(1, last + 1))
             restorer.check(target, revision, history.states[revision])
-    scenario.figures.append(f"{scenario.restores} restores among {last} revisions")
+    scenario.record("restores", f"{scenario.restores} among {last} revisions")
     scenario.record_duration("the oldest write that a restore by time lacked", max(ages), limit=1)
 
 
@@ -75,8 +80,8 @@ def restore_moment(restorer: Restorer, history: History, target: Target, moment:
     return history.check_moment(moment, revision)
 
 
-def retention(scenario: Scenario) -> None:
-    """Old objects are deleted, and what is listed can be restored."""
+@with_stores(ALL_STORES, quick="directory")
+def test_retention_keeps_listed_revisions_restorable(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a", "--backup-retention", "4s")
     numbers = itertools.count()
@@ -99,8 +104,9 @@ def retention(scenario: Scenario) -> None:
         restorer.check(Target.DIRECTORY, revision, states[revision])
 
 
-def one_prefix(scenario: Scenario) -> None:
-    """One prefix comes back into the running cluster after a compaction, and files travel through pipes."""
+@with_stores(ALL_STORES, quick="directory")
+def test_undo_restores_compacted_prefix_from_backup(scenario: Scenario) -> None:
+    """Also checks that snapshot files can be written to and read from pipes."""
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a")
     for key in ("app/changed", "app/deleted", "app/same", "other"):
@@ -112,7 +118,8 @@ def one_prefix(scenario: Scenario) -> None:
         last = cluster.put(key, "late")
     cluster.call(node, "kv/compaction", {"revision": last})
     cluster.wait_for_backup()
-    quorate, endpoints = str(cluster.binary), ["--endpoints", node.client_url]
+    quorate = str(cluster.binary)
+    endpoints = ["--endpoints", node.client_url]
     undo = [quorate, "ctl", *endpoints, "undo", "--prefix", "app/"]
     assert_command_fails(cluster, [*undo, "--to", str(revision)], "has been compacted", "--from")
     undo += ["--from", cluster.store.url]
@@ -121,8 +128,7 @@ def one_prefix(scenario: Scenario) -> None:
     assert_output(cluster, preview, f"revision {revision} of the backup", "1 to restore, 1 to revert, 1 to delete")
     succeed([*undo, "--to", str(revision), "--yes"], cluster.store.environment)
     found = succeed([quorate, "ctl", *endpoints, "get", "", "--prefix"], {}).split()
-    if found != ["app/changed", "early", "app/deleted", "early", "app/same", "early", "other", "late"]:
-        raise Failure(f"the undo has left {found}")
+    assert found == ["app/changed", "early", "app/deleted", "early", "app/same", "early", "other", "late"]
 
     last = cluster.wait_for_backup()
     sources = [[quorate, "snapshot", "save", "-", *endpoints], cluster.command("restore", "--file", "-")]
@@ -138,12 +144,12 @@ def one_prefix(scenario: Scenario) -> None:
             str(scenario.workdir / str(number)),
         ]
         output = succeed(["/bin/sh", "-c", f"{shlex.join(source)} | {shlex.join(sink)}"], cluster.store.environment)
-        if json.loads(output)["revision"] != last:
-            raise Failure(f"the pipe has carried {output} instead of the revision {last}")
+        assert json.loads(output)["revision"] == last
 
 
-def one_namespace(scenario: Scenario) -> None:
-    """A deleted namespace of Kubernetes comes back from an encrypted backup after a compaction, and nothing else."""
+@with_stores(ALL_STORES)
+def test_undo_restores_only_deleted_kubernetes_namespace(scenario: Scenario) -> None:
+    """The namespace is restored from an encrypted backup after a compaction."""
     cluster = scenario.new_cluster()
     key = cluster.key = make_key(scenario.workdir / "key")
     node, *_ = cluster.bootstrap(scenario.members())
@@ -166,9 +172,8 @@ def one_namespace(scenario: Scenario) -> None:
     assert_command_fails(cluster, [*undo, "--yes"], "is encrypted")
     undo += ["--backup-key-file", str(key)]
     assert_output(cluster, succeed([*undo, "--dry-run"], cluster.store.environment), "3 to restore")
-    if len(read_keys(cluster, node, 0)) != len(others):
-        raise Failure("the preview has written keys")
+    assert len(read_keys(cluster, node, 0)) == len(others), "the preview has written keys"
+
     succeed([*undo, "--yes"], cluster.store.environment)
     wanted = {encode(name): encode(early if name in shop else late) for name in shop + others}
-    if (found := {each["key"]: each["value"] for each in read_keys(cluster, node, 0)}) != wanted:
-        raise Failure(f"the undo has left {found} instead of {wanted}")
+    assert {each["key"]: each["value"] for each in read_keys(cluster, node, 0)} == wanted

@@ -1,4 +1,4 @@
-"""Trials of restores by time: with wrong clocks, with gaps, and with the ways in which people write a time."""
+"""Point-in-time recovery with clock skew, gaps in the backup and various time formats."""
 
 import json
 import os
@@ -7,6 +7,7 @@ import time
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 
+import pytest
 from backed import BackedCluster, run, utc
 from backup_checks import (
     assert_command_fails,
@@ -15,27 +16,19 @@ from backup_checks import (
     restored_revision,
 )
 from backup_scenario import Scenario
-from launcher import Failure, Skipped
+from store_marks import ALL_STORES, with_stores
 
 DAY = 86_400
 # A minority of wrong clocks may move a date by one second, and a restore may lack the last quarter of a second.
 MARGIN_SECONDS = 1.5
 
 
-def clock_ahead(scenario: Scenario) -> None:
-    """The leader's clock is a month ahead for some seconds. Nothing expires, and all times are right."""
-    wrong_clock(scenario, 30 * DAY)
-
-
-def clock_behind(scenario: Scenario) -> None:
-    """The same with a clock that is two days behind."""
-    wrong_clock(scenario, -2 * DAY)
-
-
-def wrong_clock(scenario: Scenario, seconds: int) -> None:
+@pytest.mark.parametrize("seconds", [30 * DAY, -2 * DAY], ids=["ahead", "behind"])
+@with_stores(ALL_STORES)
+def test_leader_clock_skew_affects_neither_retention_nor_timestamps(scenario: Scenario, seconds: int) -> None:
     installed = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
     if not (library := os.environ.get("LIBFAKETIME") or next(installed, None)):
-        raise Skipped("libfaketime is not installed")
+        pytest.skip("libfaketime is not installed")
     cluster = scenario.new_cluster()
     for node in cluster.enlist("abc"):
         set_clock(node.folder, 0)
@@ -50,14 +43,17 @@ def wrong_clock(scenario: Scenario, seconds: int) -> None:
     set_clock(leader.folder, seconds)
     moments |= dated_writes(cluster, 3)
     cluster.wait_for_finding(leader, "clock_skew")
-    scenario.figures.append(f"the wrong clock has {'kept' if cluster.leader() is leader else 'lost'} the lead")
+    scenario.record("the member with the wrong clock stayed leader", cluster.leader() is leader)
     set_clock(leader.folder, 0)
     moments |= dated_writes(cluster, 2)
     cluster.put("last")
     last = cluster.wait_for_backup()
     cluster.wait_for_no_finding()
-    if (gone := set(before) - set(cluster.store.names())) or cluster.spans() != [(1, 1, last)]:
-        raise Failure(f"young history has expired: {gone} are gone, and {cluster.spans()} is left")
+    gone = set(before) - set(cluster.store.names())
+    assert not gone, f"young history has expired: {gone} are gone, and {cluster.spans()} is left"
+    assert cluster.spans() == [(1, 1, last)], (
+        f"young history has expired: {gone} are gone, and {cluster.spans()} is left"
+    )
     check_moments(cluster, moments)
     cluster.backup("verify", "--max-age", "5m")
 
@@ -80,12 +76,13 @@ def dated_writes(cluster: BackedCluster, count: int) -> dict[int, float]:
 
 def check_moments(cluster: BackedCluster, moments: dict[int, float]) -> None:
     for revision, moment in moments.items():
-        if (found := restored_revision(cluster, "--time", utc(moment))) != revision:
-            raise Failure(f"the state at {utc(moment)} had the revision {revision}, and {found} was restored")
+        found = restored_revision(cluster, "--time", utc(moment))
+        assert found == revision, f"the state at {utc(moment)} had the revision {revision}, and {found} was restored"
 
 
-def gap(scenario: Scenario) -> None:
-    """A cluster is lost with writes that it has not shipped. A time in that gap is refused with the nearest states."""
+@with_stores(ALL_STORES)
+def test_time_in_gap_is_rejected_with_nearest_revisions(scenario: Scenario) -> None:
+    """The cluster is lost with writes that it has not uploaded."""
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
     before = dated_writes(cluster, 1)
@@ -105,12 +102,12 @@ def gap(scenario: Scenario) -> None:
     cluster.wait_for_backup(lineage=2)
     assert_restore_fails(cluster, ["--time", utc(lost)], f"revision {kept} ", f"revision {cluster.spans()[-1].first} ")
     check_moments(cluster, before | after)
-    if "Gap" not in (report := cluster.backup("verify")):
-        raise Failure(f"verify does not name the gap: {report}")
+    report = cluster.backup("verify")
+    assert "Gap" in report, f"verify does not name the gap: {report}"
 
 
-def unwatched(scenario: Scenario) -> None:
-    """A member runs without its backup for a while. A time of that while gets its state, or the nearest ones."""
+@with_stores(ALL_STORES)
+def test_time_while_backup_was_disabled_is_exact_or_rejected(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     (node,) = cluster.bootstrap("a", *scenario.quick_heartbeats())
     moments: dict[int, float] = {}
@@ -119,7 +116,8 @@ def unwatched(scenario: Scenario) -> None:
         node.send(signal.SIGTERM)
         cluster.listed = []
         cluster.wait("the member to stop", node.has_exited)
-        cluster.listed, cluster.url = [node], url
+        cluster.listed = [node]
+        cluster.url = url
         cluster.start(node)
     last = cluster.put("last")
     cluster.wait("the backup to go on", lambda: any(span.last == last for span in cluster.spans()), every=0.4)
@@ -130,13 +128,13 @@ def unwatched(scenario: Scenario) -> None:
         file = ["--file", str(scenario.workdir / "state.db")]
         if run(cluster.command("restore", *flags, *file), cluster.store.environment).returncode:
             assert_restore_fails(cluster, flags, f"revision {watched[-1]} ")
-            scenario.figures.append(f"the time of revision {revision} is refused")
+            scenario.record("revision that cannot be restored by time", revision)
         else:
             check_moments(cluster, {revision: moments[revision]})
 
 
-def time_forms(scenario: Scenario) -> None:
-    """A time is read as tools print it. A duration is refused for three members, with the time to give them all."""
+def test_time_formats_are_parsed(scenario: Scenario) -> None:
+    """A relative time is rejected for a cluster of three, and the error gives the absolute time to use instead."""
     cluster = scenario.new_cluster()
     nodes = cluster.bootstrap("abc")
     revision = cluster.put("wanted")
@@ -157,13 +155,13 @@ def time_forms(scenario: Scenario) -> None:
         local(60, "%F %T +0100"),
         local(-330, "%FT%T-05:30"),
     ):
-        if (found := restored_revision(cluster, "--time", text)) != revision:
-            raise Failure(f"--time {text} gives the revision {found} instead of {revision}")
+        found = restored_revision(cluster, "--time", text)
+        assert found == revision, f"--time {text} gives the revision {found} instead of {revision}"
     assert_restore_fails(cluster, ["--time", "1d"], "the earliest restore point is revision 1 ")
     file = ["--file", str(scenario.workdir / "state.db")]
     zoneless = run(cluster.command("restore", "--time", local(0, "%FT%T"), *file), cluster.store.environment)
-    if not zoneless.returncode or "with a time zone" not in zoneless.stderr:
-        raise Failure(f"a time without a zone must be refused, but: {zoneless}")
+    assert zoneless.returncode != 0, f"a time without a zone must be refused, but: {zoneless}"
+    assert "with a time zone" in zoneless.stderr, f"a time without a zone must be refused, but: {zoneless}"
 
     members = []
     for node in nodes:
@@ -172,15 +170,16 @@ def time_forms(scenario: Scenario) -> None:
         assert_command_fails(
             cluster, cluster.command("restore", "--time", "15s", *members[-1]), "use --time 2", "on every member"
         )
-        if list(node.data.iterdir()):
-            raise Failure(f"a refused restore has left {list(node.data.iterdir())}")
+        assert not list(node.data.iterdir())
     ago = f"{round((time.time() - second) * 1000)}ms"
     refusal = run(cluster.command("restore", "--time", ago, *members[0]), cluster.store.environment).stderr
     advice = refusal.partition("use --time ")[2].split()[0]
-    if abs(datetime.fromisoformat(advice).astimezone(UTC).timestamp() - second) > 2:
-        raise Failure(f"the advice for {utc(second)} is {advice}")
+    assert abs(datetime.fromisoformat(advice).astimezone(UTC).timestamp() - second) <= 2, (
+        f"the advice for {utc(second)} is {advice}"
+    )
     for member in members:
-        if json.loads(cluster.backup("restore", "--time", advice, "--output", "json", *member))["revision"] != revision:
-            raise Failure(f"--time {advice} does not give the revision {revision}")
+        assert (
+            json.loads(cluster.backup("restore", "--time", advice, "--output", "json", *member))["revision"] == revision
+        ), f"--time {advice} does not give the revision {revision}"
     cluster.start_all()
     cluster.settle()

@@ -1,12 +1,12 @@
-"""Trials with a small S3 server of our own, which answers with the errors that the clouds document."""
+"""Error handling against a mock S3 server."""
 
 import itertools
 import signal
 import time
 
+import pytest
 from backup_checks import assert_command_fails, assert_reports, restored_revision
 from backup_scenario import Scenario
-from launcher import Failure
 from mock_clouds import (
     Answer,
     Request,
@@ -23,8 +23,9 @@ def expires(request: Request) -> bool:
     return request.method == "POST" and any("lineage-" in name for name in keys_to_delete(request))
 
 
-def true_causes(scenario: Scenario) -> None:
-    """A bucket with Object Lock gets its checksums, and each documented error gets its own advice."""
+@pytest.mark.quick
+def test_s3_errors_are_diagnosed(scenario: Scenario) -> None:
+    """Uploads carry the checksums that Object Lock requires, and each documented error has specific advice."""
     cluster, cloud = cluster_with_mock(scenario)
     demand = (
         "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
@@ -49,8 +50,9 @@ def true_causes(scenario: Scenario) -> None:
         assert_command_fails(cluster, cluster.command("list"), words)
 
 
-def overwriting(scenario: Scenario) -> None:
-    """A service that ignores If-None-Match gets no backup and keeps no object, until it is mended."""
+@pytest.mark.quick
+def test_store_without_conditional_writes_is_rejected(scenario: Scenario) -> None:
+    """No backup is written while the service ignores If-None-Match, and no probe object is left behind."""
     cluster, cloud = cluster_with_mock(scenario)
     written: list[str] = []
 
@@ -66,16 +68,17 @@ def overwriting(scenario: Scenario) -> None:
     cluster.start(node)
     cluster.settle()
     assert_reports(cluster, node, "ignores the If-None-Match header")
-    if any("lineage-" in name for name in written):
-        raise Failure(f"these objects were written: {written}")
+    assert not any("lineage-" in name for name in written), f"these objects were written: {written}"
+
     cloud.fault = lambda _: None
     cluster.wait_for_backup()
-    if left := [name for name in cloud.names() if "lineage-" not in name]:
-        raise Failure(f"these objects were left: {left}")
+    left = [name for name in cloud.names() if "lineage-" not in name]
+    assert not left, f"these objects were left: {left}"
 
 
-def undeletable(scenario: Scenario) -> None:
-    """Deletions are denied with the status 200. That is a finding, which ends when they are allowed."""
+@pytest.mark.quick
+def test_denied_s3_deletions_are_reported(scenario: Scenario) -> None:
+    """S3 denies each deletion inside a response with status 200. The finding clears once deletions are allowed."""
     cluster, cloud = cluster_with_mock(scenario)
     requests: list[Request] = []
 
@@ -93,12 +96,11 @@ def undeletable(scenario: Scenario) -> None:
     cluster.wait_for_no_finding()
     claim, second = (f"lineage-000001/log/000000000/{number:012}" for number in (0, 1))
     cluster.wait("the old log to go", lambda: cluster.put("next") and second not in cloud.objects, every=0.5)
-    if claim not in cloud.objects:
-        raise Failure("the object that claims the lineage has expired")
+    assert claim in cloud.objects, "the object that claims the lineage has expired"
 
 
-def backs_off(scenario: Scenario) -> None:
-    """Denied deletions are tried ever more rarely, no full copy is read again, and SIGTERM still ships all writes."""
+def test_denied_deletions_are_retried_with_backoff(scenario: Scenario) -> None:
+    """The retries download no full backup again, and SIGTERM still uploads all writes."""
     cluster, cloud = cluster_with_mock(scenario)
     deletions: list[float] = []
     reads: list[str] = []
@@ -115,27 +117,29 @@ def backs_off(scenario: Scenario) -> None:
     (node,) = cluster.bootstrap("a", "--backup-retention", "4s")
     cluster.wait("a deletion", lambda: cluster.put("next") and deletions, every=0.3)
     cluster.wait_for_backup()
-    # The full copy of the last writes comes within half the retention, and expires the others within the retention.
+
+    # The full backup of the last writes comes within half the retention, and expires the others within the retention.
     cluster.pause(8)
     deletions.clear()
     reads.clear()
     cluster.pause(40)
     pauses = [round(later - earlier, 1) for earlier, later in itertools.pairwise(deletions)]
-    scenario.figures.append(f"in 40 s, {len(deletions)} deletions with the pauses {pauses}, and {len(reads)} downloads")
-    if len(deletions) > 8 or len(reads) > len(set(reads)):
-        raise Failure(scenario.figures[-1])
+    scenario.record("in 40 s", f"{len(deletions)} deletions with pauses of {pauses} s, and {len(reads)} downloads")
+    assert len(deletions) <= 8, f"deletions were retried after {pauses} s"
+    assert len(reads) == len(set(reads)), "a part of a full backup was downloaded twice"
     assert_reports(cluster, node, "rejected a request to delete objects")
     for number in range(20):
         last = cluster.put(f"last {number}")
     node.send(signal.SIGTERM)
     cluster.listed = []
     cluster.wait("the member to stop", node.has_exited)
-    if (found := restored_revision(cluster)) != last:
-        raise Failure(f"the member has stopped at the revision {last}, and its backup at {found}")
+    found = restored_revision(cluster)
+    assert found == last, f"the member has stopped at the revision {last}, and its backup at {found}"
 
 
-def hiccups(scenario: Scenario) -> None:
-    """A restore outlasts a bucket that fails one request in ten, fails all for a while, and never answers one."""
+@pytest.mark.quick
+def test_restore_retries_server_errors_and_timeouts(scenario: Scenario) -> None:
+    """The bucket fails one request in ten, has a short outage, and stalls one request."""
     cluster, cloud = cluster_with_mock(scenario)
     cluster.bootstrap("a")
     for number in range(4):
@@ -154,12 +158,12 @@ def hiccups(scenario: Scenario) -> None:
         return error(500, "InternalError") if request.name and scenario.rng.random() < 0.1 else None
 
     cloud.fault = flaky
-    if (found := restored_revision(cluster)) != last:
-        raise Failure(f"the revision {found} was restored instead of {last}")
+    assert restored_revision(cluster) == last
 
 
-def throttled(scenario: Scenario) -> None:
-    """A restore retries the temporary errors whose status is not that of a server error."""
+@pytest.mark.quick
+def test_restore_retries_throttling_errors(scenario: Scenario) -> None:
+    """These errors are temporary although their status is 4xx."""
     cluster, cloud = cluster_with_mock(scenario)
     cluster.bootstrap("a")
     cluster.put("key")
@@ -173,5 +177,5 @@ def throttled(scenario: Scenario) -> None:
         error(499, "ClientClosedRequest"),
     ]
     cloud.fault = lambda request: answers.pop() if answers and ".part-" in request.name else None
-    if (found := restored_revision(cluster)) != last or answers:
-        raise Failure(f"revision {found} was restored instead of {last}, or these errors were not sent: {answers}")
+    assert restored_revision(cluster) == last
+    assert not answers

@@ -1,43 +1,34 @@
-"""Trials with a relay between the members and the bucket."""
+"""A relay between the members and the bucket injects outages and counts requests."""
 
 import json
 import signal
 import time
 from functools import partial
 
+import pytest
 from backed import BackedCluster, disk_usage, succeed
 from backup_checks import assert_output
 from backup_scenario import Scenario
 from history import read_state
-from launcher import Failure
 from restored import Restorer, Target
+from store_marks import BUCKETS, with_stores
 from stores import Fault
 
 MIB = 1 << 20
 
 
-def dead(scenario: Scenario) -> None:
-    """A dead bucket stops no write and no shutdown, all members report it, and the backup catches up."""
-    outage(scenario, Fault.DEAD, scenario.members())
-
-
-def hanging(scenario: Scenario) -> None:
-    """The same with a bucket that never answers."""
-    outage(scenario, Fault.HANGING, "abc")
-
-
-def crawling(scenario: Scenario) -> None:
-    """The same with a bucket that is too slow."""
-    outage(scenario, Fault.CRAWLING, scenario.members())
-
-
-def outage(scenario: Scenario, fault: Fault, names: str) -> None:
+@pytest.mark.parametrize("fault", list(Fault), ids=lambda fault: fault.name.lower())
+@with_stores(BUCKETS, quick="s3")
+def test_backup_catches_up_after_outage(scenario: Scenario, fault: Fault) -> None:
+    """All members report the outage, which blocks neither writes nor shutdown."""
     cluster = scenario.new_cluster()
     relay = scenario.start_relay(cluster)
+    names = "abc" if fault is Fault.HANGING else scenario.members()
     nodes = cluster.bootstrap(names, "--snapshot-count", "20", "--snapshot-catchup-entries", "5")
     writer = scenario.start_writer(cluster)
     relay.set(fault)
     began = time.monotonic()
+
     # The crawling bucket needs longer for this than any wait lasts.
     writer.fill(1, scenario.rng)
     for node in nodes:
@@ -46,8 +37,8 @@ def outage(scenario: Scenario, fault: Fault, names: str) -> None:
         cluster.wait(f"{node.name} to be ready", node.is_ready)
     scenario.record_duration("until all members reported it", time.monotonic() - began, limit=15)
     writer.progress()
-    if alarms := cluster.call(nodes[0], "maintenance/alarm", {}).get("alarms"):
-        raise Failure(f"an alarm of etcd is raised: {alarms}")
+    alarms = cluster.call(nodes[0], "maintenance/alarm", {}).get("alarms")
+    assert not alarms, f"an alarm of etcd is raised: {alarms}"
 
     leader = cluster.leader()
     cluster.listed = [node for node in nodes if node is not leader]
@@ -66,8 +57,9 @@ def outage(scenario: Scenario, fault: Fault, names: str) -> None:
     last = cluster.wait_for_backup()
     scenario.record_duration("catching up", time.monotonic() - began, limit=60)
     cluster.wait_for_no_finding()
-    if len(spans := cluster.spans()) != 1 or spans[0].first != 1:
-        raise Failure(f"the backup has a gap: {spans}")
+    spans = cluster.spans()
+    assert len(spans) == 1, f"the backup has a gap: {spans}"
+    assert spans[0].first == 1, f"the backup has a gap: {spans}"
     assert_restorable(cluster, last // 2, last)
 
 
@@ -79,8 +71,10 @@ def assert_restorable(cluster: BackedCluster, *revisions: int) -> None:
         restorer.check(Target.DIRECTORY, revision, read_state(cluster, cluster.leader(), revision))
 
 
-def overflow(scenario: Scenario) -> None:
-    """While the bucket hangs, more is written than members keep. The disk does not fill, and a new lineage begins."""
+@pytest.mark.heavy
+@with_stores(BUCKETS)
+def test_long_outage_does_not_fill_disk(scenario: Scenario) -> None:
+    """More is written during the outage than members retain for the backup, so a new lineage starts."""
     cluster = scenario.new_cluster()
     relay = scenario.start_relay(cluster)
     (node,) = cluster.bootstrap("a")
@@ -90,10 +84,11 @@ def overflow(scenario: Scenario) -> None:
         succeed(cluster.bench("--clients", "4", "--total", "1000", "--val-size", "100000", "--key-space", "10"), {})
         cluster.call(node, "kv/compaction", {"revision": cluster.put("round"), "physical": True})
         sizes.append(disk_usage(node.data) // MIB)
-    scenario.figures.append(f"the data directory had {max(sizes)} MiB at most while 2 GB were written")
+    scenario.record("peak size of the data directory while 2 GB were written", f"{max(sizes)} MiB")
+
     # The backup holds back 256 MiB. The rest is for spare files of the log, and for segments that wait for collection.
-    if max(sizes) > 1024:
-        raise Failure(f"the data directory grows, in MiB: {sizes}")
+    assert max(sizes) <= 1024, f"the data directory grows, in MiB: {sizes}"
+
     cluster.wait_for_finding(node)
     relay.set(None)
     last = cluster.put("last")
@@ -107,8 +102,8 @@ def overflow(scenario: Scenario) -> None:
     assert_restorable(cluster, last)
 
 
-def idle(scenario: Scenario) -> None:
-    """An idle cluster makes two requests a minute at most."""
+@with_stores(BUCKETS, quick="s3")
+def test_idle_cluster_sends_at_most_two_requests_per_minute(scenario: Scenario) -> None:
     cluster = scenario.new_cluster()
     relay = scenario.start_relay(cluster)
     cluster.bootstrap(scenario.members())
@@ -120,7 +115,7 @@ def idle(scenario: Scenario) -> None:
     def is_quiet() -> bool:
         before = len(relay.requests)
         cluster.pause(seconds)
-        scenario.figures = [f"{len(relay.requests) - before} requests in {seconds} s, after {before} at the start"]
+        scenario.record(f"requests in {seconds} s", f"{len(relay.requests) - before}, after {before} at startup")
         return 0 < before and len(relay.requests) - before <= seconds // 30
 
     cluster.wait("a time with next to no requests", is_quiet)

@@ -1,18 +1,19 @@
-"""Trials with a bucket behind HTTPS, whose certificate no public authority has signed."""
+"""HTTPS buckets whose certificates are not signed by a public CA."""
 
 import ssl
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import pytest
 from backed import BackedCluster, succeed
 from backup_checks import assert_command_fails, require_program, restored_revision
 from backup_scenario import Scenario
-from launcher import Failure
 from mock_clouds import Azure, Cloud, Google, cluster_with_mock
 
 Kind = Callable[[str, ssl.SSLContext], Cloud]
-SERVER, AUTHORITY = "basicConstraints=critical,CA:FALSE", "basicConstraints=critical,CA:TRUE"
+SERVER = "basicConstraints=critical,CA:FALSE"
+AUTHORITY = "basicConstraints=critical,CA:TRUE"
 
 
 def certificate(scenario: Scenario, name: str, *extensions: str, issuer: Path | None = None) -> Path:
@@ -47,8 +48,8 @@ def behind_tls(
     return cluster, issuer or file
 
 
-def private_tls(scenario: Scenario) -> None:
-    """A private authority and a self-signed certificate are trusted once a variable names them, and not before."""
+def test_private_certificate_is_trusted_only_when_configured(scenario: Scenario) -> None:
+    """Covers both a private CA and a self-signed certificate."""
     authority = certificate(scenario, "authority", AUTHORITY)
     cases: list[tuple[Kind, str]] = [(Cloud, "AWS_CA_BUNDLE")]
     cases += [(Cloud, "SSL_CERT_FILE"), (Azure, "SSL_CERT_FILE"), (partial(Google, scenario), "SSL_CERT_FILE")]
@@ -61,18 +62,16 @@ def private_tls(scenario: Scenario) -> None:
             last = cluster.put("key")
             cluster.wait_for_backup()
             cluster.kill_all()
-            if (found := restored_revision(cluster)) != last:
-                raise Failure(f"with {variable}, the revision {found} was restored instead of {last}")
+            assert restored_revision(cluster) == last
 
 
-def wrong_tls(scenario: Scenario) -> None:
-    """A certificate or a variable that cannot work gets its true cause."""
+def test_tls_errors_are_diagnosed(scenario: Scenario, subtests: pytest.Subtests) -> None:
     authority = certificate(scenario, "authority", AUTHORITY)
+
     # That is what `openssl req -x509` makes by default.
     both, own = behind_tls(scenario, Cloud, None, role=AUTHORITY)
     misnamed, _ = behind_tls(scenario, Cloud, authority, name="DNS:other.invalid")
     right, _ = behind_tls(scenario, Cloud, authority)
-    wrong = []
     for variable in ("AWS_CA_BUNDLE", "SSL_CERT_FILE"):
         for cluster, file, words in (
             (both, own, "CA:FALSE"),
@@ -82,9 +81,5 @@ def wrong_tls(scenario: Scenario) -> None:
             (right, authority.with_suffix(".key"), variable),
         ):
             cluster.environment = {variable: str(file)}
-            try:
+            with subtests.test(words, variable=variable, file=file.name):
                 assert_command_fails(cluster, cluster.command("list"), words)
-            except Failure as failure:
-                wrong.append(f"\n  {variable}={file.name}: {str(failure).strip()}")
-    if wrong:
-        raise Failure(f"errors without their true cause:{''.join(wrong)}")
