@@ -235,7 +235,8 @@ impl Server {
         &mut self,
         profile: &NodeProfile,
         machine: Replicated,
-        (storage, hold): (Storage, Option<LogHold>),
+        storage: Storage,
+        hold: Option<LogHold>,
         opened: &Opened,
     ) -> Result<(), NotStarted> {
         let policy = SnapshotPolicy {
@@ -431,9 +432,10 @@ impl Server {
     }
 
     pub(crate) fn not_started(&self, error: impl Display) -> NotStarted {
-        match self.may_stop() {
-            true => NotStarted::DiskFailed(error.to_string()),
-            false => NotStarted::Refused(format!("{} failed to start: {error}", self.id)),
+        if self.may_stop() {
+            NotStarted::DiskFailed(error.to_string())
+        } else {
+            NotStarted::Refused(format!("{} failed to start: {error}", self.id))
         }
     }
 
@@ -512,7 +514,8 @@ impl ApplySide {
 impl Process {
     fn new(member: Member<Replicated, Caller>, disruption: DisruptionCheck) -> Self {
         let Member { node, storage, .. } = member;
-        let (outbox, view) = (Outbox::default(), node.view());
+        let outbox = Outbox::default();
+        let view = node.view();
         let receiver = Arc::new(Mutex::new(member.receiver));
         Self {
             driver: SimDriver::new(node, DriverOutputs::new(Rc::clone(&outbox))),

@@ -37,7 +37,8 @@ pub fn soak_with(
     run: impl Fn(u64) -> Verdict + Sync,
     each: impl FnMut(Verdict) -> ControlFlow<()>,
 ) {
-    let (first, last) = (seeds.start(), seeds.end());
+    let first = seeds.start();
+    let last = seeds.end();
     assert!(
         first <= last,
         "the seed range {first}..={last} is empty; specify at least one seed"

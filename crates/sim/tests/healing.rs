@@ -43,7 +43,8 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 
 #[test]
 fn a_seed_is_one_run_with_or_without_its_trace() {
-    let (plain, traced) = (run(7, 0), run(7, usize::MAX));
+    let plain = run(7, 0);
+    let traced = run(7, usize::MAX);
     assert_eq!((plain.hash, plain.marks), (traced.hash, traced.marks));
     assert!(traced.lines.iter().any(|line| line.contains("recover ")));
 }

@@ -92,7 +92,8 @@ impl Clients {
     }
 
     pub(super) fn try_again(&mut self, client: u64) -> Wake {
-        let (pause, client_state) = (self.retry_after, self.client(client));
+        let pause = self.retry_after;
+        let client_state = self.client(client);
         if let Some(current) = &mut client_state.current {
             current.request = None;
         }

@@ -257,7 +257,8 @@ impl Clients {
         let requester = self.close(request)?;
         if let Some(current) = self.current_of(requester, request) {
             // Revisions must follow real time (H2): a write acknowledged before this one began has a lower index.
-            let (id, floor) = (response.id, current.floor);
+            let id = response.id;
+            let floor = current.floor;
             Invariant::RevisionOrder.require(id.index > floor, || {
                 format!(
                     "a write was acknowledged as entry {id}, but its index must be greater than {floor}, \

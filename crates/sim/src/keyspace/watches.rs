@@ -154,7 +154,8 @@ impl WatchClient {
             WatchOutput::Progress { id, revision } => {
                 marks.reach(Mark::WatchProgress);
                 for watcher in self.watchers.values_mut() {
-                    if watcher.created_at.is_some() && (id.is_none() || id == watcher.spec.id) {
+                    let is_recipient = id.is_none() || id == watcher.spec.id;
+                    if watcher.created_at.is_some() && is_recipient {
                         watcher.check_progress(model, revision)?;
                     }
                 }

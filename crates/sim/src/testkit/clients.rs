@@ -151,7 +151,8 @@ impl Cluster<'_> {
                 (apply.encode(), true)
             }
         };
-        let (text, Some(time_of_day)) = (call.text.clone(), self.cluster_time(node)?) else {
+        let text = call.text.clone();
+        let Some(time_of_day) = self.cluster_time(node)? else {
             let failure = Failure::Rejected(Rejection::NoLeader);
             return self.answer(node, Some(line), Outcome::Failed(failure), true);
         };
@@ -237,7 +238,8 @@ impl Cluster<'_> {
 
     /// Compares a member's state with the reference's. Returns false if they may differ until the migration, and do.
     pub(super) fn check_state(&self, node: NodeId) -> Result<bool, Problem> {
-        let (member, name) = (&self.members[&node], self.name(node));
+        let member = &self.members[&node];
+        let name = self.name(node);
         let running = member.running.as_ref().expect("the caller has just seen it run");
         if let Some(trouble) = running.process.notices().troubles().pop() {
             return Kind::Trouble.found(format!("A health check failed: {name} {trouble}"));

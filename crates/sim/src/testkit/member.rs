@@ -121,7 +121,8 @@ impl Cluster<'_> {
         }
         member.host.begin_life();
         member.has_run_new |= member.release == Release::New;
-        let (disk, options) = (member.host.shared_disk(), member.host.storage_options(&profile));
+        let disk = member.host.shared_disk();
+        let options = member.host.storage_options(&profile);
         let directory = options.directory.clone();
         let opened = Storage::open(Arc::clone(&disk), options)?;
         let mut settings = Settings::new(directory, member.host.config(&profile));
@@ -280,7 +281,9 @@ impl Cluster<'_> {
     }
 
     fn tick(&mut self, node: NodeId) -> Result<(), Problem> {
-        let (now, passed, time_of_day) = (self.now(), self.profile.tick, self.cluster_time(node)?);
+        let now = self.now();
+        let passed = self.profile.tick;
+        let time_of_day = self.cluster_time(node)?;
         let life = self.members[&node].host.life;
         // As in production, a report counts for two election timeouts.
         let report_lasts = self.profile.election_timeout() * 2;
@@ -330,7 +333,9 @@ impl Cluster<'_> {
 
     /// The cluster's time at a member that runs, if it knows it. Checks that it does not follow the wrong clock.
     pub(super) fn cluster_time(&mut self, node: NodeId) -> Result<Option<Duration>, Problem> {
-        let (now, own, peers) = (self.now(), self.time_of_day(node), self.members.len() - 1);
+        let now = self.now();
+        let own = self.time_of_day(node);
+        let peers = self.members.len() - 1;
         let latest = FIRST_DAY + now + self.skipped + MOST_SKEW;
         let running = self.running(node).expect("the caller has just seen it run");
         let status = running.driver.status();
@@ -339,21 +344,27 @@ impl Cluster<'_> {
         if status.leader.is_some() && !running.heard.is_empty() {
             running.clock.note_leader(now);
         }
-        match running.clock.time(node, &status.configuration, now) {
-            // A slow clock may hold the time back while another is unknown.
-            Some(time) if time > latest || time < FIRST_DAY && running.heard.len() == peers => Kind::Quorate
-                .found(format!(
-                    "The cluster time on member {} follows one wrong clock although the system clocks of \
-                     the other members are correct.",
-                    node.0
-                )),
-            time => Ok(time),
+        let Some(time) = running.clock.time(node, &status.configuration, now) else {
+            return Ok(None);
+        };
+
+        let is_too_fast = time > latest;
+        // A slow clock may hold the time back while another is unknown.
+        let is_too_slow = time < FIRST_DAY && running.heard.len() == peers;
+        if is_too_fast || is_too_slow {
+            return Kind::Quorate.found(format!(
+                "The cluster time on member {} follows one wrong clock although the system clocks of \
+                 the other members are correct.",
+                node.0
+            ));
         }
+        Ok(Some(time))
     }
 
     /// Tells the members that it reaches this one's release and clock, as its report of health does.
     fn report(&mut self, node: NodeId) {
-        let (now, time_of_day) = (self.now(), self.time_of_day(node));
+        let now = self.now();
+        let time_of_day = self.time_of_day(node);
         let Some(running) = self.running(node).filter(|running| running.next_report <= now) else {
             return;
         };
@@ -443,7 +454,8 @@ impl Cluster<'_> {
             return self.give(node, DriverInput::SnapshotSent(request.ended(Delivery::Failed)));
         };
         self.summary.snapshots_sent += 1;
-        let (sender, receiver) = (self.name(node), self.name(to));
+        let sender = self.name(node);
+        let receiver = self.name(to);
         self.tell(&format!("{sender} sends its snapshot to {receiver}"));
         self.give(to, DriverInput::Receive(announcement))?;
         let sent = request.ended(Delivery::Delivered);
@@ -468,7 +480,9 @@ fn split(mut task: Task) -> Vec<Task> {
             ..Task::default()
         });
     }
-    parts.extend((!task.is_empty()).then_some(task));
+    if !task.is_empty() {
+        parts.push(task);
+    }
     parts
 }
 

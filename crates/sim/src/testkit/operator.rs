@@ -39,10 +39,14 @@ impl Ending {
 
 impl Cluster<'_> {
     pub(super) fn take_step(&mut self, step: ScriptStep) -> Result<(), Problem> {
-        let (number, node, lasts) = (step.number, step.member, step.lasts);
+        let number = step.number;
+        let node = step.member;
+        let lasts = step.lasts;
         self.record.taken.push(number);
-        let (name, rng) = (self.name(node), Rng::new(self.seed, Stream::Client(number)));
-        let (runs, release) = (self.running(node).is_some(), self.members[&node].release);
+        let name = self.name(node);
+        let rng = Rng::new(self.seed, Stream::Client(number));
+        let runs = self.running(node).is_some();
+        let release = self.members[&node].release;
         match step.action {
             Action::LossyNetwork => _ = self.tell("the network drops, duplicates and delays some messages"),
             Action::Query if runs && release == Release::New => self.call_query(node, rng)?,

@@ -97,12 +97,12 @@ impl<'a> Reference<'a> {
     /// Takes an entry that a member is about to apply. `what` describes it. Returns true if it is a new one.
     pub(super) fn apply(&mut self, entry: &Entry, what: &dyn Fn() -> String) -> Result<bool, Problem> {
         if let Some(known) = self.log.get(place(entry.id.index) - 1) {
-            return match known == entry {
-                true => Ok(false),
-                false => Kind::Quorate.found(format!(
-                    "Members applied different entries at the same log index: {known:?} and {entry:?}."
-                )),
-            };
+            if known == entry {
+                return Ok(false);
+            }
+            return Kind::Quorate.found(format!(
+                "Members applied different entries at the same log index: {known:?} and {entry:?}."
+            ));
         }
         let (what, version) = (what(), self.version());
         let old_goes_on = !self.has_old_ended();
@@ -281,12 +281,13 @@ impl<'a> Reference<'a> {
     fn releases_differ(&self, when: &str, difference: &str) -> Result<(), Problem> {
         let version = self.setup.program(Release::Old).version();
         let next = self.setup.new.version();
-        let advice = match next > version {
-            true => format!("Enable the new behavior only if `context.version() >= {next}`."),
-            false => format!(
+        let advice = if next > version {
+            format!("Enable the new behavior only if `context.version() >= {next}`.")
+        } else {
+            format!(
                 "Set `VERSION` to {next}, and enable the new behavior only if `context.version() >= {next}`.",
                 next = version + 1
-            ),
+            )
         };
         Kind::Rules.found(format!(
             "The previous and new releases diverged {when}, while version {version} was in effect: \

@@ -172,7 +172,9 @@ impl Amnesia {
             self.alike |= self.unnoticed && first != leader;
         }
         // Later commits may be of other entries than those that were forgotten.
-        if let (Event::Committed { index }, false) = (event, self.unnoticed) {
+        if let Event::Committed { index } = event
+            && !self.unnoticed
+        {
             let known = self.commit_indexes.entry(node).or_default();
             *known = (*known).max(*index);
         }
@@ -231,7 +233,10 @@ impl Amnesia {
                 .process
                 .as_ref()
                 .and_then(|it| it.progress.start());
-            let (Some(start), Some(process)) = (start, cluster.server_mut(node).process.as_mut()) else {
+            let Some(start) = start else {
+                return Ok(Handshake::Accepted);
+            };
+            let Some(process) = cluster.server_mut(node).process.as_mut() else {
                 return Ok(Handshake::Accepted);
             };
             if let Err(found) = process.admission.starts.meet(peer, &start) {
@@ -299,11 +304,13 @@ pub(super) fn copy_directory(
         .into_iter()
         .filter(|other| *other != node)
         .collect();
-    let behind = (rng.coin() && !others.is_empty()).then(|| {
+    let behind = if rng.coin() && !others.is_empty() {
         let behind = *rng.pick(&others);
         let cut = Cut::around(behind, &cluster.remaining_nodes());
-        (behind, cluster.network_mut().cut(cut))
-    });
+        Some((behind, cluster.network_mut().cut(cut)))
+    } else {
+        None
+    };
     env.schedule(lasts, ScheduledEvent::PutBack(node, behind));
 }
 

@@ -287,18 +287,20 @@ pub(super) fn unsettled_reason(
         .filter(|server| members.contains(&server.id) || server.knows_its_removal());
     let owing = owing.map(|server| server.id).collect();
     let unanswered = clients.state().unanswered(&owing);
-    (unanswered > 0).then(|| {
-        let waiting = clients
-            .state()
-            .waiting()
-            .flat_map(|node| &cluster.server(node).process);
-        let statuses = waiting.map(|process| process.driver.status());
-        let nodes: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
-        format!(
-            "{unanswered} requests have not received a response; node status: {}",
-            nodes.join("; ")
-        )
-    })
+    if unanswered == 0 {
+        return None;
+    }
+
+    let waiting = clients
+        .state()
+        .waiting()
+        .flat_map(|node| &cluster.server(node).process);
+    let statuses = waiting.map(|process| process.driver.status());
+    let nodes: Vec<String> = statuses.map(|status| format!("{status:?}")).collect();
+    Some(format!(
+        "{unanswered} requests have not received a response; node status: {}",
+        nodes.join("; ")
+    ))
 }
 
 /// The reason why `members` are not equal or have not applied everything; none if all is well.

@@ -128,8 +128,8 @@ impl World {
             ScheduledEvent::Overwrite(step) => self.overwrite(step)?,
             ScheduledEvent::Probe => self.probe()?,
             ScheduledEvent::Verdict(node, life) => self.make_verdict(node, life)?,
-            ScheduledEvent::Report(from, to, report) => {
-                self.cluster.report_arrives(&self.env, from, to, &report)
+            ScheduledEvent::Report(from, (to, life), report) => {
+                self.cluster.report_arrives(&self.env, from, to, life, &report)
             }
             ScheduledEvent::DiskProbed(node, life) => {
                 self.cluster.end_call(&self.env, node, life, DiskCall::Probe)

@@ -153,7 +153,8 @@ fn outages(timeouts: Timeouts, failure: Failure, change: impl Fn(&mut Profile)) 
 /// The terms that begin under a strain. It sets in without warning, when the timeout is shortest.
 fn elections(seed: u64, timeouts: Timeouts, strain: Strain, lasts: Duration) -> u64 {
     let mut world = World::quiet(seed, timeouts, |_| {});
-    let (first, end) = (world.term(), world.env.now() + lasts);
+    let first = world.term();
+    let end = world.env.now() + lasts;
     let rng = &mut Rng::new(seed, Stream::Faults);
     match strain {
         Strain::Jitter => world.env.profile_mut().node.turn = millis(100),

@@ -178,7 +178,8 @@ impl Links {
     pub(super) fn drop_unsent(&mut self, node: NodeId) {
         self.connections.retain(|(from, _), _| *from != node);
         if let Some(busy) = self.busy.get_mut(&node) {
-            (busy.uplink, busy.slice) = (Uplink::default(), None);
+            busy.uplink = Uplink::default();
+            busy.slice = None;
         }
     }
 

@@ -71,9 +71,10 @@ impl Oracle {
             }
             self.check_safety(cluster, node, |safety, node| safety.restoring(node, meta.id))?;
         }
-        entries.try_for_each(|entry| {
-            self.check_safety(cluster, node, |safety, node| safety.applying(node, entry))
-        })
+        for entry in entries {
+            self.check_safety(cluster, node, |safety, node| safety.applying(node, entry))?;
+        }
+        Ok(())
     }
 
     /// True if Raft's promises have ended, because a member that has forgotten something takes part.

@@ -255,9 +255,11 @@ impl Transfers {
             return env.schedule(after, ScheduledEvent::SnapshotFrame(id, end));
         };
         let is_chunk = matches!(frame, Frame::SnapshotChunk { .. });
-        let again = is_chunk
-            .then(|| cluster.network_mut().repeat_chunk(number, rng))
-            .flatten();
+        let again = if is_chunk {
+            cluster.network_mut().repeat_chunk(number, rng)
+        } else {
+            None
+        };
         let delays = [Some(after + delay), again].into_iter().flatten();
         let (frame, bytes) = through_codec(frame);
         frames.extend(delays.clone().map(|_| Some(frame.clone())));

@@ -90,7 +90,8 @@ impl Cluster {
         let mut sample = Sample::new(&status, time_of_day);
         sample.space = Some(health.space);
         sample.findings = &alarms;
-        (sample.disk, sample.is_disk_full) = (health.disk.figures(now), is_disk_full);
+        sample.disk = health.disk.figures(now);
+        sample.is_disk_full = is_disk_full;
         let verdict = health.monitor.tick(now, &sample);
         let without_space = space_alarm::members_without_space(&verdict);
         let has_space_changed = without_space != health.without_space;
@@ -117,7 +118,8 @@ impl Cluster {
         &mut self,
         env: &Environment,
         from: NodeId,
-        (to, life): (NodeId, Life),
+        to: NodeId,
+        life: Life,
         report: &[u8],
     ) {
         let is_current = self.server(to).life == life;

@@ -69,7 +69,8 @@ impl FaultInjector {
         };
         for node in nodes {
             let server = cluster.server(node);
-            if server.process.is_none() || server.is_armed || server.is_full {
+            let has_disk_fault = server.is_armed || server.is_full;
+            if server.process.is_none() || has_disk_fault {
                 continue;
             }
             // A failure that was meant for an earlier process may still be pending.

@@ -160,7 +160,10 @@ impl World {
             self.cluster.server_mut(node).clock.set(by, direction);
             return Ok(());
         }
-        (0..ticks).try_for_each(|_| self.give(node, life, DriverInput::Tick))
+        for _ in 0..ticks {
+            self.give(node, life, DriverInput::Tick)?;
+        }
+        Ok(())
     }
 
     fn lose_all_power(&mut self, rng: &mut Rng) {

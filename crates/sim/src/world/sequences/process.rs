@@ -61,7 +61,7 @@ impl World {
         if let Err(why) = self
             .cluster
             .server_mut(node)
-            .start(&profile, machine, (storage, hold), &opened)
+            .start(&profile, machine, storage, hold, &opened)
         {
             self.backup
                 .end_backup(&self.env, &self.cluster, node, Death::Killed);
@@ -127,7 +127,8 @@ impl World {
         };
         let is_rotten =
             self.corruption.has_rotten_snapshot(node) && Snapshots::of(disk).check_newest().is_err();
-        if is_rotten && (error.is_full() || !healing.is_empty() && error.damage().is_some()) {
+        let is_still_corrupt = !healing.is_empty() && error.damage().is_some();
+        if is_rotten && (error.is_full() || is_still_corrupt) {
             self.env.note(format!(
                 "{node} could not obtain a replacement for its corrupt snapshot"
             ));

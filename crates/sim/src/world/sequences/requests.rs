@@ -83,9 +83,10 @@ impl World {
         let proposals = self
             .keyspace
             .draw_proposals(&mut self.env, &mut self.cluster, node, count);
-        proposals
-            .iter()
-            .try_for_each(|proposal| self.propose(node, proposal))
+        for proposal in &proposals {
+            self.propose(node, proposal)?;
+        }
+        Ok(())
     }
 
     /// Keeps a node's lease time. A leader also proposes checkpoints, probes and expiries.
@@ -99,9 +100,10 @@ impl World {
         if let Some(checkpoint) = checkpoint {
             self.propose_entry(node, &checkpoint, |_| Replicated::encode_checkpoint(checkpoint))?;
         }
-        proposals
-            .iter()
-            .try_for_each(|proposal| self.propose(node, proposal))
+        for proposal in &proposals {
+            self.propose(node, proposal)?;
+        }
+        Ok(())
     }
 
     pub(super) fn propose(&mut self, node: NodeId, proposal: &Proposal) -> Result<(), Violation> {

@@ -83,12 +83,13 @@ impl World {
             self.reconfigure(leader.id, target, Precondition::Any)?;
         }
         let is_settled = matches!(members.stage(), Stage::Settled) && lost.is_empty();
-        Ok((!is_settled).then(|| {
-            format!(
-                "a membership change is still pending (configuration: {members}; permanently lost members: \
-                 {lost:?})"
-            )
-        }))
+        if is_settled {
+            return Ok(None);
+        }
+        Ok(Some(format!(
+            "a membership change is still pending (configuration: {members}; permanently lost members: \
+             {lost:?})"
+        )))
     }
 
     /// Checks the members of a cluster that is at rest. Damage excuses nothing any more.

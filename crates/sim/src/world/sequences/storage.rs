@@ -24,7 +24,8 @@ impl World {
             return Ok(());
         };
         let was_held = process.log.backlog.has_writes();
-        if process.log.syncing.is_some() || (process.log.jobs.is_empty() && !was_held) {
+        let has_work = !process.log.jobs.is_empty() || was_held;
+        if process.log.syncing.is_some() || !has_work {
             return Ok(());
         }
         let appended = process.log.append_all();

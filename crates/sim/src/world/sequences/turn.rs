@@ -226,7 +226,10 @@ impl World {
             return Ok(());
         };
         let replies = std::mem::take(&mut *process.outbox.borrow_mut());
-        replies.into_iter().try_for_each(|reply| self.reply(node, reply))
+        for reply in replies {
+            self.reply(node, reply)?;
+        }
+        Ok(())
     }
 
     fn reply(&mut self, node: NodeId, reply: Reply) -> Result<(), Violation> {
