@@ -121,10 +121,10 @@ impl Executions {
         let Some(value) = value else {
             return Some((Index::ZERO, versions.first().map(|(index, _)| *index)));
         };
-        let place = versions.iter().rposition(|(_, other)| *other == value)?;
+        let position = versions.iter().rposition(|(_, other)| *other == value)?;
         Some((
-            versions[place].0,
-            versions.get(place + 1).map(|(index, _)| *index),
+            versions[position].0,
+            versions.get(position + 1).map(|(index, _)| *index),
         ))
     }
 }

@@ -323,9 +323,9 @@ mod tests {
     use quorate_raft::Term;
 
     #[test]
-    fn every_mark_counts_at_its_own_place() {
-        for (place, mark) in Mark::ALL.into_iter().chain(Mark::KEYSPACE).enumerate() {
-            assert_eq!(mark as usize, place, "{mark}");
+    fn every_mark_counts_at_its_own_index() {
+        for (index, mark) in Mark::ALL.into_iter().chain(Mark::KEYSPACE).enumerate() {
+            assert_eq!(mark as usize, index, "{mark}");
         }
         let mut marks = Marks::new();
         marks.reach(Mark::LogGone);

@@ -36,7 +36,7 @@ pub(crate) enum Reply {
 /// The answers of a node that clients have not been told yet.
 pub(crate) type Outbox = Rc<RefCell<Vec<Reply>>>;
 
-/// The request of a client, and the place for the answer.
+/// The request of a client, and the outbox for its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) request: RequestId,

@@ -52,7 +52,7 @@ pub(crate) struct Life(pub(crate) u64);
 
 /// A node's machine, with or without a running process.
 pub(crate) struct Server {
-    /// The machine's place in the world, by which faults, links and clients find it.
+    /// The ID of the simulated machine, by which faults, links and clients find it.
     pub(crate) id: NodeId,
     /// The owner of its directory. Its node has the machine's id, unless the members are managed.
     pub(crate) owner: (ClusterId, NodeId),

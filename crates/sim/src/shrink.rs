@@ -175,7 +175,10 @@ pub(crate) fn minimize<T: Copy + Ord>(
         let size = kept.len().div_ceil(parts);
         let smaller = (0..kept.len()).step_by(size).find_map(|from| {
             let part = from..(from + size).min(kept.len());
-            let rest = kept.iter().enumerate().filter(|(place, _)| !part.contains(place));
+            let rest = kept
+                .iter()
+                .enumerate()
+                .filter(|(position, _)| !part.contains(position));
             attempt(rest.map(|(_, item)| *item).collect())
         });
         match smaller {

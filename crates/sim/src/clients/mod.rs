@@ -342,7 +342,7 @@ impl Clients {
     }
 
     fn attempt(&mut self, client: u64, mut current: Current) -> Submission {
-        let client_state = &mut self.clients[place(client)];
+        let client_state = &mut self.clients[position_of(client)];
         let anyone = *client_state.rng.pick(&self.nodes);
         let is_padded = client_state.rng.chance(Chance::percent(10));
         let padding = if is_padded { client_state.rng.index(300) } else { 0 };
@@ -396,7 +396,7 @@ impl Clients {
         let Requester::Client(client) = requester else {
             return None;
         };
-        let current = self.clients[place(client)].current?;
+        let current = self.clients[position_of(client)].current?;
         (current.request == Some(request)).then_some(current)
     }
 
@@ -414,7 +414,7 @@ impl Clients {
     }
 
     fn client(&mut self, client: u64) -> &mut Client {
-        &mut self.clients[place(client)]
+        &mut self.clients[position_of(client)]
     }
 }
 
@@ -434,7 +434,7 @@ impl Client {
     }
 }
 
-fn place(client: u64) -> usize {
+fn position_of(client: u64) -> usize {
     usize::try_from(client).expect("there are few clients")
 }
 

@@ -147,14 +147,14 @@ impl Clients {
 
     /// True if the client may ask for the same again, whatever became of its last attempt.
     pub(super) fn may_repeat(&self, client: u64) -> bool {
-        let client_state = &self.clients[super::place(client)];
+        let client_state = &self.clients[super::position_of(client)];
         let has_effects = |current: Current| current.plan.action != super::Action::Read;
         client_state.session.is_some() && client_state.current.is_some_and(has_effects)
     }
 
     /// Closes the session of a client that has nothing left to do. Nobody waits for the answer.
     pub(super) fn leave(&mut self, client: u64) -> Option<Submission> {
-        let client_state = &mut self.clients[super::place(client)];
+        let client_state = &mut self.clients[super::position_of(client)];
         let session = client_state.session.as_mut()?.open.take()?.id;
         let node = *client_state.rng.pick(&self.nodes);
         Some(Submission {

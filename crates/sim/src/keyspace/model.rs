@@ -24,7 +24,7 @@ pub(crate) struct Model {
     states: BTreeMap<Index, State>,
     results: BTreeMap<Index, Result<Response, Error>>,
     events: Vec<Event>,
-    /// The places of each key's events in `events`.
+    /// The positions of each key's events in `events`.
     keys: BTreeMap<Bytes, Vec<usize>>,
     /// The earliest time at which each epoch of a lease may expire.
     pub(super) deadlines: BTreeMap<LeaseEpoch, Duration>,
@@ -172,7 +172,7 @@ impl Model {
             .range(keys.to_pair().0..)
             .take_while(|(key, _)| keys.contains(key));
         within
-            .filter_map(|(_, places)| self.version(places, at))
+            .filter_map(|(_, positions)| self.version(positions, at))
             .cloned()
             .collect()
     }
@@ -185,12 +185,12 @@ impl Model {
         let alive = self
             .keys
             .values()
-            .filter_map(move |places| self.version(places, at));
+            .filter_map(move |positions| self.version(positions, at));
         alive.filter(move |kv| kv.lease == Some(lease))
     }
 
-    fn version(&self, places: &[usize], at: Revision) -> Option<&KeyValue> {
-        let mut events = places.iter().map(|place| &self.events[*place]);
+    fn version(&self, positions: &[usize], at: Revision) -> Option<&KeyValue> {
+        let mut events = positions.iter().map(|position| &self.events[*position]);
         match events.rfind(|event| event.revision() <= at)? {
             Event::Put { kv, .. } => Some(kv),
             Event::Delete { .. } => None,

@@ -134,7 +134,7 @@ impl Search {
                 returns[*n] = Some(at);
             }
         }
-        // Place `count` is the head and the tail of the list.
+        // Position `count` is the head and the tail of the list.
         let count = edges.len();
         Self {
             next: (1..=count).chain([0]).collect(),

@@ -12,7 +12,7 @@ pub(super) fn is_linearizable(operations: &[Operation]) -> bool {
         .collect();
     (0_u32..1 << unknown.len()).any(|set| {
         let happened = |n: &usize| match unknown.iter().position(|other| other == n) {
-            Some(place) => set & (1 << place) != 0,
+            Some(position) => set & (1 << position) != 0,
             None => true,
         };
         let mut order: Vec<usize> = (0..operations.len()).filter(happened).collect();
@@ -29,11 +29,13 @@ pub(super) fn is_linearizable(operations: &[Operation]) -> bool {
 
 /// True if no operation comes after one that was called only after the first had returned.
 fn respects_time(operations: &[Operation], order: &[usize]) -> bool {
-    order.iter().enumerate().all(|(place, late)| {
-        order[..place].iter().all(|early| match operations[*late].ending {
-            Ending::Answered { at, .. } => operations[*early].invoked < at,
-            Ending::Unknown => true,
-        })
+    order.iter().enumerate().all(|(position, late)| {
+        order[..position]
+            .iter()
+            .all(|early| match operations[*late].ending {
+                Ending::Answered { at, .. } => operations[*early].invoked < at,
+                Ending::Unknown => true,
+            })
     })
 }
 

@@ -29,7 +29,7 @@ pub enum ServiceRule {
     OneCluster,
     /// G2: no empty cluster begins while a listed directory has an acknowledged write.
     NeverEmpty,
-    /// G3: a cluster never commits another entry in the place of one that it has committed.
+    /// G3: a cluster never commits another entry at the index of one that it has committed.
     WritesAreKept,
     /// G4: no id starts in an empty directory twice.
     IdsAreUsedOnce,

@@ -99,7 +99,7 @@ fn check_logs(all: &[&Facts], node: &Facts) -> Result<(), Violation> {
     for other in all.iter().filter(|other| other.id != node.id) {
         let mut pairs = node.log.iter().zip(&other.log);
         let agree = pairs.rposition(|((mine, _), (theirs, _))| mine == theirs);
-        let up_to = agree.map_or(0, |place| place + 1);
+        let up_to = agree.map_or(0, |position| position + 1);
         Invariant::LogMatching.require(node.log[..up_to] == other.log[..up_to], || {
             format!(
                 "two logs differ at or before an entry with the same index and term: {} has {:?}, {} has \
@@ -138,11 +138,11 @@ fn check_commit(all: &[&Facts], node: &Facts, past: &mut CommittedHistory) -> Re
     let known = past.committed.len() as u64;
     if node.commit.0 > known {
         check_first_commit(all, node)?;
-        let place = usize::try_from(known).expect("a handful of entries");
+        let position = usize::try_from(known).expect("a handful of entries");
         let news = node
             .log
             .iter()
-            .skip(place)
+            .skip(position)
             .take_while(|(id, _)| id.index <= node.commit);
         past.committed.extend(news.map(|(id, _)| (*id, node.term)));
     }
@@ -201,6 +201,6 @@ fn check_completeness(leader: &Facts, past: &CommittedHistory) -> Result<(), Vio
 }
 
 fn held(log: &[(EntryId, crate::digest::Digest)], index: Index) -> Option<EntryId> {
-    let place = usize::try_from(index.0.checked_sub(1)?).ok()?;
-    log.get(place).map(|(id, _)| *id)
+    let position = usize::try_from(index.0.checked_sub(1)?).ok()?;
+    log.get(position).map(|(id, _)| *id)
 }

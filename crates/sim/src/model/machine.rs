@@ -111,8 +111,8 @@ impl Machine {
     /// A member of a group of `nodes` that starts in `term`. Its log has one entry of each of `terms`, and it
     /// sends entries one by one.
     pub(super) fn with_log(id: NodeId, nodes: u64, term: u64, terms: &[u64]) -> Self {
-        let entry = |(place, term): (u64, &u64)| Entry {
-            id: EntryId::new(Index(place), Term(*term)),
+        let entry = |(index, term): (u64, &u64)| Entry {
+            id: EntryId::new(Index(index), Term(*term)),
             payload: Payload::Noop,
         };
         let disk = Disk {

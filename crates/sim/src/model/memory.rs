@@ -106,11 +106,11 @@ impl Memory {
     }
 
     pub(super) fn facts(&self, id: MachineId) -> &Facts {
-        &self.facts[place(id.0)]
+        &self.facts[position_of(id.0)]
     }
 
     pub(super) fn label(&self, id: MessageId) -> Label {
-        self.labels[place(id.0)]
+        self.labels[position_of(id.0)]
     }
 
     /// The numbers of machines and messages seen so far.
@@ -144,15 +144,15 @@ impl Memory {
         id: MachineId,
         stimulus: Stimulus,
     ) -> Result<(Machine, Effect), Violation> {
-        self.machines[place(id.0)].after(&self.happening(stimulus), self.flaw)
+        self.machines[position_of(id.0)].after(&self.happening(stimulus), self.flaw)
     }
 
     pub(super) fn happening(&self, stimulus: Stimulus) -> NodeEvent {
         match stimulus {
             Stimulus::Deliver(id) | Stimulus::Repeat(id) => {
-                NodeEvent::Deliver(self.messages[place(id.0)].clone())
+                NodeEvent::Deliver(self.messages[position_of(id.0)].clone())
             }
-            Stimulus::Lose(id) => NodeEvent::Lose(self.messages[place(id.0)].clone()),
+            Stimulus::Lose(id) => NodeEvent::Lose(self.messages[position_of(id.0)].clone()),
             Stimulus::Timeout => NodeEvent::Timeout,
             Stimulus::Heartbeat => NodeEvent::Heartbeat,
             Stimulus::Propose(number) => NodeEvent::Propose(u64::from(number)),
@@ -237,10 +237,10 @@ impl Audience {
     }
 }
 
-fn place(number: u32) -> usize {
+fn position_of(number: u32) -> usize {
     usize::try_from(number).expect("a number of 32 bits fits")
 }
 
-fn number(place: usize) -> u32 {
-    u32::try_from(place).expect("memory ends long before 2^32 machines")
+fn number(position: usize) -> u32 {
+    u32::try_from(position).expect("memory ends long before 2^32 machines")
 }

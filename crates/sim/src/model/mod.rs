@@ -128,7 +128,7 @@ pub enum Start {
     /// All logs are empty, and no node leads.
     Nothing,
     /// The first of three nodes leads term 4, and has just been told that the third has its log up to an entry of
-    /// term 2. The second has an entry of term 3 in that place. So the third, if it loses its leader, fetches the
+    /// term 2. The second has an entry of term 3 at that index. So the third, if it loses its leader, fetches the
     /// second's log.
     LogToFetch,
     /// Likewise with three entries of term 2, but the third node's answer about the last one still waits for its disk.

@@ -15,14 +15,14 @@ pub(super) fn log_to_fetch() -> (Vec<Machine>, Vec<Envelope>) {
 /// The state [`super::Start::AnswerWaits`].
 pub(super) fn answer_waits() -> (Vec<Machine>, Vec<Envelope>) {
     let (mut machines, sent) = replicate_until(&[1, 2, 2, 2], |machines| {
-        machines[place(FOLLOWER)].facts().log.len() == 4
+        machines[position_of(FOLLOWER)].facts().log.len() == 4
     });
     // A node whose disk has been silent for an election timeout does not campaign. So one sync ends just before.
     let mut sent = VecDeque::from(sent);
     for event in [NodeEvent::Heartbeat, NodeEvent::Heartbeat, NodeEvent::Persist] {
         happens(&mut machines, FOLLOWER, &event, &mut sent);
     }
-    machines[place(FOLLOWER)].syncs_all = true;
+    machines[position_of(FOLLOWER)].syncs_all = true;
     (machines, sent.into())
 }
 
@@ -38,8 +38,8 @@ fn replicate_until(terms: &[u64], is_reached: fn(&[Machine]) -> bool) -> (Vec<Ma
     happens(&mut machines, LEADER, &NodeEvent::Timeout, &mut sent);
     while !is_reached(&machines) {
         for node in [LEADER, FOLLOWER] {
-            let is_slow = node == FOLLOWER && machines[place(node)].facts().log.len() > 2;
-            while !is_slow && machines[place(node)].facts().pending > 0 {
+            let is_slow = node == FOLLOWER && machines[position_of(node)].facts().log.len() > 2;
+            while !is_slow && machines[position_of(node)].facts().pending > 0 {
                 happens(&mut machines, node, &NodeEvent::Persist, &mut sent);
             }
         }
@@ -56,7 +56,7 @@ fn replicate_until(terms: &[u64], is_reached: fn(&[Machine]) -> bool) -> (Vec<Ma
 
 /// Lets something happen to a node. Its messages to [`OTHER`], which is cut off, are lost.
 fn happens(machines: &mut [Machine], node: NodeId, happening: &NodeEvent, sent: &mut VecDeque<Envelope>) {
-    let machine = &mut machines[place(node)];
+    let machine = &mut machines[position_of(node)];
     let (next, Effect { sends, .. }) = machine
         .after(happening, Flaw::None)
         .unwrap_or_else(|violation| panic!("{}", violation.detail));
@@ -65,12 +65,12 @@ fn happens(machines: &mut [Machine], node: NodeId, happening: &NodeEvent, sent: 
 }
 
 fn matched(machines: &[Machine]) -> Index {
-    let matches = machines[place(LEADER)].facts().matches;
+    let matches = machines[position_of(LEADER)].facts().matches;
     let of_follower = matches.into_iter().find(|(peer, _)| *peer == FOLLOWER);
     of_follower.map_or(Index::ZERO, |(_, index)| index)
 }
 
-fn place(node: NodeId) -> usize {
+fn position_of(node: NodeId) -> usize {
     usize::try_from(node.0).expect("a handful of nodes") - 1
 }
 

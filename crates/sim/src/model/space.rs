@@ -210,8 +210,8 @@ impl Space {
         let mut next = state.clone();
         next.left.spend(stimulus);
         if let Stimulus::Deliver(id) | Stimulus::Lose(id) = stimulus {
-            let place = next.sent.iter().position(|other| *other == id);
-            next.sent.remove(place.expect("what arrives was under way"));
+            let position = next.sent.iter().position(|other| *other == id);
+            next.sent.remove(position.expect("what arrives was under way"));
         }
         if stimulus.is_loss() {
             return Ok(Some(next));
@@ -229,10 +229,10 @@ impl Space {
         for id in news {
             let others = next.sent.iter().map(|other| self.memory.label(*other));
             laws::check_promise(self.memory.facts(step.next), self.memory.label(id), others)?;
-            let place = next
+            let position = next
                 .sent
                 .partition_point(|other| self.rank(*other) <= self.rank(id));
-            next.sent.insert(place, id);
+            next.sent.insert(position, id);
         }
         let all: Vec<_> = next.machines.iter().map(|id| self.memory.facts(*id)).collect();
         laws::check(&all, node, &mut next.past)?;

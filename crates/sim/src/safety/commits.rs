@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
 
 use super::Safety;
-use super::logs::place_of;
+use super::logs::key_of;
 use super::membership::is_quorum;
 use crate::invariant::{Invariant, Violation};
 
@@ -154,8 +154,8 @@ impl Safety {
     }
 
     fn committed_at(&self, index: Index) -> Option<&Committed> {
-        let place = usize::try_from(index.0.checked_sub(1)?).ok()?;
-        self.committed.get(place)
+        let position = usize::try_from(index.0.checked_sub(1)?).ok()?;
+        self.committed.get(position)
     }
 
     /// The last entry that was committed by a leader of a term before `term`.
@@ -169,10 +169,10 @@ impl Safety {
     /// The newest configuration committed at or before `index`; the initial one if none has changed it.
     pub(super) fn committed_configuration(&self, index: Index) -> Option<(Index, &Arc<Configuration>)> {
         let up_to = self.configurations.range(..=(index, Term(u64::MAX)));
-        let is_committed = |place: &(Index, Term)| self.committed_id(place.0).map(place_of) == Some(*place);
+        let is_committed = |key: &(Index, Term)| self.committed_id(key.0).map(key_of) == Some(*key);
         up_to
             .rev()
-            .find(|(place, _)| is_committed(place))
+            .find(|(key, _)| is_committed(key))
             .map(|((index, _), members)| (*index, members))
             .or_else(|| Some((Index::ZERO, self.first_members.as_ref()?)))
     }

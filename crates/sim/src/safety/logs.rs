@@ -195,6 +195,6 @@ pub(super) fn is_stripped(entry: &Entry) -> bool {
 }
 
 /// The key of an entry in maps that are ordered by index.
-pub(super) fn place_of(id: EntryId) -> (quorate_raft::Index, Term) {
+pub(super) fn key_of(id: EntryId) -> (quorate_raft::Index, Term) {
     (id.index, id.term)
 }

@@ -3,7 +3,7 @@
 use quorate_raft::{Entry, EntryId, Index, NodeId};
 
 use super::Safety;
-use super::logs::{digest_of, is_stripped, place_of};
+use super::logs::{digest_of, is_stripped, key_of};
 use crate::digest::Digest;
 use crate::invariant::{Invariant, Violation};
 
@@ -15,7 +15,7 @@ impl Safety {
         Invariant::StateMachineSafety.require(committed == Some(id), || {
             format!("{node} applied entry {id}, but the committed entry at that index is {committed:?}")
         })?;
-        let known = self.entries.get(&place_of(id)).map(|(_, digest)| *digest);
+        let known = self.entries.get(&key_of(id)).map(|(_, digest)| *digest);
         Invariant::StateMachineSafety.require(
             known == Some(digest_of(entry)) || (is_stripped(entry) && self.witnesses.contains(&node)),
             || format!("{node} applied entry {id} with a different payload than was written to the log"),

@@ -228,7 +228,7 @@ fn chosen(members: &[NodeId], set: u64) -> impl Iterator<Item = NodeId> + '_ {
     members
         .iter()
         .enumerate()
-        .filter(move |(place, _)| set & (1 << place) != 0)
+        .filter(move |(position, _)| set & (1 << position) != 0)
         .map(|(_, node)| *node)
 }
 

@@ -24,7 +24,7 @@ use crate::rng::Rng;
 
 #[derive(Default)]
 pub(super) struct Clients {
-    /// The calls that have not ended, by their place in the story.
+    /// The calls that have not ended, by their position in the story.
     calls: BTreeMap<usize, Call>,
     /// The text of each command, by the bytes that were proposed.
     proposed: BTreeMap<Bytes, String>,

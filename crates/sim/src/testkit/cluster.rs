@@ -184,7 +184,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Adds a sentence to the story, and returns its place there.
+    /// Adds a sentence to the story, and returns its position there.
     pub(super) fn tell(&mut self, sentence: &str) -> usize {
         let line = format!("{:>6.3} s  {sentence}", self.now().as_secs_f64());
         self.record.story.push(line);

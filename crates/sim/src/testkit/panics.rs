@@ -14,13 +14,15 @@ thread_local! {
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`. Returns the message and the place of its panic, if it panics.
+/// Runs `work`. Returns the message and the location of its panic, if it panics.
 pub(super) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let earlier = panic::take_hook();
         panic::set_hook(Box::new(move |info| match (IS_QUIET.get(), info.location()) {
-            (true, Some(place)) => LAST.set(Some(format!("{} (at {place})", message_of(info.payload())))),
+            (true, Some(location)) => {
+                LAST.set(Some(format!("{} (at {location})", message_of(info.payload()))))
+            }
             _ => earlier(info),
         }));
     });

@@ -114,7 +114,7 @@ pub(super) trait Process {
     fn digest(&self) -> Digest;
     /// Checks that the state is read back as it was written.
     fn read_back(&self) -> Result<(), String>;
-    /// Checks the user's invariants. Returns the place of the first that does not hold, and its message.
+    /// Checks the user's invariants. Returns the location of the first that does not hold, and its message.
     fn check_invariants(&self) -> Result<(), (&'static Location<'static>, String)>;
 }
 
@@ -389,9 +389,9 @@ impl<S: StateMachine, M: Around<S>> Process for TypedProcess<S, M> {
         self.closures
             .invariants
             .iter()
-            .try_for_each(|(place, invariant)| {
+            .try_for_each(|(location, invariant)| {
                 let holds = panics::catch(|| invariant(self.state())).flatten();
-                holds.map_err(|message| (*place, message))
+                holds.map_err(|message| (*location, message))
             })
     }
 }

@@ -78,7 +78,7 @@ impl<'a> Reference<'a> {
 
     /// The response that a release gives to the entry at `index`.
     pub(super) fn response(&self, release: Release, index: Index) -> Option<&Outcome> {
-        self.model(release).records.get(place(index))?.1.as_ref()
+        self.model(release).records.get(position_of(index))?.1.as_ref()
     }
 
     /// The answer to a query in the present state.
@@ -96,7 +96,7 @@ impl<'a> Reference<'a> {
 
     /// Takes an entry that a member is about to apply. `what` describes it. Returns true if it is a new one.
     pub(super) fn apply(&mut self, entry: &Entry, what: &dyn Fn() -> String) -> Result<bool, Problem> {
-        if let Some(known) = self.log.get(place(entry.id.index) - 1) {
+        if let Some(known) = self.log.get(position_of(entry.id.index) - 1) {
             if known == entry {
                 return Ok(false);
             }
@@ -169,7 +169,7 @@ impl<'a> Reference<'a> {
         name: &str,
     ) -> Result<bool, (Index, String)> {
         let index = member.applied().index;
-        let Some((expected, _)) = self.model(release).records.get(place(index)) else {
+        let Some((expected, _)) = self.model(release).records.get(position_of(index)) else {
             return Ok(false);
         };
         let bytes = member.encode_state().map_err(|error| (index, error))?;
@@ -180,7 +180,8 @@ impl<'a> Reference<'a> {
             release == Release::New && member.notices().version() < Some(self.setup.new.version());
         if awaits_migration
             && let (Some(old), Some(program)) = (&self.old, &self.setup.old)
-            && let Some(((expected, _), seen)) = old.records.get(place(index)).zip(program.read(&bytes).ok())
+            && let Some(((expected, _), seen)) =
+                old.records.get(position_of(index)).zip(program.read(&bytes).ok())
             && seen.digest.agrees_with(&expected.digest)
         {
             return Ok(false);
@@ -194,7 +195,7 @@ impl<'a> Reference<'a> {
 
     /// The entry at `index`, unless that is 0.
     pub(super) fn entry(&self, index: Index) -> Option<&Entry> {
-        self.log.get(place(index).checked_sub(1)?)
+        self.log.get(position_of(index).checked_sub(1)?)
     }
 
     fn model(&self, release: Release) -> &Model {
@@ -219,8 +220,8 @@ impl<'a> Reference<'a> {
         self.compare_releases(when)?;
         // The invariants of a version need not hold before its migration.
         match self.is_upgraded().then(|| self.new.process.check_invariants()) {
-            Some(Err((place, message))) => Kind::Invariant.found(format!(
-                "The invariant defined at {place} was violated {when}: {message}\nThe state is {}.",
+            Some(Err((location, message))) => Kind::Invariant.found(format!(
+                "The invariant defined at {location} was violated {when}: {message}\nThe state is {}.",
                 state()
             )),
             Some(Ok(())) | None => Ok(()),
@@ -386,7 +387,7 @@ fn cannot_apply<T>(who: &str, what: &str, error: &ApplyFailure) -> Result<T, Pro
     }
 }
 
-fn place(index: Index) -> usize {
+fn position_of(index: Index) -> usize {
     usize::try_from(index.0).expect("a run has few entries")
 }
 

@@ -205,7 +205,7 @@ fn a_field_that_snapshots_skip_is_found_by_a_query_after_a_restart() {
 }
 
 #[test]
-fn a_panic_is_reported_with_its_place_and_its_cause() {
+fn a_panic_is_reported_with_its_location_and_its_cause() {
     let result = Simulation::<Tags>::new(|_, _| 13).try_run();
     check_found(
         result,
