@@ -55,7 +55,7 @@ pub(super) enum Event {
     Silence(usize, Duration),
     /// The real disk of a host is mounted, or its copy is stopped.
     Undo(usize),
-    /// The URL of the backup leads to the right place again.
+    /// The URL of the backup leads to the right location again.
     SwapBack,
     /// The clock of a host is set right.
     SetClock(usize, Duration, Direction),

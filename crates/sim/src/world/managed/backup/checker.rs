@@ -127,7 +127,7 @@ impl ContinuousBackup {
 
     fn note_contents(&mut self, env: &Environment) {
         let now = env.now();
-        let is_filled = !self.store.lock().places[0].objects.is_empty();
+        let is_filled = !self.store.lock().locations[0].objects.is_empty();
         self.ledger.filled = self.ledger.filled.or(Some(now)).filter(|_| is_filled);
         self.ledger.restorable = None;
     }
@@ -258,7 +258,7 @@ impl ContinuousBackup {
                 format!("reported backup lag {lag:?} (last backed-up index and health findings: {said:?})")
             });
         }
-        if self.parts[host].place != 0 {
+        if self.parts[host].location != 0 {
             return Ok(());
         }
         for claimed in by_index.into_iter().chain(by_lag) {
@@ -313,13 +313,13 @@ impl ContinuousBackup {
 
     /// True if a flipped bit may be why a restore fails. Only `verify` finds that in an object that was read back before.
     fn has_hidden_damage(&self) -> bool {
-        let place = &self.store.lock().places[0];
+        let contents = &self.store.lock().locations[0];
         let is_still_rotten = |name: &String| {
-            let object = place.objects.get(name);
+            let object = contents.objects.get(name);
             object.is_some_and(|(_, made)| Some(*made) <= self.ledger.harmed_at)
         };
         let is_refused = self.ledger.restorable.iter().all(BTreeSet::is_empty);
-        is_refused && place.rotten.iter().any(is_still_rotten)
+        is_refused && contents.rotten.iter().any(is_still_rotten)
     }
 
     /// Long after the last fault, a backup that is reported as current can be restored, even if the cluster is idle.
@@ -375,7 +375,7 @@ impl ContinuousBackup {
             self.check_bases(env, cluster_id)?;
             return self.check_bucket(env, keyspace).map(|()| true);
         }
-        let place = self.store.lock().places[0].clone();
+        let contents = self.store.lock().locations[0].clone();
         let restored = ledger
             .heirs
             .get(&cluster_id)
@@ -386,9 +386,10 @@ impl ContinuousBackup {
         let has_reason = ledger.harmed_at.is_some()
             || ledger.has_copy
             || ledger.heirs.len() > 1
-            || place.owners.values().any(is_rival);
+            || contents.owners.values().any(is_rival);
         let asks = problems.needs_operator;
-        if asks && ledger.helped.is_some() && place.owners.values().any(|(owner, _)| *owner != cluster_id) {
+        if asks && ledger.helped.is_some() && contents.owners.values().any(|(owner, _)| *owner != cluster_id)
+        {
             // The remains of another cluster still run, and were the first at the new folder too.
             return self.check_bucket(env, keyspace).map(|()| true);
         }
@@ -410,19 +411,19 @@ impl ContinuousBackup {
         let ledger = &self.ledger;
         let store = self.store.lock();
         let retention = self.policy.retention;
-        let place = &store.places[0];
+        let contents = &store.locations[0];
         let is_old = |made: Time| made + 2 * retention < env.now();
         let is_plain = ledger.harmed_at.is_none() && !ledger.has_copy && !ledger.has_wrong_time;
         let is_heard = |(owner, heard): &(_, Time)| *owner == cluster && env.now() < *heard + LEASE;
-        let is_alive = !is_plain || place.owners.values().any(is_heard);
+        let is_alive = !is_plain || contents.owners.values().any(is_heard);
         ServiceRule::BackupHasOwner.require(is_alive, || {
             format!(
                 "cluster {cluster} let its ownership lease on the backup location expire by not writing to \
                  the location in time"
             )
         })?;
-        let is_own = |name: &str| place.owners[&lineage_of(name)].0 == cluster;
-        let old = place
+        let is_own = |name: &str| contents.owners[&lineage_of(name)].0 == cluster;
+        let old = contents
             .objects
             .iter()
             .filter(|(name, (_, made))| is_plain && name.contains(".end-") && is_old(*made) && is_own(name));

@@ -84,29 +84,29 @@ impl ContinuousBackup {
         }
     }
 
-    /// Makes each URL lead to the other place, which is empty or another cluster's.
+    /// Makes each URL lead to the other location, which is empty or another cluster's.
     fn swap_bucket(&mut self, env: &mut Environment) {
-        self.store.lock().places.swap(0, 1);
+        self.store.lock().locations.swap(0, 1);
         self.ledger.is_swapped ^= true;
         self.note_harm(env, HealingMark::BucketSwapped, "");
     }
 
-    /// Empties the bucket. If it is a folder, one that the operator has prepared takes its place.
+    /// Empties the bucket. If it is a folder, one that the operator has prepared replaces it.
     pub(super) fn renew_bucket(&mut self, env: &mut Environment) {
         let mut store = self.store.lock();
-        (store.places[0], store.overwrites) = (BucketContents::default(), false);
+        (store.locations[0], store.overwrites) = (BucketContents::default(), false);
         let first = store.is_folder.then(|| "lineage-000001".to_owned());
-        store.places[0].folders.extend(first);
+        store.locations[0].folders.extend(first);
         drop(store);
         self.note_harm(env, HealingMark::BucketRenewed, "");
     }
 
     fn harm_bucket(&mut self, env: &mut Environment, rng: &mut Rng) {
         let mut store = self.store.lock();
-        let newest = store.places[0].objects.keys().rev();
+        let newest = store.locations[0].objects.keys().rev();
         let names = Vec::from_iter(newest.take(*rng.pick(&[2, 1000])).cloned());
         let (mark, name) = if names.is_empty() || rng.below(4) == 0 {
-            store.places[0] = BucketContents::default();
+            store.locations[0] = BucketContents::default();
             (HealingMark::BucketEmptied, "")
         } else {
             let name = rng.pick(&names);

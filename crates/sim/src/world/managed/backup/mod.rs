@@ -70,8 +70,8 @@ pub(in crate::world) struct ContinuousBackup {
 /// A host's part in it.
 #[derive(Default)]
 struct Part {
-    /// The place at which its URL points. If that is the other one, its cluster has another key too.
-    place: usize,
+    /// The index of its backup location. If that is the second one, its cluster has another key too.
+    location: usize,
     /// True if it runs a cluster for tests, with a shorter retention.
     is_staging: bool,
     /// `None` while no node runs.
@@ -115,7 +115,7 @@ impl ContinuousBackup {
     pub(in crate::world) fn new(seed: u64, scenario: Scenario) -> Self {
         let mut rng = Rng::new(seed, Stream::Bucket);
         let store = Store {
-            places: Default::default(),
+            locations: Default::default(),
             is_folder: rng.chance(Chance::percent(30)),
             overwrites: scenario == Scenario::Backup && seed % 50 == 49,
             failures: Chance::percent(*rng.pick(&[0, 0, 3, 10])),
@@ -173,7 +173,7 @@ impl ContinuousBackup {
         let part = &self.parts[host];
         let shared = Arc::clone(&clocks);
         let setup = Setup {
-            archive: self.connect(&self.store, part.place, Some(identity.cluster)),
+            archive: self.connect(&self.store, part.location, Some(identity.cluster)),
             url: "the bucket".to_owned(),
             policy: if part.is_staging {
                 Policy::with_retention(RETENTION / 10)
@@ -356,8 +356,8 @@ impl ContinuousBackup {
         self.with_data != Backup::Absent
     }
 
-    fn connect(&self, store: &Arc<Mutex<Store>>, place: usize, cluster: Option<ClusterId>) -> Archive {
-        let keys = if place == 1 && self.policy.base_after_bytes == 1 {
+    fn connect(&self, store: &Arc<Mutex<Store>>, location: usize, cluster: Option<ClusterId>) -> Archive {
+        let keys = if location == 1 && self.policy.base_after_bytes == 1 {
             key(2)
         } else {
             self.keys.clone()
@@ -366,7 +366,7 @@ impl ContinuousBackup {
         Archive::new(
             Arc::new(Client {
                 store,
-                place,
+                location,
                 cluster,
             }),
             keys,
@@ -395,7 +395,7 @@ impl ContinuousBackup {
     /// Makes a host a test cluster that backs up to `location`.
     pub(super) fn set_staging(&mut self, host: usize, location: usize) {
         self.parts[host].is_staging = true;
-        self.parts[host].place = location;
+        self.parts[host].location = location;
     }
 }
 

@@ -31,7 +31,7 @@ impl ContinuousBackup {
     pub(super) fn begin_relocation(&mut self, env: &mut Environment) {
         if self.relocation.is_none() {
             env.note("operator copied the backup to a new location".to_owned());
-            let copy = self.store.lock().places[0].clone();
+            let copy = self.store.lock().locations[0].clone();
             self.schedule_relocation(env, Step::ChangeUrl, copy);
         }
     }
@@ -54,7 +54,7 @@ impl ContinuousBackup {
     fn relocate(&mut self, env: &mut Environment, relocation: Relocation) {
         let Relocation { next, mut other, .. } = relocation;
         let mut store = self.store.lock();
-        let used = &mut store.places[0];
+        let used = &mut store.locations[0];
         // The checker knows one owner and one history for each lineage, so this fault does not mix two clusters.
         let mut owners = used
             .owners

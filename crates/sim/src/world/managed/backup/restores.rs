@@ -47,7 +47,7 @@ impl ContinuousBackup {
     /// What a joiner finds at its URL.
     pub(in crate::world::managed) fn look_at_bucket(&self, env: &Environment, host: usize) -> Backup {
         self.store.lock().now = env.now();
-        let archive = self.connect(&self.store, self.parts[host].place, Some(ClusterId(0)));
+        let archive = self.connect(&self.store, self.parts[host].location, Some(ClusterId(0)));
         archive.look(self.with_data == Backup::Restorable)
     }
 
@@ -63,7 +63,7 @@ impl ContinuousBackup {
         if env.now() < self.store.lock().outage.0 {
             return Ok(None);
         }
-        let archive = self.connect(&self.store, self.parts[host].place, None);
+        let archive = self.connect(&self.store, self.parts[host].location, None);
         let offered = self.begin_interleaving(env, cluster, hosts);
         let replayed = self.replay(env, keyspace, &archive, Goal::default());
         end_interleaving(env, offered);
@@ -109,7 +109,7 @@ impl ContinuousBackup {
         let archive = self.operator_archive();
         let lineages = match self.restore(env, keyspace, &archive, Goal::default())? {
             Err(ArchiveError::Ambiguous(_)) => {
-                Vec::from_iter(self.store.lock().places[0].owners.keys().copied())
+                Vec::from_iter(self.store.lock().locations[0].owners.keys().copied())
             }
             restored => return Ok(Vec::from_iter(restored)),
         };
@@ -209,7 +209,7 @@ impl ContinuousBackup {
             .find(is_young)
             .copied();
         let time = UNIX_EPOCH + FIRST_DAY + self.rng.span(now.saturating_sub(2 * RETENTION), now);
-        let mut names = Vec::from_iter(copy.places[0].objects.keys().cloned());
+        let mut names = Vec::from_iter(copy.locations[0].objects.keys().cloned());
         names.retain(|name| lineage_of(name) == span.lineage);
         let name = self.rng.pick(&names).clone();
         if let Some(kept) = kept {
@@ -226,7 +226,7 @@ impl ContinuousBackup {
 
         copy.harm(&name);
         // Nothing shows that an end is missing, be it that of a base or that of the log.
-        let is_end = !copy.places[0].objects.contains_key(&name)
+        let is_end = !copy.locations[0].objects.contains_key(&name)
             && (name.contains(".end-") || names.last() == Some(&name));
         let stem = name.split('.').next().unwrap_or_default();
         let is_needed = log_number(&name).is_some()

@@ -22,7 +22,7 @@ thread_local! {
 #[derive(Clone)]
 pub(super) struct Store {
     /// What is at the cluster's URL, and at another one.
-    pub(super) places: [BucketContents; 2],
+    pub(super) locations: [BucketContents; 2],
     pub(super) is_folder: bool,
     /// True if it ignores the condition that a name is free.
     pub(super) overwrites: bool,
@@ -62,10 +62,10 @@ pub(super) struct Change {
     pub(super) owner: Option<(ClusterId, Time)>,
 }
 
-/// A cluster's connection to one place. The calls of an operator, who has no cluster, never fail.
+/// A cluster's connection to one location. The calls of an operator, who has no cluster, never fail.
 pub(super) struct Client {
     pub(super) store: Arc<Mutex<Store>>,
-    pub(super) place: usize,
+    pub(super) location: usize,
     pub(super) cluster: Option<ClusterId>,
 }
 
@@ -81,21 +81,21 @@ enum Fate {
 impl Store {
     /// Lets a creation that has timed out take effect.
     pub(super) fn land(&mut self) {
-        if let Some((name, bytes, by)) = self.places[0].late.pop() {
+        if let Some((name, bytes, by)) = self.locations[0].late.pop() {
             self.create(0, name, bytes, by);
         }
     }
 
-    fn create(&mut self, place: usize, name: String, bytes: Bytes, by: ClusterId) -> Creation {
-        let (place, lineage) = (&mut self.places[place], lineage_of(&name));
-        if place.objects.contains_key(&name) && !self.overwrites {
+    fn create(&mut self, location: usize, name: String, bytes: Bytes, by: ClusterId) -> Creation {
+        let (contents, lineage) = (&mut self.locations[location], lineage_of(&name));
+        if contents.objects.contains_key(&name) && !self.overwrites {
             return Creation::Exists;
         }
-        let owner = place.owner_of(lineage);
+        let owner = contents.owner_of(lineage);
         if log_number(&name).is_some() && owner.is_none_or(|(owner, _)| owner == by) {
-            place.owners.insert(lineage, (by, self.now));
+            contents.owners.insert(lineage, (by, self.now));
         }
-        place.objects.insert(name.clone(), (bytes, self.now));
+        contents.objects.insert(name.clone(), (bytes, self.now));
         self.changes.push(Change {
             name,
             is_deletion: false,
@@ -107,7 +107,7 @@ impl Store {
 
     /// Deletes an object, flips one of its bits, or cuts it short.
     pub(super) fn harm(&mut self, name: &str) {
-        let BucketContents { objects, rotten, .. } = &mut self.places[0];
+        let BucketContents { objects, rotten, .. } = &mut self.locations[0];
         let rng = &mut self.rng;
         let (bytes, time) = objects.remove(name).expect("it was just listed");
         let mut bytes = bytes.to_vec();
@@ -165,15 +165,15 @@ impl Client {
 impl Bucket for Client {
     fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
         self.call(|store, fate| {
-            let place = &mut store.places[self.place];
-            if store.is_folder && !place.folders.iter().any(|it| name.starts_with(it)) {
+            let contents = &mut store.locations[self.location];
+            if store.is_folder && !contents.folders.iter().any(|it| name.starts_with(it)) {
                 return Err(failure());
             }
             match fate {
                 Fate::Works | Fate::FailsAfter => {
-                    return Ok(store.create(self.place, name.into(), bytes, self.writer()));
+                    return Ok(store.create(self.location, name.into(), bytes, self.writer()));
                 }
-                Fate::Lingers if !store.is_folder => place.late.push((name.into(), bytes, self.writer())),
+                Fate::Lingers if !store.is_folder => contents.late.push((name.into(), bytes, self.writer())),
                 Fate::Lingers | Fate::FailsBefore => {}
             }
             Err(failure())
@@ -182,7 +182,7 @@ impl Bucket for Client {
 
     fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
         self.call(|store, _| {
-            let read = |it: &Object| Some(store.places[self.place].objects.get(&it.name)?.0.clone());
+            let read = |it: &Object| Some(store.locations[self.location].objects.get(&it.name)?.0.clone());
             objects.iter().map(read).collect()
         })
     }
@@ -191,10 +191,15 @@ impl Bucket for Client {
         let prefix = format!("{folder}/");
         let prefix = prefix.trim_start_matches('/');
         self.call(|store, _| {
-            let (place, mut listing) = (&store.places[self.place], Listing::default());
-            let mut folders =
-                BTreeSet::from_iter(place.folders.iter().map(|it| &**it).filter(|_| folder.is_empty()));
-            for (name, (bytes, created)) in place.objects.iter().rev() {
+            let (contents, mut listing) = (&store.locations[self.location], Listing::default());
+            let mut folders = BTreeSet::from_iter(
+                contents
+                    .folders
+                    .iter()
+                    .map(|it| &**it)
+                    .filter(|_| folder.is_empty()),
+            );
+            for (name, (bytes, created)) in contents.objects.iter().rev() {
                 match name.strip_prefix(prefix).map(|rest| rest.find('/')) {
                     Some(Some(end)) => _ = folders.insert(&name[..prefix.len() + end]),
                     Some(None) => listing.objects.push(Object {
@@ -215,10 +220,10 @@ impl Bucket for Client {
     fn delete(&self, names: &[String]) -> Result<(), BucketError> {
         self.call(|store, fate| {
             for name in names {
-                let place = &mut store.places[self.place];
-                let owner = place.owner_of(lineage_of(name));
+                let contents = &mut store.locations[self.location];
+                let owner = contents.owner_of(lineage_of(name));
                 let is_spared = fate == Fate::FailsBefore || fate == Fate::Lingers && store.rng.coin();
-                if !is_spared && place.objects.remove(name).is_some() {
+                if !is_spared && contents.objects.remove(name).is_some() {
                     store.changes.push(Change {
                         name: name.clone(),
                         is_deletion: true,
@@ -241,7 +246,7 @@ impl Bucket for Client {
     fn create_folder(&self, name: &str) -> Result<(), BucketError> {
         self.call(|store, fate| {
             let is_made = store.is_folder && fate != Fate::FailsBefore;
-            store.places[self.place]
+            store.locations[self.location]
                 .folders
                 .extend(is_made.then(|| name.to_owned()));
         })

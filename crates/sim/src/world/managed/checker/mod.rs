@@ -37,7 +37,7 @@ pub(in crate::world) struct ManagedChecker {
     /// The host that has drawn each id.
     drawn_by: BTreeMap<NodeId, usize>,
     /// The ids that have had a directory.
-    placed: BTreeSet<NodeId>,
+    used_ids: BTreeSet<NodeId>,
     /// The data that faults have taken away, and when.
     lost: Vec<(Time, Data)>,
     /// A line that names a survivor although the others can come back.
@@ -98,7 +98,7 @@ impl ManagedChecker {
             oracle.note_witness(node);
         }
         hosts.host_mut(host).volume.0.push(data);
-        ServiceRule::IdsAreUsedOnce.require_of(host, self.placed.insert(node), || {
+        ServiceRule::IdsAreUsedOnce.require_of(host, self.used_ids.insert(node), || {
             format!("reused member ID {node} with an empty data directory")
         })
     }
@@ -142,15 +142,20 @@ impl ManagedChecker {
     ) -> Checked {
         let is_unlisted = match next {
             _ if hosts.host(host).is_copy => false,
-            Next::Bootstrap(place) if self.clusters.iter().all(|history| history.id != place.cluster) => {
-                let founders = place.members.members();
+            Next::Bootstrap(assignment)
+                if self
+                    .clusters
+                    .iter()
+                    .all(|history| history.id != assignment.cluster) =>
+            {
+                let founders = assignment.members.members();
                 let is_unlisted = self.check_unjoined(env, hosts, host, &founders, list)?
                     | self.check_backup(env, hosts, backup, host, &founders)?;
                 let had_writes = self
                     .clusters
                     .iter()
                     .any(|history| !history.acknowledged.is_empty());
-                self.begin_cluster(place.cluster, founders, Vec::new());
+                self.begin_cluster(assignment.cluster, founders, Vec::new());
                 env.reach_healing(if had_writes {
                     HealingMark::BegunAgain
                 } else {
@@ -167,9 +172,12 @@ impl ManagedChecker {
                 )?;
                 self.check_unjoined(env, hosts, host, &hosts.agreed_with(host).collect(), list)?
             }
-            Next::Join(place) => {
-                let is_admitted = self.of(place.cluster).admitted.contains_key(&place.node);
-                let node = place.node;
+            Next::Join(assignment) => {
+                let is_admitted = self
+                    .of(assignment.cluster)
+                    .admitted
+                    .contains_key(&assignment.node);
+                let node = assignment.node;
                 let is_empty = hosts.data(host).is_none();
                 ServiceRule::LastCopyStays.require_of(host, is_admitted || is_empty, || {
                     format!(
@@ -178,7 +186,7 @@ impl ManagedChecker {
                     )
                 })?;
                 env.reach_healing(HealingMark::Joined);
-                hosts.note_join(host, place);
+                hosts.note_join(host, assignment);
 
                 false
             }
@@ -217,7 +225,7 @@ impl ManagedChecker {
             let has_stand_in = founding.any(|by| *by != at && hosts.host(*by).name == other.name);
             let is_asked = list.named(letter(other.name)).is_some() && !has_stand_in;
             let begins_apart = match &other.next {
-                Some(Next::Bootstrap(place)) => place.members.members().is_disjoint(founders),
+                Some(Next::Bootstrap(assignment)) => assignment.members.members().is_disjoint(founders),
                 Some(Next::Restore) => hosts.agreed_with(at).all(|node| !founders.contains(&node)),
                 Some(_) | None => false,
             };

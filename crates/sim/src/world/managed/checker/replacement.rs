@@ -180,13 +180,13 @@ pub(in crate::world::managed) fn check_set_aside(
     if actions.stop.is_some() || actions.deletion_error.is_some() {
         return Ok(());
     }
-    let Some(place) = hosts.host_mut(host).joined.take() else {
+    let Some(assignment) = hosts.host_mut(host).joined.take() else {
         return Ok(());
     };
     let is_attempt = |data: &&Data| {
-        data.cluster == place.cluster
+        data.cluster == assignment.cluster
             && data.condition != Condition::Nameless
-            && !place.members.is_voter(data.node)
+            && !assignment.members.is_voter(data.node)
     };
     let newest_first = hosts
         .host(host)

@@ -70,7 +70,7 @@ pub(super) struct Host {
     pub(in crate::world::managed) candidate: Option<NodeId>,
     /// The time at which a member has last dialed it under that id.
     pub(in crate::world::managed) called: Option<Time>,
-    /// The place in which it has joined, until the first round of that node has been checked.
+    /// The assignment with which it has joined, until the first round of that node has been checked.
     pub(in crate::world::managed) joined: Option<Assignment>,
     pub(in crate::world::managed) look: Look,
 }
@@ -253,7 +253,7 @@ impl Hosts {
         env: &Environment,
         cluster: &mut Cluster,
         host: usize,
-        place: Option<(&Assignment, Configuration)>,
+        assignment: Option<(&Assignment, Configuration)>,
     ) -> Option<Data> {
         self.turn_to(env, host, None);
         let node = machine(host);
@@ -262,9 +262,9 @@ impl Hosts {
         let server = cluster.server_mut(node);
         let owner = identity::owner(&server.disk).map_or(server.owner, |it| (it.cluster, it.node));
         (server.owner, server.kind, server.first) = (owner, kind, Configuration::unknown());
-        if let Some((place, first)) = place {
-            let owner = (place.cluster, place.node);
-            let kind = place.members.kind(place.node);
+        if let Some((assignment, first)) = assignment {
+            let owner = (assignment.cluster, assignment.node);
+            let kind = assignment.members.kind(assignment.node);
             (server.owner, server.kind, server.first) = (owner, kind, first);
             return Some(Data::new(owner, kind));
         }
@@ -272,11 +272,12 @@ impl Hosts {
     }
 
     /// Records a join if a voter with data has answered it. Only then may earlier attempts be deleted.
-    pub(super) fn note_join(&mut self, host: usize, place: &Assignment) {
-        let has_data =
-            |node: &NodeId| place.members.is_voter(*node) && place.members.kind(*node) == MemberKind::Full;
+    pub(super) fn note_join(&mut self, host: usize, assignment: &Assignment) {
+        let has_data = |node: &NodeId| {
+            assignment.members.is_voter(*node) && assignment.members.kind(*node) == MemberKind::Full
+        };
         if self.respondents(host).iter().any(has_data) {
-            self.host_mut(host).joined = Some(place.clone());
+            self.host_mut(host).joined = Some(assignment.clone());
         }
     }
 

@@ -188,11 +188,14 @@ impl Hosts {
 
     pub(in crate::world::managed) fn trace_decision(&self, env: &mut Environment, host: usize, next: &Next) {
         self.trace(env, host, || match next {
-            Next::Bootstrap(place) => format!(
+            Next::Bootstrap(assignment) => format!(
                 "is bootstrapping cluster {} with {}",
-                place.cluster, place.members
+                assignment.cluster, assignment.members
             ),
-            Next::Join(place) => format!("is joining cluster {} with {}", place.cluster, place.members),
+            Next::Join(assignment) => format!(
+                "is joining cluster {} with {}",
+                assignment.cluster, assignment.members
+            ),
             Next::Open | Next::Recover(_) | Next::Restore | Next::Retry => {
                 format!("selected startup action {next:?}")
             }

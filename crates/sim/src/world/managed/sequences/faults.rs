@@ -229,16 +229,16 @@ impl World {
     }
 
     /// Starts a cluster of one for tests, with the real URL or with one of its own.
-    fn start_staging(&mut self, host: usize, lasts: Duration, place: usize) {
+    fn start_staging(&mut self, host: usize, lasts: Duration, location: usize) {
         let name = self.hosts.host(host).name;
         let staging = self
             .hosts
             .add_host(&self.env, &mut self.cluster, &self.admin, &mut self.backup, name);
         let list = format!("{0}={0}:9380", letter(name)).parse();
         self.hosts.trace(&mut self.env, staging, || {
-            format!("is starting as a single-member test cluster with backup location {place}")
+            format!("is starting as a single-member test cluster with backup location {location}")
         });
-        self.backup.set_staging(staging, place);
+        self.backup.set_staging(staging, location);
         self.oracle.note_copy(machine(staging));
         let own = self.hosts.host_mut(staging);
         own.is_copy = true;

@@ -153,8 +153,8 @@ impl World {
         match self.hosts.host(host).next.clone().expect("it has decided") {
             Next::Retry => self.resume(host),
             Next::Open => self.launch(host, None),
-            Next::Bootstrap(place) => self.launch(host, Some((&place, place.members.clone()))),
-            Next::Join(place) => self.launch(host, Some((&place, Configuration::unknown()))),
+            Next::Bootstrap(assignment) => self.launch(host, Some((&assignment, assignment.members.clone()))),
+            Next::Join(assignment) => self.launch(host, Some((&assignment, Configuration::unknown()))),
             next @ (Next::Recover(_) | Next::Restore) => {
                 self.hosts.host_mut(host).round.is_made = Some(self.make_cluster(host, &next)?);
                 self.ask(host);
@@ -163,13 +163,15 @@ impl World {
         }
     }
 
-    /// Starts a node: in a place with its first members, or else from the directory.
-    fn launch(&mut self, host: usize, place: Option<(&Assignment, Configuration)>) -> Checked {
+    /// Starts a node with an assignment and its initial configuration, or else from the existing data directory.
+    fn launch(&mut self, host: usize, assignment: Option<(&Assignment, Configuration)>) -> Checked {
         let node = machine(host);
-        let told = place.as_ref().map(|(place, _)| place.members.clone());
+        let told = assignment
+            .as_ref()
+            .map(|(assignment, _)| assignment.members.clone());
         if let Some(data) = self
             .hosts
-            .configure_server(&self.env, &mut self.cluster, host, place)
+            .configure_server(&self.env, &mut self.cluster, host, assignment)
         {
             self.checker
                 .note_directory(&mut self.oracle, &mut self.hosts, host, data)?;
