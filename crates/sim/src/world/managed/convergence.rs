@@ -52,7 +52,9 @@ impl ManagedConvergence {
     ) -> Checked {
         let now = env.now();
         let has_leader = admin.subject_leader(env, cluster, hosts, checker).is_some();
-        self.led = self.led.filter(|_| !has_leader).or(has_leader.then_some(now));
+        if has_leader {
+            self.led = Some(now);
+        }
         let without = self.led.map_or(Duration::ZERO, |led| now.since(led));
         ServiceRule::RepairsStopNobody.require(without <= ELECTION || intact.is_none(), || {
             format!("the cluster has had no leader for {without:?}")
@@ -185,7 +187,8 @@ pub(super) fn wanted_members(
         }
         let host = checker.drawn_by()[node];
         let is_intact = cluster.node(host).is_some_and(|it| {
-            (it.view().id, it.view().leader) == (*node, Some(status.id))
+            it.view().id == *node
+                && it.view().leader == Some(status.id)
                 && it.apply.applier.applied().index >= write.index
         });
         if !is_intact {

@@ -29,8 +29,9 @@ pub(super) enum Disturbance {
 pub(super) fn stall_change(env: &mut Environment, cluster: &mut Cluster) {
     if env.profile().faults.contains(&Fault::DiskStall) && !env.are_faults_over() {
         for node in cluster.remaining_nodes() {
-            let stall = env.managed_rng().span(Duration::ZERO, LONGEST_STALL)
-                * u32::from(env.managed_rng().below(3) > 0);
+            let drawn = env.managed_rng().span(Duration::ZERO, LONGEST_STALL);
+            let is_stalled = env.managed_rng().below(3) > 0;
+            let stall = if is_stalled { drawn } else { Duration::ZERO };
             cluster.server_mut(node).stalled_until = env.now() + stall;
         }
     }

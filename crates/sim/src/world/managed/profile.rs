@@ -35,9 +35,12 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
         Chance(drawn * u32::from(profile.faults.contains(&fault)))
     };
     let network = &mut profile.network;
-    (network.drop, network.slow) = (chance(Fault::Drop, 100_000), chance(Fault::SlowTail, 300_000));
-    (network.duplicate, network.corrupt) = (Chance::NEVER, Chance::NEVER);
-    (network.replay, network.break_transfer) = (Chance::NEVER, Chance::NEVER);
+    network.drop = chance(Fault::Drop, 100_000);
+    network.slow = chance(Fault::SlowTail, 300_000);
+    network.duplicate = Chance::NEVER;
+    network.corrupt = Chance::NEVER;
+    network.replay = Chance::NEVER;
+    network.break_transfer = Chance::NEVER;
     profile.strike_every = Duration::from_millis(rng.between(1_000, 6_000));
     profile.strike_lasts = Duration::from_millis(*rng.pick(&[500, 3_000, 12_000, 20_000]));
     profile.losses = *rng.pick(&[Losses::Tolerable, Losses::Tolerable, Losses::Any]);
@@ -49,33 +52,51 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
     }
     profile.witnesses = *rng.pick(&[Chance::NEVER, Chance::NEVER, Chance::percent(100)]);
     profile.wanted = Chance::NEVER;
-    let (node, client) = (&mut profile.node, &mut profile.client);
+
+    configure_processes(profile, rng);
+    if is_unstable(seed, scenario) {
+        // The log is compacted early, so that new members need a snapshot.
+        profile.node.snapshot_every = 5;
+        profile.client.think = Duration::from_millis(500);
+    }
+    if has_records(seed) {
+        // A member without a snapshot would get the values from the log.
+        profile.node.snapshot_every = 20;
+        profile.node.segment_bytes = 32 << 10;
+        profile.strikes = vec![Fault::Rot, Fault::Crash];
+        profile.nodes = 3;
+        profile.faults = profile.strikes.iter().copied().collect();
+        profile.strike_lasts = Duration::from_secs(1);
+        profile.witnesses = Chance::percent(100 * u32::from(!seed.is_multiple_of(4)));
+    }
+}
+
+/// Draws the settings of the nodes and the client.
+fn configure_processes(profile: &mut Profile, rng: &mut Rng) {
+    let node = &mut profile.node;
     // The election timeout is that of production. Ticks are longer, because they are most of the work of a run.
-    (node.tick, node.heartbeat_ticks, node.election_ticks) = (TICK, 1, 5);
-    (node.leases, node.drift, node.turn) = (None, 0, Duration::ZERO);
-    (node.segment_bytes, node.chunk_bytes, node.snapshot_every) =
-        (16 << 10, 1 << 10, *rng.pick(&[5, 10_000]));
+    node.tick = TICK;
+    node.heartbeat_ticks = 1;
+    node.election_ticks = 5;
+    node.leases = None;
+    node.drift = 0;
+    node.turn = Duration::ZERO;
+    node.segment_bytes = 16 << 10;
+    node.chunk_bytes = 1 << 10;
+    node.snapshot_every = *rng.pick(&[5, 10_000]);
     node.limits = Limits {
         max_message_bytes: *rng.pick(&[200, 1 << 20]),
         retained_entries: 2,
         ..Limits::default()
     };
-    (client.clients, client.readers, client.sessions) = (client.clients.min(1), 0, None);
-    (client.reads, client.patience) = (Chance::percent(10), Duration::from_secs(2));
+
+    let client = &mut profile.client;
+    client.clients = client.clients.min(1);
+    client.readers = 0;
+    client.sessions = None;
+    client.reads = Chance::percent(10);
+    client.patience = Duration::from_secs(2);
     client.think = Duration::from_secs(*rng.pick(&[1, 3, 10]));
-    if is_unstable(seed, scenario) {
-        // The log is compacted early, so that new members need a snapshot.
-        node.snapshot_every = 5;
-        client.think = Duration::from_millis(500);
-    }
-    if has_records(seed) {
-        // A member without a snapshot would get the values from the log.
-        (node.snapshot_every, node.segment_bytes) = (20, 32 << 10);
-        profile.strikes = vec![Fault::Rot, Fault::Crash];
-        (profile.nodes, profile.faults) = (3, profile.strikes.iter().copied().collect());
-        profile.strike_lasts = Duration::from_secs(1);
-        profile.witnesses = Chance::percent(100 * u32::from(!seed.is_multiple_of(4)));
-    }
 }
 
 /// Each run has about half of them, and always lost directories.

@@ -145,9 +145,10 @@ impl Admin {
                 && self.subject_leader(env, cluster, hosts, checker).is_none()
         };
         let lost = self.subject(env, cluster, hosts, checker).filter(is_lost);
-        let Some((cluster_id, (last, host))) =
-            lost.and_then(|cluster_id| Some((cluster_id, self.survivor(cluster, hosts, cluster_id)?)))
-        else {
+        let Some(cluster_id) = lost else {
+            return false;
+        };
+        let Some((last, host)) = self.survivor(cluster, hosts, cluster_id) else {
             return false;
         };
         let own = hosts.host(host);
@@ -166,15 +167,12 @@ impl Admin {
             env.reach_healing(HealingMark::WitnessAhead);
         }
         self.recovery = Some(line);
-        self.publish(
-            env,
-            hosts,
-            if are_over {
-                Duration::ZERO
-            } else {
-                env.profile().strike_lasts
-            },
-        );
+        let spread = if are_over {
+            Duration::ZERO
+        } else {
+            env.profile().strike_lasts
+        };
+        self.publish(env, hosts, spread);
         true
     }
 

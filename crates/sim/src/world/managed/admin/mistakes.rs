@@ -29,7 +29,9 @@ impl Admin {
         let text = self.text();
         let names = Vec::from_iter(self.listed.clone());
 
-        let [own, one, other] = [hosts.host(host).name, *rng.pick(&names), *rng.pick(&names)].map(letter);
+        let own = letter(hosts.host(host).name);
+        let one = letter(*rng.pick(&names));
+        let other = letter(*rng.pick(&names));
         let at_one = format!("={one}:");
         let at_other = format!("={other}:");
         let (text, is_everywhere) = match (rng.below(6), cluster.cluster_of(host)) {
@@ -65,12 +67,13 @@ impl Admin {
         host: usize,
     ) -> Option<Recovery> {
         let own = hosts.host(host);
-        let data = own
-            .volume
-            .data()
-            .filter(|data| data.kind == MemberKind::Full && cluster.node(host).is_some());
+        let data = own.volume.data()?;
+        let can_survive = data.kind == MemberKind::Full && cluster.node(host).is_some();
         let is_plain = self.recovery.is_none() && self.twins.is_empty() && self.listed.contains(&own.name);
-        let data = data.filter(|_| is_plain)?;
+        if !can_survive || !is_plain {
+            return None;
+        }
+
         let line = Recovery::new(letter(own.name), data.cluster, data.last);
         env.reach_healing(HealingMark::RashLine);
         self.recovery = Some(line.clone());

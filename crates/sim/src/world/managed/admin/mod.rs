@@ -72,7 +72,10 @@ impl Admin {
     /// The host to which an address leads when `asker` looks it up. None listens at a wrong port.
     pub(super) fn resolve(&self, env: &mut Environment, asker: usize, address: &str) -> Option<usize> {
         let name = name_in(address);
-        address.ends_with(":2380").then(|| match self.twins.get(&name) {
+        if !address.ends_with(":2380") {
+            return None;
+        }
+        Some(match self.twins.get(&name) {
             Some((twin, Askers::These(bits))) if bits >> (asker % 64) & 1 == 1 => *twin,
             Some((twin, Askers::AnySometimes)) if env.managed_rng().coin() => *twin,
             Some(_) | None => name,

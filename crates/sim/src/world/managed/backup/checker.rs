@@ -39,8 +39,8 @@ pub(super) struct Ledger {
     /// The last time at which a fault or the operator has changed the bucket.
     pub(super) harmed_at: Option<Time>,
     pub(super) is_swapped: bool,
-    /// The time at which each cluster that may continue another one's backup was made, and whether from that backup.
-    pub(super) heirs: BTreeMap<ClusterId, (Time, bool)>,
+    /// The clusters that may continue another cluster's backup.
+    pub(super) heirs: BTreeMap<ClusterId, Heir>,
     /// True once a majority of some cluster's clocks was wrong.
     pub(super) has_wrong_time: bool,
     /// True once a copy of a member has led.
@@ -57,6 +57,12 @@ pub(super) struct Write {
     /// The first time at which any member has applied it, and that of its acknowledgment.
     pub(super) applied: Time,
     pub(super) acknowledged: Option<Time>,
+}
+
+/// A cluster that was created by a restore or by quorum loss recovery.
+pub(super) struct Heir {
+    pub(super) created: Time,
+    pub(super) is_restore: bool,
 }
 
 /// What the checker knows of the verdicts that were made on one disk.
@@ -105,7 +111,7 @@ impl ContinuousBackup {
     ) {
         let now = env.now();
         let writes = self.ledger.writes.values_mut();
-        let found = writes.filter(|it| (it.cluster, it.index) == (cluster, index));
+        let found = writes.filter(|it| it.cluster == cluster && it.index == index);
         for write in found {
             write.acknowledged.get_or_insert(now);
         }
@@ -121,14 +127,19 @@ impl ContinuousBackup {
         env.note(format!("{} {name}", HealingMark::NAMES[mark as usize]));
         let now = env.now();
         let ledger = &mut self.ledger;
-        (ledger.harmed_at, ledger.filled) = (Some(now), None);
+        ledger.harmed_at = Some(now);
+        ledger.filled = None;
         self.note_contents(env);
     }
 
     fn note_contents(&mut self, env: &Environment) {
         let now = env.now();
         let is_filled = !self.store.lock().locations[0].objects.is_empty();
-        self.ledger.filled = self.ledger.filled.or(Some(now)).filter(|_| is_filled);
+        if is_filled {
+            self.ledger.filled.get_or_insert(now);
+        } else {
+            self.ledger.filled = None;
+        }
         self.ledger.restorable = None;
     }
 
@@ -165,9 +176,9 @@ impl ContinuousBackup {
             )
         })?;
         let Some((owner, heard)) = change.owner.filter(|(owner, _)| owner != by) else {
-            change
-                .is_deletion
-                .then(|| env.reach_healing(HealingMark::Expired));
+            if change.is_deletion {
+                env.reach_healing(HealingMark::Expired);
+            }
             return Ok(());
         };
         // The parts of a base that is never finished only take room.
@@ -176,7 +187,7 @@ impl ContinuousBackup {
         }
         let is_lively = |host: usize| {
             let led = self.parts[host].claims.led.filter(|_| leads(env, cluster, host));
-            let since = led.map(|(_, since)| since.max(self.store.lock().outage.0));
+            let since = led.map(|(_, since)| since.max(self.store.lock().outage_until));
             cluster.cluster_of(host) == Some(owner)
                 && since.is_some_and(|since| since + 3 * LEASE < env.now())
         };
@@ -307,7 +318,9 @@ impl ContinuousBackup {
             .zip(led)
             .map(|((_, write), led)| write.applied.max(led));
         let is_hidden = self.has_hidden_damage();
-        has_finding.then(|| env.reach_healing(HealingMark::LossReported));
+        if has_finding {
+            env.reach_healing(HealingMark::LossReported);
+        }
         has_finding || is_hidden || since.is_none_or(|since| env.now() < since + NOTICED_WITHIN)
     }
 
@@ -376,12 +389,9 @@ impl ContinuousBackup {
             return self.check_bucket(env, keyspace).map(|()| true);
         }
         let contents = self.store.lock().locations[0].clone();
-        let restored = ledger
-            .heirs
-            .get(&cluster_id)
-            .filter(|(_, is_restore)| *is_restore);
+        let restored = ledger.heirs.get(&cluster_id).filter(|heir| heir.is_restore);
         let is_rival = |(owner, heard): &(_, Time)| {
-            *owner != cluster_id && restored.is_none_or(|(made, _)| heard >= made)
+            *owner != cluster_id && restored.is_none_or(|heir| *heard >= heir.created)
         };
         let has_reason = ledger.harmed_at.is_some()
             || ledger.has_copy
@@ -393,7 +403,8 @@ impl ContinuousBackup {
             // The remains of another cluster still run, and were the first at the new folder too.
             return self.check_bucket(env, keyspace).map(|()| true);
         }
-        let needs_help = asks && has_reason || problems.bucket_overwrites && self.store.lock().overwrites;
+        let reports_overwrites = problems.bucket_overwrites && self.store.lock().overwrites;
+        let needs_help = (asks && has_reason) || reports_overwrites;
         ServiceRule::BackupCatchesUp.require_of(leader, needs_help && ledger.helped.is_none(), || {
             format!(
                 "did not bring the continuous backup up to date in time (last backed-up index {safe}); \
@@ -441,7 +452,9 @@ impl Claims {
             .led
             .filter(|(term, _)| *term == status.term && now < self.last + PRECISION);
         let led = steady.or(Some((status.term, now)));
-        (self.led, self.last) = (led.filter(|_| leader.is_some_and(|it| it.has_report)), now);
+        let has_report = leader.is_some_and(|it| it.has_report);
+        self.led = if has_report { led } else { None };
+        self.last = now;
     }
 
     /// The newest state that is older than the reported `lag`, and must therefore be in the backup.

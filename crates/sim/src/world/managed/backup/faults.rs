@@ -50,7 +50,7 @@ impl ContinuousBackup {
         match kind {
             0 => {
                 env.note(format!("backup bucket is unavailable for {:?}", 2 * lasts));
-                shared.lock().outage.0 = now + 2 * lasts;
+                shared.lock().outage_until = now + 2 * lasts;
             }
             _ if env.scenario() != Scenario::Backup => {}
             1 => self.check_bucket(env, keyspace)?,
@@ -75,7 +75,8 @@ impl ContinuousBackup {
         self.swap_back(env);
         self.finish_relocation(env);
         let mut store = self.store.lock();
-        (store.failures, store.outage.0) = (Chance::NEVER, env.now());
+        store.failures = Chance::NEVER;
+        store.outage_until = env.now();
     }
 
     pub(in crate::world::managed) fn swap_back(&mut self, env: &mut Environment) {
@@ -94,9 +95,11 @@ impl ContinuousBackup {
     /// Empties the bucket. If it is a folder, one that the operator has prepared replaces it.
     pub(super) fn renew_bucket(&mut self, env: &mut Environment) {
         let mut store = self.store.lock();
-        (store.locations[0], store.overwrites) = (BucketContents::default(), false);
-        let first = store.is_folder.then(|| "lineage-000001".to_owned());
-        store.locations[0].folders.extend(first);
+        store.locations[0] = BucketContents::default();
+        store.overwrites = false;
+        if store.is_folder {
+            store.locations[0].folders.insert("lineage-000001".to_owned());
+        }
         drop(store);
         self.note_harm(env, HealingMark::BucketRenewed, "");
     }

@@ -86,10 +86,18 @@ struct Running {
     saving: SaveLoop,
     monitor: Monitor,
     clock: ClusterClock,
-    /// Its last health report, the time of that report, and the backup problem that it describes.
-    report: (Bytes, Duration, Option<BackupProblem>),
+    report: SentReport,
     /// The backup problem in the last report from each member. An encoded report has only the problem's text.
     problems: BTreeMap<NodeId, Option<BackupProblem>>,
+}
+
+/// The last health report that a node has sent to its peers.
+#[derive(Clone, Default)]
+struct SentReport {
+    encoded: Bytes,
+    at: Duration,
+    /// The backup problem that the report describes.
+    problem: Option<BackupProblem>,
 }
 
 /// What the steps of a node share. They may run within a call of another step.
@@ -119,7 +127,8 @@ impl ContinuousBackup {
             is_folder: rng.chance(Chance::percent(30)),
             overwrites: scenario == Scenario::Backup && seed % 50 == 49,
             failures: Chance::percent(*rng.pick(&[0, 0, 3, 10])),
-            outage: (Time::START, Duration::from_millis(*rng.pick(&[5, 300, 3_000]))),
+            outage_until: Time::START,
+            failure_latency: Duration::from_millis(*rng.pick(&[5, 300, 3_000])),
             now: Time::START,
             waited: Duration::ZERO,
             changes: Vec::new(),
@@ -167,7 +176,11 @@ impl ContinuousBackup {
         identity: Identity,
         storage: &Storage,
     ) -> Option<LogHold> {
-        let host = self.exists().then(|| host_of(node))?;
+        if !self.exists() {
+            return None;
+        }
+
+        let host = host_of(node);
         let now = env.now();
         let clocks = Arc::new(Mutex::new(cluster.server(node).clock.reading(now)));
         let part = &self.parts[host];
@@ -202,7 +215,7 @@ impl ContinuousBackup {
             saving: SaveLoop::default(),
             monitor: Monitor::new(timeout, now.since(Time::START)),
             clock: ClusterClock::default(),
-            report: Default::default(),
+            report: SentReport::default(),
             problems: BTreeMap::new(),
         });
         hosts.after(env, Duration::ZERO, host, Local::Archive);
@@ -218,7 +231,9 @@ impl ContinuousBackup {
         death: Death,
     ) {
         if let Some(loops) = self.loops(env, cluster, host_of(node)) {
-            (death == Death::Stopped).then(|| SaveLoop::default().step(&loops.archiver));
+            if death == Death::Stopped {
+                SaveLoop::default().step(&loops.archiver);
+            }
             let part = &mut self.parts[host_of(node)];
             part.running = None;
             part.claims.end_life();
@@ -232,8 +247,9 @@ impl ContinuousBackup {
         node: NodeId,
         id: EntryId,
     ) {
-        let loops = self.loops(env, cluster, host_of(node));
-        loops.inspect(|loops| loops.archiver.note_snapshot(id, id.index.0));
+        if let Some(loops) = self.loops(env, cluster, host_of(node)) {
+            loops.archiver.note_snapshot(id, id.index.0);
+        }
     }
 
     /// The loops of a host, with their clocks set.
@@ -252,7 +268,10 @@ impl ContinuousBackup {
         hosts: &Hosts,
         host: usize,
     ) -> Checked<bool> {
-        let (Some(loops), Some(node)) = (self.loops(env, cluster, host), cluster.node(host)) else {
+        let Some(loops) = self.loops(env, cluster, host) else {
+            return Ok(false);
+        };
+        let Some(node) = cluster.node(host) else {
             return Ok(false);
         };
         let status = node.driver.status();
@@ -292,18 +311,24 @@ impl ContinuousBackup {
         let now = env.now();
         self.store.lock().now = now;
         let mut steps = Vec::<Box<dyn FnOnce()>>::new();
-        let candidates = hosts.count() * usize::from(self.rng.chance(self.interleaving));
+        let candidates = if self.rng.chance(self.interleaving) {
+            hosts.count()
+        } else {
+            0
+        };
         for host in (0..candidates).filter(|host| cluster.pause_of(env, machine(*host)).is_zero()) {
             let leader = cluster
                 .node(host)
                 .filter(|it| it.role() == quorate_raft::RoleKind::Leader);
-            if let Some(own) =
-                leader.and_then(|it| Some(Rc::new((self.loops(env, cluster, host)?, it.driver.status()))))
+            if let Some(leader) = leader
+                && let Some(loops) = self.loops(env, cluster, host)
             {
-                let owners = [0, 1, 1, 1].map(|number| (number, Rc::clone(&own)));
-                steps.extend(
-                    owners.map(|(number, own)| Box::new(move || _ = own.0.step(number, &own.1)) as _),
-                );
+                let status = Rc::new(leader.driver.status());
+                for number in [0, 1, 1, 1] {
+                    let loops = Rc::clone(&loops);
+                    let status = Rc::clone(&status);
+                    steps.push(Box::new(move || _ = loops.step(number, &status)));
+                }
             }
         }
         self.rng.shuffle(&mut steps);
@@ -326,21 +351,24 @@ impl ContinuousBackup {
         for node in status.configuration.members() {
             let peer = hosts.route(env, machine(host), node).map(host_of);
             let peer = peer.filter(|peer| !cluster.network().is_cut(machine(*peer), machine(host)));
-            if let Some((report, at, problem)) =
-                peer.and_then(|it| Some(self.parts[it].running.as_ref()?.report.clone()))
-            {
-                self.part(host).monitor.receive(node, &report, at);
-                self.part(host).problems.insert(node, problem);
+            if let Some(report) = peer.and_then(|it| Some(self.parts[it].running.as_ref()?.report.clone())) {
+                self.part(host).monitor.receive(node, &report.encoded, report.at);
+                self.part(host).problems.insert(node, report.problem);
             }
         }
         let own = self.part(host);
         let findings = loops.archiver.findings();
         let mut sample = Sample::new(status, clocks.real);
-        ((sample.archived_index, sample.backup), sample.findings) = (loops.archiver.report(), &findings);
+        (sample.archived_index, sample.backup) = loops.archiver.report();
+        sample.findings = &findings;
         let mut verdict = own.monitor.tick(clocks.monotonic, &sample);
         let problem = loops.archiver.problem();
         own.problems.insert(status.id, problem.clone());
-        own.report = (own.monitor.report().encode(), clocks.monotonic, problem);
+        own.report = SentReport {
+            encoded: own.monitor.report().encode(),
+            at: clocks.monotonic,
+            problem,
+        };
         let problems = Problems::of(&verdict.findings, &own.problems);
         let time = own.clock.follow(&verdict, status, clocks);
         loops.archiver.tick(&mut verdict, status, time);
@@ -402,7 +430,8 @@ impl ContinuousBackup {
 impl Loops {
     /// Makes a step of the loop that ships, or of the other one, unless it is in one. Returns the pause after it.
     fn step(&self, number: usize, status: &Status) -> Option<Duration> {
-        let (archiver, save) = (&self.archiver, || self.wants_snapshot.set(true));
+        let archiver = &self.archiver;
+        let save = || self.wants_snapshot.set(true);
         Some(match number {
             0 => self.shipping.try_borrow_mut().ok()?.step(archiver, status),
             _ => self.bases.try_borrow_mut().ok()?.step(archiver, &save),

@@ -12,7 +12,7 @@ use quorate_raft::Index;
 use quorate_wal::locks::Mutex;
 use quorate_wal::{Disk, MemDisk};
 
-use super::checker::PRECISION;
+use super::checker::{Heir, PRECISION};
 use super::store::{Store, lineage_of, log_number};
 use super::{ContinuousBackup, RETENTION, end_interleaving};
 use crate::clock::FIRST_DAY;
@@ -60,7 +60,7 @@ impl ContinuousBackup {
         hosts: &Hosts,
         host: usize,
     ) -> Checked<Option<Replayed<Replicated>>> {
-        if env.now() < self.store.lock().outage.0 {
+        if env.now() < self.store.lock().outage_until {
             return Ok(None);
         }
         let archive = self.connect(&self.store, self.parts[host].location, None);
@@ -80,7 +80,13 @@ impl ContinuousBackup {
     ) {
         let now = env.now();
         let ledger = &mut self.ledger;
-        ledger.heirs.insert(cluster, (now, is_restore));
+        ledger.heirs.insert(
+            cluster,
+            Heir {
+                created: now,
+                is_restore,
+            },
+        );
     }
 
     /// True if a restore of the latest state needs no choice of an operator. A refusal must have a reason in the

@@ -27,8 +27,10 @@ pub(super) struct Store {
     /// True if it ignores the condition that a name is free.
     pub(super) overwrites: bool,
     pub(super) failures: Chance,
-    /// The time until which all calls fail, and the time that a failure takes.
-    pub(super) outage: (Time, Duration),
+    /// The time until which all calls fail.
+    pub(super) outage_until: Time,
+    /// The time that a failed call takes.
+    pub(super) failure_latency: Duration,
     pub(super) now: Time,
     /// The time that the calls have taken since this was last reset.
     pub(super) waited: Duration,
@@ -87,7 +89,8 @@ impl Store {
     }
 
     fn create(&mut self, location: usize, name: String, bytes: Bytes, by: ClusterId) -> Creation {
-        let (contents, lineage) = (&mut self.locations[location], lineage_of(&name));
+        let contents = &mut self.locations[location];
+        let lineage = lineage_of(&name);
         if contents.objects.contains_key(&name) && !self.overwrites {
             return Creation::Exists;
         }
@@ -142,7 +145,7 @@ impl Client {
         let store = &mut *self.store.lock();
         let fate = match self.cluster {
             None => return Ok(work(store, Fate::Works)),
-            Some(_) if store.now < store.outage.0 => Fate::FailsBefore,
+            Some(_) if store.now < store.outage_until => Fate::FailsBefore,
             Some(_) if !store.rng.chance(store.failures) => Fate::Works,
             Some(_) => *store
                 .rng
@@ -151,10 +154,14 @@ impl Client {
         store.waited += if fate == Fate::Works {
             LATENCY
         } else {
-            store.outage.1
+            store.failure_latency
         };
         let outcome = work(store, fate);
-        (fate == Fate::Works).then_some(outcome).ok_or_else(failure)
+        if fate == Fate::Works {
+            Ok(outcome)
+        } else {
+            Err(failure())
+        }
     }
 
     fn writer(&self) -> ClusterId {
@@ -191,7 +198,8 @@ impl Bucket for Client {
         let prefix = format!("{folder}/");
         let prefix = prefix.trim_start_matches('/');
         self.call(|store, _| {
-            let (contents, mut listing) = (&store.locations[self.location], Listing::default());
+            let contents = &store.locations[self.location];
+            let mut listing = Listing::default();
             let mut folders = BTreeSet::from_iter(
                 contents
                     .folders
@@ -245,10 +253,9 @@ impl Bucket for Client {
 
     fn create_folder(&self, name: &str) -> Result<(), BucketError> {
         self.call(|store, fate| {
-            let is_made = store.is_folder && fate != Fate::FailsBefore;
-            store.locations[self.location]
-                .folders
-                .extend(is_made.then(|| name.to_owned()));
+            if store.is_folder && fate != Fate::FailsBefore {
+                store.locations[self.location].folders.insert(name.to_owned());
+            }
         })
     }
 }

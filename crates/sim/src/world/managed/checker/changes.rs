@@ -46,7 +46,7 @@ impl ManagedChecker {
             "accepted a leader in its old cluster, although a peer had reported that quorum loss recovery \
              replaced that cluster with a new cluster"
         })?;
-        let is_old = env.now().since(own.edition.1.max(own.turned)) > NAMED_WITHIN;
+        let is_old = env.now().since(own.list_since.max(own.turned)) > NAMED_WITHIN;
         let is_wrong = list.members().iter().any(|it| !is_true(&it.name, &it.address));
         let is_right = |node: &NodeId| is_true_context(&MemberContext::of(&members.info(*node)));
         let must_name =
@@ -76,8 +76,10 @@ impl ManagedChecker {
         check_evidence(admin, host, status, target)?;
         self.check_remainder(env, cluster, hosts, view, target)?;
         let present = Target::of(members);
-        let mut left_out = present.voters().difference(target.voters());
-        left_out.try_for_each(|node| self.check_left_out(env, cluster, hosts, view, target, *node))
+        for node in present.voters().difference(target.voters()) {
+            self.check_left_out(env, cluster, hosts, view, target, *node)?;
+        }
+        Ok(())
     }
 
     /// Checks the voters that remain when a removal begins.

@@ -105,11 +105,10 @@ impl ManagedChecker {
 
     /// Notes the result of a recovery or a restore, whose state counts as a write.
     pub(super) fn note_new_cluster(&mut self, hosts: &mut Hosts, host: usize, data: Data, is_restore: bool) {
-        let founders = hosts
-            .agreed_with(host)
-            .filter(|_| is_restore)
-            .chain([data.node])
-            .collect();
+        let mut founders = BTreeSet::from([data.node]);
+        if is_restore {
+            founders.extend(hosts.agreed_with(host));
+        }
         self.begin_cluster(data.cluster, founders, vec![RESTORED]);
         self.drawn_by.insert(data.node, host);
         hosts.host_mut(host).volume.0.push(data);
@@ -149,8 +148,8 @@ impl ManagedChecker {
                     .all(|history| history.id != assignment.cluster) =>
             {
                 let founders = assignment.members.members();
-                let is_unlisted = self.check_unjoined(env, hosts, host, &founders, list)?
-                    | self.check_backup(env, hosts, backup, host, &founders)?;
+                let is_unlisted = self.check_unjoined(env, hosts, host, &founders, list)?;
+                let has_backup = self.check_backup(env, hosts, backup, host, &founders)?;
                 let had_writes = self
                     .clusters
                     .iter()
@@ -161,7 +160,7 @@ impl ManagedChecker {
                 } else {
                     HealingMark::Begun
                 });
-                is_unlisted
+                is_unlisted || has_backup
             }
             Next::Restore => {
                 let is_allowed = *backup.with_data() == Backup::Restorable;
@@ -282,8 +281,10 @@ impl ManagedChecker {
             );
             ServiceRule::WritesAreKept.require(!is_loss, || format!("{node} {event}"))?;
         }
-        let mut committed = outputs.tasks.iter().flat_map(|task| &task.entries);
-        committed.try_for_each(|entry| self.check_commit(env, cluster, hosts, node, entry))
+        for entry in outputs.tasks.iter().flat_map(|task| &task.entries) {
+            self.check_commit(env, cluster, hosts, node, entry)?;
+        }
+        Ok(())
     }
 
     fn check_commit(

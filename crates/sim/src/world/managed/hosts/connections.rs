@@ -61,12 +61,9 @@ impl Hosts {
             && envelope.term == term
         {
             peers.observed.terms.insert(envelope.from, term);
-        }
-        if let (Some(peers), Message::HeartbeatResponse(_)) =
-            (&mut self.host_mut(host_of(at)).peers, &envelope.message)
-            && envelope.term == term
-        {
-            peers.answered.insert(envelope.from, now);
+            if matches!(envelope.message, Message::HeartbeatResponse(_)) {
+                peers.answered.insert(envelope.from, now);
+            }
         }
     }
 
@@ -186,7 +183,8 @@ impl Peers {
 
     pub(in crate::world::managed) fn set_moved(&mut self, moved: &BTreeMap<NodeId, String>) {
         if self.moved != *moved {
-            (self.roster, self.moved) = (self.roster.with_moved(moved), moved.clone());
+            self.roster = self.roster.with_moved(moved);
+            self.moved.clone_from(moved);
         }
     }
 }
@@ -217,7 +215,9 @@ pub(in crate::world::managed) fn call_back(
     let start = there
         .filter(|it| it.view().id == peer)
         .map(|it| it.progress.start());
-    start.map_or(AtAddress::Nobody, |it| {
-        it.map_or(AtAddress::Unknown, |it| AtAddress::Start(it.name()))
-    })
+    match start {
+        None => AtAddress::Nobody,
+        Some(None) => AtAddress::Unknown,
+        Some(Some(start)) => AtAddress::Start(start.name()),
+    }
 }

@@ -45,8 +45,10 @@ pub(super) struct Host {
     /// True if it runs on a copy of another host's directory, at an address that nobody dials.
     pub(in crate::world::managed) is_copy: bool,
     pub(in crate::world::managed) list: Arc<Wanted>,
-    /// The number of the edit that has made its list, and the time since which it has it.
-    pub(in crate::world::managed) edition: (u64, Time),
+    /// The number of the edit that has made its list.
+    pub(in crate::world::managed) edition: u64,
+    /// The time since which it has that list.
+    pub(in crate::world::managed) list_since: Time,
     pub(in crate::world::managed) volume: Volume,
     /// A backup of its disk, which an operator may put back.
     pub(in crate::world::managed) backup: Option<(MemDisk, Volume)>,
@@ -136,13 +138,15 @@ impl Hosts {
             &env.profile().node,
             Configuration::unknown(),
         );
-        (server.is_lost, server.is_managed) = (true, true);
+        server.is_lost = true;
+        server.is_managed = true;
         cluster.add_server(server);
         self.hosts.push(Host {
             name,
             is_copy: false,
             list: admin.list(),
-            edition: (admin.edition(), env.now()),
+            edition: admin.edition(),
+            list_since: env.now(),
             volume: Volume::default(),
             backup: None,
             unmounted: None,
@@ -217,7 +221,10 @@ impl Hosts {
     pub(super) fn turn_to(&mut self, env: &Environment, host: usize, next: Option<Next>) {
         let now = env.now();
         let own = self.host_mut(host);
-        (own.turn, own.turned, own.next, own.round.is_made) = (own.turn + 1, now, next, None);
+        own.turn += 1;
+        own.turned = now;
+        own.next = next;
+        own.round.is_made = None;
     }
 
     /// Tells the lifecycle that its node has started. Returns the reason if the node must stop again.
@@ -261,12 +268,16 @@ impl Hosts {
         let kind = self.data(host).map_or(MemberKind::Full, |data| data.kind);
         let server = cluster.server_mut(node);
         let owner = identity::owner(&server.disk).map_or(server.owner, |it| (it.cluster, it.node));
-        (server.owner, server.kind, server.first) = (owner, kind, Configuration::unknown());
+        server.owner = owner;
+        server.kind = kind;
+        server.first = Configuration::unknown();
         if let Some((assignment, first)) = assignment {
             let owner = (assignment.cluster, assignment.node);
             let kind = assignment.members.kind(assignment.node);
-            (server.owner, server.kind, server.first) = (owner, kind, first);
-            return Some(Data::new(owner, kind));
+            server.owner = owner;
+            server.kind = kind;
+            server.first = first;
+            return Some(Data::new(assignment.cluster, assignment.node, kind));
         }
         None
     }

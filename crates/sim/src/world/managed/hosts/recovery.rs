@@ -27,8 +27,10 @@ use crate::world::managed::{letter, machine};
 /// A joiner's knowledge of the backup.
 pub(in crate::world::managed) struct Look {
     pub(in crate::world::managed) seen: Backup,
-    /// The answer that is on its way, and the time of its arrival.
-    coming: (Backup, Time),
+    /// The answer that is on its way.
+    coming: Backup,
+    /// The time at which that answer arrives.
+    arrives: Time,
     /// The time of the first look.
     pub(in crate::world::managed) began: Time,
 }
@@ -42,11 +44,12 @@ impl Hosts {
         backup: &ContinuousBackup,
         host: usize,
     ) {
-        if backup.exists() && cluster.node(host).is_none() && env.now() >= self.host(host).look.coming.1 {
+        if backup.exists() && cluster.node(host).is_none() && env.now() >= self.host(host).look.arrives {
             let answer = backup.look_at_bucket(env, host);
             let arrives = env.now() + env.managed_rng().span(Duration::ZERO, CHECK_BACKUP_EVERY);
             let look = &mut self.host_mut(host).look;
-            (look.seen, _) = std::mem::replace(&mut look.coming, (answer, arrives));
+            look.seen = std::mem::replace(&mut look.coming, answer);
+            look.arrives = arrives;
         }
     }
 
@@ -71,7 +74,9 @@ impl Hosts {
             let entries = storage
                 .reader()
                 .entries(replay.last().index.next(), old.last.index, u64::MAX)?;
-            entries.into_iter().try_for_each(|entry| replay.apply(entry))?;
+            for entry in entries {
+                replay.apply(entry)?;
+            }
         }
         // No member has applied the entries that were not committed.
         for (index, states) in replay.machine_mut().machine_mut().take_states() {
@@ -104,7 +109,8 @@ impl Hosts {
             .info();
         let mut options = storage_options(env, cluster, host, new);
         options.configuration = Configuration::new([new.node], [])?.with_info([(new.node, info)])?;
-        (new.last, new.members) = (RESTORED, Arc::new(options.configuration.clone()));
+        new.last = RESTORED;
+        new.members = Arc::new(options.configuration.clone());
         let folder = Folder::of(&cluster.server(machine(host)).shared_disk(), Directory::NEW_DATA);
         folder.create_dir("".as_ref())?;
         let text = predecessor.map(|it| it.format());
@@ -122,7 +128,8 @@ pub(in crate::world::managed) fn first_look(env: &Environment, backup: &Continuo
         Backup::Absent
     };
     Look {
-        coming: (seen.clone(), env.now()),
+        coming: seen.clone(),
+        arrives: env.now(),
         seen,
         began: env.now(),
     }

@@ -173,7 +173,9 @@ impl Hosts {
         let arrives = back
             .map(|back| now + back)
             .filter(|at| *at < deadline && !is_silent);
-        if let (Some(process_status), Some(_)) = (answer, arrives) {
+        if let Some(process_status) = answer
+            && arrives.is_some()
+        {
             let process_status =
                 ProcessStatus::decode(&process_status.encode()).expect("a status is read as it was written");
             round.answers.0.insert(address, process_status);
@@ -231,7 +233,11 @@ impl Hosts {
         }
         peers.set_moved(lifecycle.reconciler().expect("the node runs").moved());
         let is_removed = status.removed && status.role != RoleKind::Leader;
-        peers.removed_since = is_removed.then(|| peers.removed_since.unwrap_or(now));
+        if is_removed {
+            peers.removed_since.get_or_insert(now);
+        } else {
+            peers.removed_since = None;
+        }
         let has_left = peers
             .removed_since
             .is_some_and(|since| now.since(since) >= FAREWELL);
@@ -270,11 +276,16 @@ fn latency(env: &mut Environment) -> Option<Duration> {
     } = env.profile().network;
     let rng = env.managed_rng();
     let usual = rng.tail(latency, jitter);
-    match are_over {
-        false if rng.chance(drop) => None,
-        false if rng.chance(slow) => Some(rng.span(usual, usual + LATEST)),
-        false | true => Some(usual),
+    if are_over {
+        return Some(usual);
     }
+    if rng.chance(drop) {
+        return None;
+    }
+    if rng.chance(slow) {
+        return Some(rng.span(usual, usual + LATEST));
+    }
+    Some(usual)
 }
 
 /// The longest time by which a packet is late. A question and its answer together can exceed the asker's timeout.

@@ -107,11 +107,11 @@ impl Hosts {
     pub(in crate::world::managed) fn copy_of(&self, cluster: &Cluster, host: usize) -> (MemDisk, Volume) {
         let disk = cluster.server(machine(host)).disk.fork();
         let mut volume = self.host(host).volume.clone();
-        let sound = volume
-            .0
-            .iter_mut()
-            .filter(|data| data.condition == Condition::Sound);
-        sound.for_each(|data| data.condition = Condition::Stale);
+        for data in &mut volume.0 {
+            if data.condition == Condition::Sound {
+                data.condition = Condition::Stale;
+            }
+        }
         disk.clear_faults();
         (disk, volume)
     }
@@ -151,7 +151,8 @@ impl Hosts {
                 .iter()
                 .find(|(node, _)| *node == data.node)
                 .map(|(_, path)| path.clone());
-            let has_moved = std::mem::replace(&mut data.path, path) != data.path;
+            let has_moved = data.path != path;
+            data.path = path;
             match data.path.clone() {
                 // A power cut can take back the first move of a recovery's result. The next start repeats it.
                 None if node_in(&disk, "set-aside/recovered") == Some(data.node) => {}
@@ -200,7 +201,7 @@ impl Volume {
 }
 
 impl Data {
-    pub(in crate::world::managed) fn new((cluster, node): (ClusterId, NodeId), kind: MemberKind) -> Self {
+    pub(in crate::world::managed) fn new(cluster: ClusterId, node: NodeId, kind: MemberKind) -> Self {
         Self {
             cluster,
             node,
@@ -232,7 +233,8 @@ impl Data {
 pub(super) fn storage_options(env: &Environment, cluster: &mut Cluster, host: usize, data: &Data) -> Options {
     let profile = env.profile().node.clone();
     let mut options = cluster.server_mut(machine(host)).storage_options(&profile);
-    (options.identity.cluster, options.identity.node) = (data.cluster, data.node);
+    options.identity.cluster = data.cluster;
+    options.identity.node = data.node;
     options
 }
 

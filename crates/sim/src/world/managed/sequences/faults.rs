@@ -9,7 +9,7 @@ use quorate_wal::DiskOp;
 
 use crate::fault::Fault;
 use crate::profile::Losses;
-use crate::rng::{Chance, Rng, Stream, Stream as RngStream};
+use crate::rng::{Chance, Rng, Stream};
 use crate::server::Death;
 use crate::world::World;
 use crate::world::managed::admin::Askers;
@@ -266,10 +266,7 @@ impl World {
         else {
             return Ok(());
         };
-        let rng = &mut Rng::new(
-            self.env.seed(),
-            RngStream::Strike(self.env.managed_rng().number()),
-        );
+        let rng = &mut Rng::new(self.env.seed(), Stream::Strike(self.env.managed_rng().number()));
         if rng.chance(Chance::percent(30)) {
             self.env.reach_healing(HealingMark::LeaderMoved);
             return self.transfer_leadership(machine(host), Transferee::Best);
@@ -401,7 +398,9 @@ impl World {
         self.oracle.note_copy(machine(copy));
         let own = self.hosts.host_mut(copy);
         own.is_copy = true;
-        if let (Ok(list), true) = (for_tests, rng.coin()) {
+        if rng.coin()
+            && let Ok(list) = for_tests
+        {
             own.list = Arc::new(list);
         }
         self.hosts.switch_on(

@@ -42,7 +42,7 @@ impl World {
             it.on_hello(&hello, roster, found)
         })? {
             Some(Ok(welcome)) => welcome,
-            Some(Err(objection)) => return self.on_refusal(host, (to, peer), &objection),
+            Some(Err(objection)) => return self.on_refusal(host, to, peer, &objection),
             None => return Ok(()),
         };
         let starts = &self.cluster.running(machine(peer)).admission.starts;
@@ -101,14 +101,17 @@ impl World {
         }
     }
 
-    fn on_refusal(&mut self, host: usize, (to, peer): (NodeId, usize), objection: &Objection) -> Checked {
+    fn on_refusal(&mut self, host: usize, to: NodeId, peer: usize, objection: &Objection) -> Checked {
         match objection {
             Objection::Stranger(refusal) => {
                 self.hosts
                     .ask_for_later_members(&mut self.env, &self.cluster, &self.admin, peer);
                 let node = self.cluster.server_mut(machine(host)).process.as_mut();
-                let own = node.zip(self.hosts.peers(host)).filter(|_| refusal.removed);
-                if own.is_some_and(|(node, peers)| node.admission.on_removed(to, &peers.roster)) {
+                if refusal.removed
+                    && let Some(node) = node
+                    && let Some(peers) = self.hosts.peers(host)
+                    && node.admission.on_removed(to, &peers.roster)
+                {
                     return self.leave(
                         host,
                         "a majority of voting members report that this member was removed",

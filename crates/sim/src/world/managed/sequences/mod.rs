@@ -79,7 +79,9 @@ impl World {
         for server in self.cluster.servers() {
             server.disk.clear_faults();
         }
-        (0..self.hosts.count()).try_for_each(|host| self.undo(host))?;
+        for host in 0..self.hosts.count() {
+            self.undo(host)?;
+        }
         self.backup.mend_bucket(&mut self.env);
         self.admin.publish(&mut self.env, &self.hosts, Duration::ZERO);
         self.review.begin_reviews(&mut self.env);
@@ -198,26 +200,26 @@ impl World {
             .admin
             .subject_leader(&self.env, &self.cluster, &self.hosts, &self.checker)
             .map(|(_, it)| self.checker.drawn_by()[&it.id]);
-        match leader {
-            Some(leader)
-                if self.backup.is_backup_whole(
-                    &mut self.env,
-                    &mut self.cluster,
-                    &mut self.keyspace,
-                    leader,
-                    since,
-                )? =>
-            {
-                // A full copy that is being written keeps old segments.
-                for node in self.cluster.remaining_nodes() {
-                    self.backup
-                        .end_backup(&self.env, &self.cluster, node, Death::Stopped);
-                }
-                self.audit_keyspaces(self.admin.listed_hosts(&self.hosts).map(machine).collect())?;
-                self.convergence.end(&mut self.env, HealingMark::Healed);
+        let Some(leader) = leader else {
+            self.review.set_whole_since(None);
+            return Ok(());
+        };
+
+        let has_caught_up = self.backup.is_backup_whole(
+            &mut self.env,
+            &mut self.cluster,
+            &mut self.keyspace,
+            leader,
+            since,
+        )?;
+        if has_caught_up {
+            // A full copy that is being written keeps old segments.
+            for node in self.cluster.remaining_nodes() {
+                self.backup
+                    .end_backup(&self.env, &self.cluster, node, Death::Stopped);
             }
-            Some(_) => {}
-            None => self.review.set_whole_since(None),
+            self.audit_keyspaces(self.admin.listed_hosts(&self.hosts).map(machine).collect())?;
+            self.convergence.end(&mut self.env, HealingMark::Healed);
         }
         Ok(())
     }

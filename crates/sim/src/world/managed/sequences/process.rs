@@ -88,7 +88,7 @@ impl World {
     /// Finds out where the data of a host is, and checks what has moved or gone.
     fn survey(&mut self, host: usize) -> Checked {
         let gone = self.hosts.locate_data(&mut self.env, &mut self.cluster, host)?;
-        gone.iter().try_for_each(|data| {
+        for data in &gone {
             self.checker.check_deletion(
                 &mut self.env,
                 &mut self.cluster,
@@ -96,8 +96,9 @@ impl World {
                 &self.hosts,
                 host,
                 data,
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 
     /// Calls the lifecycle of a running process. Returns `None` if the disk has failed, which ends the process.
@@ -106,18 +107,14 @@ impl World {
         host: usize,
         call: impl FnOnce(&mut Lifecycle) -> Result<T, StorageError>,
     ) -> Checked<Option<T>> {
-        match call(
-            self.hosts
-                .host_mut(host)
-                .lifecycle
-                .as_mut()
-                .expect("the process runs"),
-        ) {
+        let lifecycle = self.hosts.host_mut(host).lifecycle.as_mut();
+        match call(lifecycle.expect("the process runs")) {
             Ok(result) => Ok(Some(result)),
-            Err(error) => self
-                .survey(host)
-                .and_then(|()| self.stop_failed(machine(host), &error))
-                .map(|()| None),
+            Err(error) => {
+                self.survey(host)?;
+                self.stop_failed(machine(host), &error)?;
+                Ok(None)
+            }
         }
     }
 
@@ -186,7 +183,9 @@ impl World {
             self.hosts
                 .on_node_started(&mut self.env, &mut self.cluster, host, &status, told)
         {
-            self.hosts.data_mut(host).map(Data::refuse);
+            if let Some(data) = self.hosts.data_mut(host) {
+                data.refuse();
+            }
             return self.leave(host, reason, Stop::Removed);
         }
         if status.configuration.has_quorum(|it| it == status.id) {
@@ -200,36 +199,36 @@ impl World {
     fn make_cluster(&mut self, host: usize, next: &Next) -> Checked<bool> {
         let is_restore = *next == Next::Restore;
         let is_copy = self.hosts.host(host).is_copy;
-        let source = match is_restore {
-            _ if is_copy && !self.backup.is_staging(host) => None,
-            true => self
-                .backup
-                .restore_for(
-                    &mut self.env,
-                    &self.cluster,
-                    &mut self.keyspace,
-                    &self.hosts,
-                    host,
-                )?
-                .map(|mut it| (chunks_of(it.machine()), it.predecessor)),
-            false => self
-                .hosts
-                .replay_own(
-                    &self.env,
-                    &mut self.cluster,
-                    &mut self.keyspace,
-                    &mut self.backup,
-                    host,
-                )
-                .ok(),
+        if is_copy && !self.backup.is_staging(host) {
+            return Ok(false);
+        }
+
+        let source = if is_restore {
+            let restored = self.backup.restore_for(
+                &mut self.env,
+                &self.cluster,
+                &mut self.keyspace,
+                &self.hosts,
+                host,
+            )?;
+            restored.map(|mut it| (chunks_of(it.machine()), it.predecessor))
+        } else {
+            let replayed = self.hosts.replay_own(
+                &self.env,
+                &mut self.cluster,
+                &mut self.keyspace,
+                &mut self.backup,
+                host,
+            );
+            replayed.ok()
         };
         let Some((chunks, predecessor)) = source else {
             return Ok(false);
         };
-        let mut new = Data::new(
-            (ClusterId(draw_id(&mut self.env)), NodeId(draw_id(&mut self.env))),
-            MemberKind::Full,
-        );
+
+        let cluster_id = ClusterId(draw_id(&mut self.env));
+        let node = NodeId(draw_id(&mut self.env));
+        let mut new = Data::new(cluster_id, node, MemberKind::Full);
         let made =
             self.hosts
                 .write_cluster(&self.env, &mut self.cluster, host, chunks, predecessor, &mut new);
@@ -279,12 +278,14 @@ impl World {
         if let Some(is_made) = round.is_made {
             let is_used = self.call(host, |it| it.end_recovery(is_made, &list, &answers))?;
             let Some(is_used) = is_used else { return Ok(()) };
-            self.env
-                .reach_healing(match (is_used, &self.hosts.host(host).next) {
-                    (false, _) => HealingMark::RecoveryDropped,
-                    (true, Some(Next::Restore)) => HealingMark::Restored,
-                    (true, _) => HealingMark::Recovered,
-                });
+            let mark = if !is_used {
+                HealingMark::RecoveryDropped
+            } else if self.hosts.host(host).next == Some(Next::Restore) {
+                HealingMark::Restored
+            } else {
+                HealingMark::Recovered
+            };
+            self.env.reach_healing(mark);
             return self.resume(host);
         }
         if self.cluster.node(host).is_some() {
@@ -421,11 +422,15 @@ impl World {
     pub(super) fn on_list(&mut self, host: usize, edition: u64, list: Arc<Wanted>) {
         let now = self.env.now();
         let own = self.hosts.host_mut(host);
-        if edition < own.edition.0 {
+        if edition < own.edition {
             return;
         }
-        let is_new = std::mem::replace(&mut own.list, list) != own.list;
-        own.edition = (edition, if is_new { now } else { own.edition.1 });
+        let is_new = own.list != list;
+        own.list = list;
+        own.edition = edition;
+        if is_new {
+            own.list_since = now;
+        }
         if own.lifecycle.is_none() && own.is_listed() {
             self.hosts.switch_on(
                 &mut self.env,
