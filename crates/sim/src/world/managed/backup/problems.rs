@@ -12,7 +12,8 @@ pub(super) struct Problems {
     /// A finding warns that writes are not safe. A gap does not count, because it may be an hour old. Neither does a
     /// follower that cannot see the backup.
     pub(super) warns: bool,
-    /// A member cannot access the backup or its own files. Other errors that only explain a lag do not count.
+    /// A member cannot access the backup or its own files, or cannot decode a backup object. Other errors that only
+    /// explain a lag do not count.
     pub(super) is_failing: bool,
     /// A finding asks the operator to fix the backup location or the key file.
     pub(super) needs_operator: bool,
@@ -33,7 +34,10 @@ impl Problems {
                     error
                 }
                 Some(BackupProblem::Lagging(Some(error))) => {
-                    summary.is_failing |= matches!(error, ArchiveError::Local(_));
+                    summary.is_failing |= matches!(
+                        error,
+                        ArchiveError::Local(_) | ArchiveError::Damaged(_) | ArchiveError::Broken { .. }
+                    );
                     error
                 }
                 Some(BackupProblem::Lagging(None)) | None => continue,
