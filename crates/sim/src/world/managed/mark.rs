@@ -21,8 +21,8 @@ marks! {
     BegunAgain "begun-again" "An empty cluster began after all acknowledged writes were lost.";
     Withdrawn "withdrawn" "A joiner gave up the cluster that it had agreed to.";
     OtherList "other-list" "Empty processes waited because their lists differed.";
-    Joined "joined" "A joiner got a place in a running cluster.";
-    Replaced "replaced" "A leader gave the place of a voter to a new id.";
+    Joined "joined" "A joiner was admitted to a running cluster.";
+    Replaced "replaced" "A leader replaced a voter with a new member ID.";
     TwinChosen "twin-chosen" "It did so while the voter ran, because the name led to another process.";
     Removed "removed" "A leader left out a voter that its list lacked.";
     NewcomerDropped "newcomer-dropped" "A leader left out a newcomer that had not begun to vote.";
@@ -62,7 +62,7 @@ marks! {
     Expired "expired" "A cluster deleted an object of its own.";
     LineageTakenOver "lineage-taken-over" "A successor closed the lineage of another cluster.";
     BucketEmptied "bucket-emptied" "All objects were deleted.";
-    BucketSwapped "bucket-swapped" "The URL led to another place for a while.";
+    BucketSwapped "bucket-swapped" "The URL led to another backup location for a while.";
     BucketRenewed "bucket-renewed" "Health asked for another folder, and the person gave one.";
     ObjectHarmed "object-harmed" "An object was deleted or damaged.";
     ClockSet "clock-set" "The clock of a host was wrong for a while.";
