@@ -4,6 +4,7 @@
 //! Each test drives one component with constructed peer answers and an in-memory disk. The simulator's `healing`
 //! profile tests how several processes interact.
 
+mod listing_errors;
 mod membership;
 mod space;
 

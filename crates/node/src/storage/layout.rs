@@ -97,7 +97,7 @@ pub fn move_data(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// The names in a directory. There are none if it is missing or is a file.
-pub(super) fn names_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn names_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<String>> {
     match disk.list(directory) {
         Err(error)
             if matches!(

@@ -17,6 +17,8 @@
 //!
 //! - Every step can be repeated, so a crash while completing an operation is handled in the same way.
 //! - Old and new data are never mixed: the old files have all left before the first new file arrives.
+//! - If the markers cannot be listed, the operation fails. Treating a marker as absent would skip its step, and could
+//!   move the new files over the old ones.
 //! - Files are moved only under the directory lock, so no node can have them open.
 //! - Foreign files in the data directory and in the numbered directories are never moved or deleted.
 
@@ -29,11 +31,15 @@ use crate::storage::{SET_ASIDE, StorageError, identity, layout};
 impl Directory {
     /// Completes any operation that a crash interrupted. Call this before inspecting or opening the data.
     pub(crate) fn finish_interrupted_moves(&self) -> Result<(), StorageError> {
-        let markers = [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING];
-        if !markers.iter().any(|marker| self.exists(marker)) {
-            return Ok(());
+        for marker in [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING] {
+            let is_interrupted = self
+                .try_exists(marker)
+                .map_err(|error| self.listing_error(error))?;
+            if is_interrupted {
+                return self.change_and_complete(|| Ok(()));
+            }
         }
-        self.change_and_complete(|| Ok(()))
+        Ok(())
     }
 
     /// Moves the node's files to a new numbered directory in `set-aside`.
@@ -105,30 +111,30 @@ impl Directory {
     fn complete_moves(&self) -> io::Result<()> {
         // A killed process may have left a marker unsynced. A power failure could then lose the marker, along with
         // the files that were moved into it.
-        if self.exists(SET_ASIDE) {
+        if self.try_exists(SET_ASIDE)? {
             self.sync_markers()?;
         }
 
         // While `recovered` exists, any data in the data directory is old, and would be overwritten by the new data.
-        if self.exists(RECOVERED) && self.has_data() {
+        if self.try_exists(RECOVERED)? && self.has_data() {
             self.create_durably(LEAVING)?;
         }
-        if self.exists(LEAVING) {
+        if self.try_exists(LEAVING)? {
             self.move_data(ROOT, LEAVING)?;
             self.rename(LEAVING, self.next_numbered_directory()?)?;
         }
         // From here on, any data in the data directory is new. Without this rename, a restart would set aside the
         // part of the new data that had already arrived.
-        if self.exists(RECOVERED) {
+        if self.try_exists(RECOVERED)? {
             self.rename(RECOVERED, ARRIVING)?;
         }
 
         // If these files were deleted in place, a crash would leave some behind, which would look like corrupt data.
-        if self.exists(ABANDONING) {
+        if self.try_exists(ABANDONING)? {
             self.move_data(ROOT, ABANDONING)?;
             self.delete_atomically(ABANDONING)?;
         }
-        if self.exists(ARRIVING) {
+        if self.try_exists(ARRIVING)? {
             self.move_data(ARRIVING, ROOT)?;
             self.delete_atomically(ARRIVING)?;
         }
@@ -193,7 +199,7 @@ impl Directory {
             "only a directory in `set-aside` may be deleted as a whole"
         );
 
-        if self.exists(path) {
+        if self.try_exists(path)? {
             // The remains of an earlier deletion would make the rename fail.
             self.remove_all(Path::new(DELETING))?;
             self.rename(path, DELETING)?;
@@ -244,6 +250,18 @@ impl Directory {
 
     fn sync(&self, directory: impl AsRef<Path>) -> io::Result<()> {
         self.disk.sync_dir(directory.as_ref())
+    }
+
+    /// Reports a failure to list `set-aside`. If the data directory cannot be listed either, the error names that
+    /// directory instead, because `set-aside` may not even exist.
+    fn listing_error(&self, error: io::Error) -> StorageError {
+        match self.disk.list(Path::new(ROOT)) {
+            Ok(_) => self.storage_error(error),
+            Err(source) => StorageError::Directory {
+                directory: self.name.clone(),
+                source,
+            },
+        }
     }
 
     fn storage_error(&self, source: io::Error) -> StorageError {

@@ -24,7 +24,7 @@ use quorate_wal::{Disk, Folder, OpenMode};
 
 use super::PriorData;
 use crate::codec::frame::ClusterId;
-use crate::storage::layout::Contents;
+use crate::storage::layout::{Contents, names_in};
 use crate::storage::{
     Identity, KnownPeers, ProgressFile, SET_ASIDE, StorageError, identity, is_proof_of_node,
     refuse_data_store,
@@ -207,11 +207,16 @@ impl Directory {
         Contents::of(self.disk.as_ref(), root)
     }
 
-    /// True if the parent directory can be listed and contains `path`.
+    /// True if the parent directory can be listed and contains `path`. Markers require [`Self::try_exists`].
     fn exists(&self, path: impl AsRef<Path>) -> bool {
+        self.try_exists(path).unwrap_or(false)
+    }
+
+    /// Returns whether `path` exists. Fails if its parent cannot be listed, unless the parent is missing or is a file.
+    fn try_exists(&self, path: impl AsRef<Path>) -> io::Result<bool> {
         let path = path.as_ref();
-        let names = self.disk.list(path.parent().unwrap_or(path));
-        names.is_ok_and(|names| names.iter().any(|name| path.ends_with(name)))
+        let names = names_in(self.disk.as_ref(), path.parent().unwrap_or(path))?;
+        Ok(names.iter().any(|name| path.ends_with(name)))
     }
 }
 
