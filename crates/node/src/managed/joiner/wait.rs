@@ -74,18 +74,18 @@ impl fmt::Display for Wait {
                  down. If their data is lost, follow the recovery instructions logged by member {}",
                 join_quoted(running, " or ")
             ),
-            Self::ForAnswers(silent) => write!(
+            Self::ForAnswers(unreachable) => write!(
                 f,
                 "no response from {}; start the missing members with the same members file and \
                  certificates. If they are running and restoring a backup, wait for the restore. A new \
                  cluster is bootstrapped only after every member confirms that it has no data",
-                join_quoted(silent, ", ")
+                join_quoted(unreachable, ", ")
             ),
-            Self::Lost(with_past) => write!(
+            Self::Lost(with_data) => write!(
                 f,
                 "no member has usable data; refusing to bootstrap an empty cluster because corrupt or \
                  outdated data exists on {}. Restore a backup",
-                join_quoted(with_past, ", ")
+                join_quoted(with_data, ", ")
             ),
             Self::Declared(declared) => write!(
                 f,
