@@ -178,10 +178,6 @@ impl Planner<'_> {
             .copied()
             .filter(|node| self.may_leave(*node, list))
             .collect();
-        assert!(
-            leaving.is_subset(voters),
-            "{leaving:?} are not all among the voters {voters:?}"
-        );
 
         // A listed member may never start, for example because of a typo. Removing working voters in the meantime
         // would leave fewer copies of the data than the operator asked for.
