@@ -531,15 +531,13 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 
     fn hash_rows(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {
-        let mut digest = self
+        let digest = self
             .row_hash
-            .take()
+            .as_mut()
             .expect("`begin_row_hash` precedes `hash_rows`");
         let is_complete = digest.add_some(rows)?;
-        if is_complete {
+        if is_complete && let Some(digest) = self.row_hash.take() {
             self.comparison.on_rows_hashed(digest);
-        } else {
-            self.row_hash = Some(digest);
         }
         Ok(is_complete)
     }
