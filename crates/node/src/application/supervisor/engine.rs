@@ -24,7 +24,7 @@ use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::state_digest::RowsDigest;
 use super::timers::Timers;
-use super::turns::Turns;
+use super::turns::{Availability, Turns};
 use crate::application::encoding::fields::Fields;
 use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_bytes, hash_unordered};
 use crate::clock::micros;
@@ -335,12 +335,17 @@ impl<A: Application> Supervisor<A> {
                 }
                 return Ok(effect);
             }
-            Own::Turn(turn) => {
-                let is_free = !self.comparison.pauses_members();
-                self.turns.on_turn(turn, self.node, is_free);
-            }
+            Own::Turn(turn) => self.turns.on_turn(turn, self.node, self.turn_availability()),
         }
         Ok(Effect::None)
+    }
+
+    fn turn_availability(&self) -> Availability {
+        if self.comparison.pauses_members() {
+            Availability::Blocked
+        } else {
+            Availability::Free
+        }
     }
 
     fn has_program_in_effect(&self) -> bool {
@@ -513,8 +518,12 @@ impl<A: Application> Supervise for Supervisor<A> {
             notices.set_trouble(Trouble::NotCompared, self.comparison.doubts.of_coverage());
         }
 
-        let is_free = serves && !self.comparison.pauses_members();
-        entries.extend(self.turns.tick(tick, members, is_free).map(Own::Turn));
+        let availability = if serves {
+            self.turn_availability()
+        } else {
+            Availability::Blocked
+        };
+        entries.extend(self.turns.tick(tick, members, availability).map(Own::Turn));
         entries.into_iter().map(Own::into_entry).collect()
     }
 

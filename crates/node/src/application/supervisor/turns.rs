@@ -22,6 +22,13 @@ pub(super) struct Turns {
     repeat_in: Duration,
 }
 
+/// Whether other work that pauses members, such as a state comparison, prevents a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Availability {
+    Free,
+    Blocked,
+}
+
 /// The progress of this member's request for the turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
@@ -54,12 +61,12 @@ impl Turns {
         self.holder.is_some()
     }
 
-    /// Applies an entry on the member `own`. `is_free` is false while a comparison is under way.
-    pub(super) fn on_turn(&mut self, turn: Turn, own: Option<NodeId>, is_free: bool) {
+    /// Applies an entry on the member `own`. Turns are blocked while a comparison is under way.
+    pub(super) fn on_turn(&mut self, turn: Turn, own: Option<NodeId>, availability: Availability) {
         let member = NodeId(turn.member);
         if !turn.begins {
             self.holder.take_if(|(holder, _)| *holder == member);
-        } else if is_free && self.holder.is_none() {
+        } else if availability == Availability::Free && self.holder.is_none() {
             self.holder = Some((member, Duration::ZERO));
             if own == Some(member) && self.is_wanted() {
                 self.stage = Stage::Granted;
@@ -70,8 +77,13 @@ impl Turns {
         }
     }
 
-    /// Returns the entry to propose. `is_free` is false while this member pauses, or a comparison is under way.
-    pub(super) fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId], is_free: bool) -> Option<Turn> {
+    /// Returns the entry to propose. Turns are blocked while this member pauses, or a comparison is under way.
+    pub(super) fn tick(
+        &mut self,
+        tick: &Tick<'_>,
+        members: &[NodeId],
+        availability: Availability,
+    ) -> Option<Turn> {
         self.has_peers = tick.heard(members).len() > 1;
         self.repeat_in = self.repeat_in.saturating_sub(tick.passed);
         if let Some((holder, age)) = &mut self.holder {
@@ -81,6 +93,7 @@ impl Turns {
             }
         }
 
+        let is_free = availability == Availability::Free;
         let begins = self.holder.is_none();
         self.stage = match self.stage {
             Stage::Asking(waited) if waited >= WITHOUT_ANSWER => Stage::Granted,
