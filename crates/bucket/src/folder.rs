@@ -180,7 +180,7 @@ fn set_mode(file: &File, mode: u32) -> io::Result<()> {
 
 fn sync_parent(path: &Path) -> io::Result<()> {
     match File::open(path.parent().unwrap_or(path))?.sync_all() {
-        // Some network file systems cannot sync a folder, and need not.
+        // Some network file systems cannot sync a directory, and need not.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
         synced => synced,
     }

@@ -4,6 +4,7 @@
 //!
 //! - Objects are created only if their name is unused, so a former leader cannot overwrite its successor's objects.
 //! - A missing directory or bucket never yields an empty listing, which would allow bootstrapping an empty cluster.
+//!   An empty mount point, or a mistyped prefix in an existing bucket, does list as empty.
 //! - After an error, a creation or deletion may still have taken effect. Both are safe to retry.
 //! - Every request has a timeout that grows with its size, and [`Store::close`] fails all calls immediately.
 //! - Errors contain no secrets: request URLs and response bodies are never passed on.
@@ -39,7 +40,7 @@ use location::{Checksum, LocationKind};
 /// The connection to a [`Location`].
 pub struct Store {
     location: Location,
-    /// The client of a bucket. A folder gets a new one for each call, because it may be mounted or unmounted meanwhile.
+    /// The client of a bucket. A directory gets a new one for each call, because it may have been (un)mounted.
     client: Option<Arc<dyn ObjectStore>>,
     /// The client that sends checksums, once the bucket has asked for them.
     checksumming: OnceLock<Arc<dyn ObjectStore>>,
@@ -52,14 +53,14 @@ pub struct Store {
 }
 
 impl Store {
-    /// Prepares the connection. No request is made, and no folder is touched.
+    /// Prepares the connection. No request is made, and no directory is touched.
     ///
     /// # Errors
     /// If the settings in the environment are wrong.
     pub fn open(location: Location) -> Result<Self, BucketError> {
         let client = location.client(Checksum::Without)?;
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        // Each call to a folder that hangs keeps its thread.
+        // Each call to a directory that hangs keeps its thread.
         builder
             .worker_threads(1)
             .max_blocking_threads(8)
@@ -276,7 +277,7 @@ impl Store {
     }
 }
 
-/// Opens a folder, which must exist: a missing one may be a disk that is not mounted.
+/// Opens a directory, which must exist: a missing one may be a disk that is not mounted.
 fn open_folder(root: &std::path::Path) -> io::Result<Arc<dyn ObjectStore>> {
     std::fs::read_dir(root)?;
     let folder = LocalFileSystem::new_with_prefix(root).map_err(io::Error::other)?;
@@ -369,7 +370,7 @@ impl Bucket for Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // This waits for no thread, so it may happen in a task, and while a folder hangs.
+        // This waits for no thread, so it may happen in a task, and while a directory hangs.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -18,11 +18,11 @@ use quorate_archive::BucketError;
 
 use crate::problem;
 
-/// A folder, or a folder in a bucket. It has no credentials, so it may be printed.
+/// A directory, or a prefix in a bucket. It has no credentials, so it may be printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     pub(crate) kind: LocationKind,
-    /// The folder within a bucket.
+    /// The prefix within a bucket.
     pub(crate) prefix: Path,
 }
 
@@ -56,7 +56,7 @@ impl FromStr for Location {
             prefix: Path::default(),
         };
         let (scheme, rest) = match text.split_once("://") {
-            // A URL with a missing slash must not become the name of a folder.
+            // A URL with a missing slash must not become the name of a directory.
             None if text.is_empty() || text.split('/').next().is_some_and(|top| top.contains(':')) => {
                 return Err(FORM);
             }

@@ -82,7 +82,7 @@ pub(crate) fn of_call(location: &Location, error: &Error) -> BucketError {
         .last();
     match (&location.kind, system) {
         (LocationKind::Folder(_), Some(system)) => of_folder(location, system),
-        // The texts about a folder have nothing but paths.
+        // The texts about a directory have nothing but paths.
         (LocationKind::Folder(_), None) => transient(format!("{location}: {error}")),
         (LocationKind::Bucket(cloud, _), system) => {
             let text = causes().fold(error.to_string(), |text, cause| format!("{text}\n{cause}"));

@@ -7,6 +7,7 @@
 //! - A [`Wanted`] is always valid: names and addresses are unique, and at least one member stores data.
 //! - One invalid entry rejects the whole file. Skipping the entry would look like a request to remove that member.
 //! - Members are sorted and addresses are normalized, so files that differ only in formatting have the same checksum.
+//!   Different spellings of one IPv6 address, such as `[::1]` and `[0::1]`, are not normalized and count as different.
 //!   Processes compare checksums before they bootstrap a cluster or apply the file.
 //! - A syntax error never quotes the line, because a wrong path may lead to a file that contains a secret.
 

@@ -24,7 +24,9 @@
 //!   Otherwise it could hide an existing cluster.
 //! - Only a leader changes the membership, and only from answers that it has requested itself. A process must
 //!   therefore control a member's address in order to replace that member.
-//! - A members file takes effect only if a quorum of voters has it, so one wrong file removes no member.
+//! - A members file changes the membership only if a quorum of voters has the same list, so a wrong list on a minority
+//!   removes no member. A `recover` line and redirecting connections to a listed address need no quorum, because
+//!   their purpose is to regain one.
 //! - A listed member is never removed just because it is unreachable, so a partition cannot shrink the cluster.
 //! - A nonempty log may be the last copy. It is not moved until a quorum has committed the process's new ID, or an
 //!   operator has selected it as the survivor.

@@ -7,8 +7,9 @@
 //!
 //! # Invariants
 //!
-//! - A member whose file has the line runs only while the survivor answers status requests with the old cluster's
-//!   data, or once the line can no longer take effect.
+//! - A member whose file has the line stops after a round of status requests in which the survivor does not answer with
+//!   the old cluster's data, unless the line can no longer take effect. A running node continues until that round ends.
+//!   The survivor itself is exempt, because only a running node starts a recovery.
 //! - A member whose file lacks the line learns of the recovery when the survivor refuses its connection. It then waits
 //!   for the operator. Only the line authorizes it to give up its member ID.
 //! - Nothing is persisted. After a restart, the member reads the line again or is refused again.

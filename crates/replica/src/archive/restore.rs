@@ -163,7 +163,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // Leftover files only waste disk space, so errors are ignored.
+        // Errors are ignored. Leftover files hold decrypted data, but only the owner can access the directory.
         let _ = remove(&self.0);
         if let Some(parent) = self.0.parent().filter(|parent| parent.ends_with(SET_ASIDE)) {
             // Not recursive, because `set-aside` may also hold a member's earlier data.

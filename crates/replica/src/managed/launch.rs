@@ -25,7 +25,7 @@ use crate::storage::predecessor::Predecessor;
 use crate::storage::{Damage, Remedy};
 use crate::transport::Questioner;
 
-/// A program's part in a managed start. This is for `quorate-server`, and may change in any release.
+/// An application's part in a managed start. This is for `quorate-server`, and may change in any release.
 pub trait Launcher {
     /// A running node.
     type Node;
@@ -45,7 +45,7 @@ pub trait Launcher {
     /// The work that makes the data directory `into`, for a new cluster of this member alone with random ids.
     fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, Self::Error>;
 
-    /// The `StartError` inside `error`, if there is one. It is checked for damage that the member can get past.
+    /// The `StartError` inside `error`, if there is one. It is checked for corruption that the member can handle.
     fn cause(error: &Self::Error) -> Option<&StartError>;
 
     /// The error of a survivor whose job has failed.

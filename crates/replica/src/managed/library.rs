@@ -24,7 +24,7 @@ use crate::storage;
 use crate::storage::predecessor::Predecessor;
 use crate::threads::{Backend, random};
 
-/// The launcher of a program with its own machine.
+/// The launcher of an application with its own state machine.
 pub(super) struct Library<'a, F> {
     pub(super) managed: &'a Managed,
     pub(super) config: &'a Config,

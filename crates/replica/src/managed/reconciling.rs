@@ -42,7 +42,7 @@ struct ReconcilerTask<M: Machine> {
     stop_signal: Arc<StopSignal<M>>,
     health: Arc<Board>,
     requests: Option<Arc<Requests>>,
-    /// True if no damaged record is known. Cached each round, because the loop's thread must not wait for the segments.
+    /// True if no corrupt record is known. Cached each round, because the loop's thread must not wait for the segments.
     /// A member that has rejoined asks for it, to decide whether its old data is still needed.
     is_intact: Arc<AtomicBool>,
     log_throttle: LogThrottle<String>,

@@ -41,7 +41,7 @@ enum RoundOutcome {
 
 impl Managed {
     /// Returns `next` if it is set. Otherwise asks and answers the others until the lifecycle decides what to do: for
-    /// example, to open the existing data, begin or join a cluster, or restore a backup.
+    /// example, to open the existing data, bootstrap or join a cluster, or restore a backup.
     pub(super) async fn wait(
         &self,
         next: Option<Next>,

@@ -14,7 +14,9 @@
 //! - Data is set aside only if it was found unusable, and a committed configuration includes the new ID. Until then it
 //!   may be the last copy.
 //! - A node with a new ID starts only in a directory without data.
-//! - [`Next::Retry`] is always safe: it makes the caller inspect the directory again.
+//! - [`Next::Retry`] makes the caller inspect the directory again, which forgets the data that was found before. Data
+//!   that has vanished is therefore no reason to retry: the process would look new, and could bootstrap an empty
+//!   cluster.
 
 use std::time::Duration;
 
@@ -79,6 +81,7 @@ impl Lifecycle {
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
         match self.state {
             State::AwaitingSpace { ref mut since, .. } => {
+                // The timer starts in the first round, because `start` is not given the time.
                 let since = *since.get_or_insert(inputs.now);
                 Ok(self.decide_awaiting_space(since, inputs.now))
             }
