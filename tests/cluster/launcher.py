@@ -180,6 +180,12 @@ class Node:
         if self.process:
             self.process.send_signal(how)
 
+    def freeze(self) -> None:
+        """Sends SIGSTOP and waits until all threads have stopped, so that the files no longer change."""
+        assert self.process, f"{self.name} is not running"
+        self.send(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
         self.send(how)
         self.wait_for_exit()

@@ -79,7 +79,7 @@ def test_cloned_cluster_does_not_disturb_original(scenario: Scenario, cluster: C
 
     copies = [cluster.add(node.name) for node in nodes]
     for node, copy in zip(nodes, copies, strict=True):
-        node.send(signal.SIGSTOP)
+        node.freeze()
         shutil.copytree(node.data, copy.data, dirs_exist_ok=True)
         node.send(signal.SIGCONT)
         copy.write_file("\n".join(f"{each.name}={each.host}:{PEER_PORT}" for each in copies))
@@ -193,7 +193,7 @@ def test_starting_on_copy_of_another_member_is_harmless(scenario: Scenario, clus
         own = victim.folder / "own"
         victim.kill()
         victim.data.rename(own)
-        source.send(signal.SIGSTOP)
+        source.freeze()
         shutil.copytree(source.data, victim.data)
         source.send(signal.SIGCONT)
         cluster.start(victim)
@@ -399,6 +399,9 @@ def test_old_quorum_without_recover_line_accepts_no_writes(
     for node in lost:
         node.write_file(old_text)
     scenario.start(lost)
+    # The old members can only learn about the recovery while the survivor runs.
+    for node in lost:
+        wait_for_log(scenario, node, "was recovered as a new cluster from the surviving member")
     cluster.pause(WATCH_SECONDS)
     survivor.kill()
     cluster.pause(2 * WATCH_SECONDS)
@@ -406,8 +409,6 @@ def test_old_quorum_without_recover_line_accepts_no_writes(
         "the old cluster has acknowledged writes that the new one lacks"
     )
     cluster.start(survivor)
-    for node in lost:
-        wait_for_log(scenario, node, "was recovered as a new cluster from the surviving member")
 
     # One gets the line, and the other follows the advice in its log.
     lost[0].write_file(cluster.text)
@@ -423,7 +424,7 @@ def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, clus
     for node in others:
         node.destroy()
     wait_for_log(scenario, survivor, "This member's line is")
-    survivor.send(signal.SIGSTOP)
+    survivor.freeze()
     shutil.copytree(survivor.data, survivor.folder / "earlier")
     survivor.send(signal.SIGCONT)
     scenario.start(others)
