@@ -151,3 +151,19 @@ needs_python() {
     python3 -m venv "$venv" || skip "python3 -m venv does not work" || return
     check "pip installs $*" timeout 300 "$venv/bin/pip" install --quiet --disable-pip-version-check "$@"
 }
+
+# scenarios NAME SECONDS PYTEST-ARGUMENT...: runs scenario tests against $quorate, and counts each of them.
+scenarios() {
+    # Steps run concurrently, so each has its own environment.
+    needs_python "$step" -r tests/requirements.txt || return
+    # shellcheck disable=SC2154  # .ci/steps.sh sets it.
+    check "$1" with_pytest_counts timeout "$2" "$venv/bin/pytest" --quiet --color=no --quorate="$quorate" "${@:3}"
+}
+
+# with_pytest_counts COMMAND...: rewrites pytest's skips and final summary into the lines that `check` counts.
+with_pytest_counts() {
+    "$@" | awk '
+        function total(outcome) { return match($0, "[0-9]+ " outcome) ? substr($0, RSTART) + 0 : 0 }
+        /^[0-9]+ [a-z]+.* in [0-9.]+s/ { print total("passed") " passed, " (total("failed") + total("error")) " failed"; next }
+        { sub(/^SKIPPED /, "skipped: "); print; fflush() }'
+}

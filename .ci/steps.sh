@@ -148,7 +148,7 @@ step_clients() {
     # A loopback address of its own meets no other program's ports.
     local endpoints=127.0.77.1:2379,127.0.77.1:22379,127.0.77.1:32379 client
     # The step `dist` repeats this one, and must start with an empty cluster too.
-    rm -rf "$scratch/dev" "$scratch/dev.out"
+    rm -rf "${scratch:?}/dev" "$scratch/dev.out"
     "$quorate" dev --data-dir "$scratch/dev" --listen-client 127.0.77.1:2379 >"$scratch/dev.out" 2>&1 &
     dev=$!
     trap 'kill "$dev" 2>/dev/null || true' EXIT
@@ -179,7 +179,7 @@ step_etcdctl() { needs curl etcdctl:etcd-client && build_release && script etcdc
 step_members() { needs etcdctl:etcd-client && build_release && script members; }
 
 # Managed members lose their directories in several ways, and the cluster heals.
-step_healing() { build_release && check "managed members" timeout 900 tests/healing/trials.py "$quorate"; }
+step_healing() { build_release && scenarios "managed members" 900 tests/healing -n 2; }
 
 # TLS, with certificates that openssl has made.
 step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
@@ -207,7 +207,8 @@ step_follow() {
 # A continuous backup in a folder and in S3 restores any revision, and outlives lost members, dead buckets and mistakes.
 step_continuous_backup() {
     needs etcdctl:etcd-client etcd:etcd-server && needs_s3 && build_release || return
-    check "continuous backup" timeout 900 tests/backup/backup_trials.py "$quorate"
+    # These scenarios mostly wait, so they all run at once.
+    scenarios "continuous backup" 900 tests/backup -m quick -n 36
 }
 
 # All trials of the continuous backup with a folder, S3 and Azure's emulator, and beside release 0.2.0.
@@ -217,8 +218,8 @@ step_backup_stores() {
     local azurite=$target/programs/azurite
     [ -d "$azurite" ] || check "npm installs Azurite" npm install --silent --prefix "$azurite" --ignore-scripts azurite@3.35.0
     step_build_releases && build_release || return
-    PATH=$PATH:$azurite/node_modules/.bin check "backups in all stores" timeout 1800 tests/backup/backup_trials.py "$quorate" \
-        --old "$scratch/${releases[2]}/quorate" --store folder --store s3 --store azure
+    PATH=$PATH:$azurite/node_modules/.bin scenarios "backups in all stores" 1800 tests/backup -m "not heavy" -n 16 \
+        --old-quorate="$scratch/${releases[2]}/quorate"
 }
 
 needs_s3() { have weed || needs_conda seaweedfs=4.18; }
@@ -436,13 +437,13 @@ step_publishing() {
 needs_helm() { have helm || needs_conda kubernetes-helm=4.2.0; }
 
 # The Helm chart renders and refuses bad values, and the plain manifests are current.
-step_chart() { needs_helm && check "the chart" tests/kubernetes/chart_render.sh; }
+step_chart() { needs_helm && scenarios "the chart" 900 --noconftest tests/kubernetes/test_chart_render.py; }
 
 # On a real Kubernetes, the chart survives a lost volume, a killed leader and the loss of all volumes, and grows.
 step_chart_heals() {
     needs ip:iproute2 openssl || return
     { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes" || return
-    needs_s3 && build_release && check "the chart heals" timeout 900 tests/kubernetes/chart.sh "$quorate" short
+    needs_s3 && build_release && scenarios "the chart heals" 900 tests/kubernetes/test_chart_short.py
 }
 
 ## Other people's tests: docs/1-start/external-tests.md
@@ -565,17 +566,15 @@ step_long_crowd() {
 step_switches() {
     build_release || return
     check "200 faults" tests/follow/follow_trials.py "$quorate" "$(command -v etcd)" --only faults --faults 40 --seeds {1..5} --jobs 3
-    check "Kubernetes" tests/kubernetes/switches.sh "$quorate"
+    scenarios "Kubernetes" 3600 tests/kubernetes/test_switches.py
     check "Patroni" tests/e2e/patroni_postgres.sh "$quorate" follow
     check "Patroni with authentication" tests/e2e/patroni_postgres.sh "$quorate" follow --auth
 }
 
 # A real Kubernetes with 1 GB of Secrets, an undo, kubeadm and the Helm chart. It needs root and control groups of version 1.
 step_kubernetes() {
-    build_release || return
-    check "1 GB of Secrets in 512 MiB" tests/kubernetes/secrets.sh "$quorate"
-    check "a deleted namespace comes back" tests/kubernetes/undo.sh "$quorate"
-    check "kubeadm" tests/kubernetes/kubeadm.sh "$quorate"
-    needs_s3 && check "the Helm chart" tests/kubernetes/chart.sh "$quorate"
-    check "the Helm chart with IPv6" tests/kubernetes/chart.sh "$quorate" ipv6
+    needs_s3 && step_build_releases && build_release || return
+    # The ignored modules have their own steps.
+    scenarios "Kubernetes" 7200 tests/kubernetes --previous-quorate="$scratch/${releases[-1]}/quorate" \
+        --previous-commit="${releases[-1]}" --ignore=tests/kubernetes/test_{chart_render,chart_short,switches}.py
 }
