@@ -80,13 +80,17 @@ impl Archive {
 
     /// All lineages, the oldest first.
     pub(crate) fn lineages(&self) -> Result<Vec<Lineage>, ArchiveError> {
-        let folders = self.bucket.list("")?.folders;
-        let mut lineages = Vec::from_iter(folders.iter().filter_map(|folder| Lineage::parse(folder)));
+        let directories = self.bucket.list("")?.folders;
+        let mut lineages = Vec::from_iter(
+            directories
+                .iter()
+                .filter_map(|directory| Lineage::parse(directory)),
+        );
         lineages.sort();
         Ok(lineages)
     }
 
-    /// Returns `true` if the lineage has no objects. Its folder alone is not a backup: a crash or a failed write can
+    /// Returns `true` if the lineage has no objects. Its directory alone is not a backup: a crash or a failed write can
     /// leave empty directories, which must not block a bootstrap. Any chunk or part of a base counts, even if it cannot
     /// be restored, because it proves that a cluster has existed.
     fn is_unused(&self, lineage: Lineage) -> Result<bool, ArchiveError> {
@@ -96,29 +100,34 @@ impl Archive {
     /// Lists the log chunks of a lineage whose numbers are in `range`.
     pub(crate) fn log(&self, lineage: Lineage, range: Range<u64>) -> Result<LogListing, ArchiveError> {
         let mut objects = LogListing::new();
-        for first in self.log_folders(lineage)? {
-            // Each folder costs a request, and a long retention period produces many folders.
+        for first in self.log_directories(lineage)? {
+            // Each directory costs a request, and a long retention period produces many directories.
             let overlaps_range = first < range.end && range.start < first + CHUNKS_PER_DIRECTORY;
             if overlaps_range {
-                objects.extend(self.log_folder(lineage, first)?);
+                objects.extend(self.log_directory(lineage, first)?);
             }
         }
         objects.retain(|number, _| range.contains(number));
         Ok(objects)
     }
 
-    /// Lists the folders of a log in ascending order. Each is identified by the lowest chunk number that it can hold.
-    pub(crate) fn log_folders(&self, lineage: Lineage) -> Result<Vec<u64>, ArchiveError> {
-        let folders = self.bucket.list(&lineage.log())?.folders;
-        let mut firsts = Vec::from_iter(folders.iter().filter_map(|name| lineage.parse_log_folder(name)));
+    /// Lists the directories of a log in ascending order. Each is identified by the lowest chunk number that it can
+    /// hold.
+    pub(crate) fn log_directories(&self, lineage: Lineage) -> Result<Vec<u64>, ArchiveError> {
+        let directories = self.bucket.list(&lineage.log())?.folders;
+        let mut firsts = Vec::from_iter(
+            directories
+                .iter()
+                .filter_map(|name| lineage.parse_log_directory(name)),
+        );
         firsts.sort_unstable();
         Ok(firsts)
     }
 
-    /// Lists the chunks in the folder that starts at chunk number `first`.
-    pub(crate) fn log_folder(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
+    /// Lists the chunks in the directory that starts at chunk number `first`.
+    pub(crate) fn log_directory(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
         let mut chunks = LogListing::new();
-        for object in self.bucket.list(&lineage.log_folder(first))?.objects {
+        for object in self.bucket.list(&lineage.log_directory(first))?.objects {
             if let Some(number) = lineage.parse_log_object(&object.name) {
                 chunks.insert(number, object);
             }

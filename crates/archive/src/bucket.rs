@@ -1,6 +1,6 @@
 //! The storage interface of a continuous backup, implemented by directories, cloud object stores and the simulator.
 //!
-//! An *object* is an immutable byte string with a name. A *folder* is a directory, or a name prefix in an object store.
+//! An *object* is an immutable byte string with a name. In an object store, a *directory* is a name prefix.
 //! The backup's safety depends on these guarantees from every implementation:
 //!
 //! - Creation never overwrites. This is the backup's only lock: writers compete for the name of the next log chunk, and
@@ -14,7 +14,7 @@
 
 use bytes::Bytes;
 
-/// A store of named objects. Names are relative to the backup location, with `/` between folders.
+/// A store of named objects. Names are relative to the backup location, with `/` between directories.
 pub trait Bucket: Send + Sync {
     /// Stores an object durably, unless an object with this name exists.
     ///
@@ -28,11 +28,11 @@ pub trait Bucket: Send + Sync {
     /// If any of them cannot be fetched.
     fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError>;
 
-    /// The contents of a folder, in any order. `""` is the root, and a folder that does not exist is empty.
+    /// The contents of a directory, in any order. `""` is the root, and a directory that does not exist is empty.
     ///
     /// # Errors
     /// If the list cannot be fetched, or the bucket itself does not exist.
-    fn list(&self, folder: &str) -> Result<Listing, BucketError>;
+    fn list(&self, directory: &str) -> Result<Listing, BucketError>;
 
     /// Deletes objects, in any order. A missing object is not an error, so an interrupted call can be retried.
     ///
@@ -44,11 +44,11 @@ pub trait Bucket: Send + Sync {
     /// so it does not prove that no backup exists.
     fn is_file_system(&self) -> bool;
 
-    /// Creates a top-level folder. On a file system, [`Self::create`] fails if that folder is missing. Otherwise, after
-    /// the volume is unmounted, objects would be written to the local disk below the mount point.
+    /// Creates a top-level directory. On a file system, [`Self::create`] fails if that directory is missing. Otherwise,
+    /// after the volume is unmounted, objects would be written to the local disk below the mount point.
     ///
     /// # Errors
-    /// If the folder may not exist.
+    /// If the directory may not exist.
     fn create_folder(&self, name: &str) -> Result<(), BucketError>;
 
     /// Tests whether [`Self::create`] overwrites objects, as some S3-compatible services do.
@@ -78,10 +78,10 @@ pub enum Creation {
     Exists,
 }
 
-/// The contents of a folder.
+/// The contents of a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The names of its subfolders, relative to the root and without a trailing `/`.
+    /// The names of its subdirectories, relative to the root and without a trailing `/`.
     pub folders: Vec<String>,
     /// Its objects.
     pub objects: Vec<Object>,

@@ -169,8 +169,11 @@ impl Archive {
 
         // The head is listed even if the base does not need it, to detect that the end of the log was deleted.
         let first_needed = base.map_or(head.next.object, |base| base.name.log.object);
-        let log = self.log(lineage, first_needed.min(head.last_chunk())..head.next.object)?;
-        if !log.contains_key(&head.last_chunk()) {
+        let log = self.log(
+            lineage,
+            first_needed.min(head.last_chunk_number())..head.next.object,
+        )?;
+        if !log.contains_key(&head.last_chunk_number()) {
             return Ok(None);
         }
 

@@ -209,14 +209,14 @@ mod tests {
         for keys in [Keys::default(), keys(OLD)] {
             let object = keys.seal("a", b"contents").unwrap();
             assert_eq!(keys.open("a", &object).unwrap(), "contents");
-            let is_damaged =
+            let is_corrupt =
                 |name, bytes: &[u8]| matches!(keys.open(name, bytes), Err(ArchiveError::Damaged(_)));
-            assert!(is_damaged("b", &object));
+            assert!(is_corrupt("b", &object));
             for at in 0..object.len() {
                 let mut flipped = object.to_vec();
                 flipped[at] ^= 1 << (at % 8);
                 assert!(
-                    is_damaged("a", &flipped) && is_damaged("a", &object[..at]),
+                    is_corrupt("a", &flipped) && is_corrupt("a", &object[..at]),
                     "{at}"
                 );
             }

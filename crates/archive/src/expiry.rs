@@ -164,9 +164,9 @@ impl Archive {
 
     /// Deletes the chunks in `numbers` from the oldest directory that has any. The limit keeps each step short.
     fn delete_log(&self, lineage: Lineage, numbers: Range<u64>) -> Result<Expired, ArchiveError> {
-        let directory_starts = self.log_folders(lineage)?;
+        let directory_starts = self.log_directories(lineage)?;
         for start in directory_starts.into_iter().filter(|start| *start < numbers.end) {
-            let chunks = self.log_folder(lineage, start)?;
+            let chunks = self.log_directory(lineage, start)?;
             let mut expired = chunks.range(numbers.clone()).map(|(_, chunk)| chunk);
             let Some(newest) = expired.next_back() else {
                 continue;

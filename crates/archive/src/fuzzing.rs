@@ -26,7 +26,7 @@ pub fn decode(data: &[u8]) {
 fn check_names(name: &str) {
     let lineage = Lineage(1);
     let _ = Lineage::parse(name);
-    let _ = lineage.parse_log_folder(name);
+    let _ = lineage.parse_log_directory(name);
 
     if let Some(number) = lineage.parse_log_object(name) {
         assert_eq!(lineage.log_object(number), name, "non-canonical log chunk name");

@@ -66,7 +66,7 @@ impl Head {
     }
 
     /// The number of the chunk from which this head was derived.
-    pub(crate) fn last_chunk(&self) -> u64 {
+    pub(crate) fn last_chunk_number(&self) -> u64 {
         self.next
             .object
             .checked_sub(1)
@@ -111,7 +111,7 @@ impl Archive {
     ///
     /// This is not a lock: later chunks may exist, and the bucket may change after the call.
     pub(crate) fn has_head(&self, head: &Head) -> Result<bool, ArchiveError> {
-        let name = head.lineage.log_object(head.last_chunk());
+        let name = head.lineage.log_object(head.last_chunk_number());
         let stored = self.log_object(&Object::unlisted(name, ASSUMED_CHUNK_BYTES))?;
         Ok(stored.is_ok_and(|chunk| head.is_derived_from(&chunk)))
     }

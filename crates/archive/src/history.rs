@@ -50,7 +50,7 @@ pub(crate) fn candidates<'a, 'tip>(
     }
 
     let Some(matched) = matching.first() else {
-        // A replay may still succeed, for example if a tip is unreadable but the target lies before the damage.
+        // A replay may still succeed, for example if a tip is unreadable but the target lies before that chunk.
         return Ok(histories);
     };
     // Older lineages remain as a fallback, because the cluster may have been lost before the matching lineage got its
@@ -92,7 +92,7 @@ impl History<'_> {
     /// Returns `true` if the lineage certainly ends before `moment`. This only saves a useless download, so the answer
     /// is `false` in case of doubt.
     pub(crate) fn ends_before(&self, moment: Moment, newest_base: Point) -> bool {
-        // A damaged last chunk may have held the target. The replay must report that damage.
+        // A corrupt last chunk may have held the target. The replay must report that chunk.
         let Some(end) = self.tip.and_then(Tip::last_chunk) else {
             return false;
         };

@@ -13,7 +13,7 @@
 //! Invariants:
 //!
 //! - A name is accepted only if formatting the parsed value reproduces it exactly. Otherwise `lineage-2`, or a chunk in
-//!   the wrong folder, would be an alias of a real name, and unrelated files could be restored or deleted.
+//!   the wrong directory, would be an alias of a real name, and unrelated files could be restored or deleted.
 //! - A chunk's name depends only on its lineage and number. Competing writers therefore try to create the same name,
 //!   and the bucket lets only one succeed.
 //! - Parsed decimal numbers are below [`NUMBER_LIMIT`].
@@ -59,40 +59,40 @@ pub(crate) enum Piece {
 }
 
 impl Lineage {
-    pub(crate) fn parse(folder: &str) -> Option<Self> {
-        let lineage = Self(number(folder.strip_prefix("lineage-")?)?);
-        (lineage.folder() == folder).then_some(lineage)
+    pub(crate) fn parse(directory: &str) -> Option<Self> {
+        let lineage = Self(number(directory.strip_prefix("lineage-")?)?);
+        (lineage.directory() == directory).then_some(lineage)
     }
 
-    pub(crate) fn folder(self) -> String {
+    pub(crate) fn directory(self) -> String {
         format!("lineage-{:06}", self.0)
     }
 
     pub(crate) fn bases(self) -> String {
-        format!("{}/bases", self.folder())
+        format!("{}/bases", self.directory())
     }
 
     pub(crate) fn log(self) -> String {
-        format!("{}/log", self.folder())
+        format!("{}/log", self.directory())
     }
 
-    /// The folder of a chunk. With folders, two short listings find the end of a long log.
-    pub(crate) fn log_folder(self, object: u64) -> String {
+    /// The directory of a chunk. With directories, two short listings find the end of a long log.
+    pub(crate) fn log_directory(self, object: u64) -> String {
         format!("{}/{:09}", self.log(), object / CHUNKS_PER_DIRECTORY)
     }
 
-    /// Returns the lowest chunk number that this folder can hold.
-    pub(crate) fn parse_log_folder(self, folder: &str) -> Option<u64> {
-        let first = number(last_component(folder)?)?.checked_mul(CHUNKS_PER_DIRECTORY)?;
-        // The multiplication can exceed the limit, and callers add the folder's size to the result.
+    /// Returns the lowest chunk number that this directory can hold.
+    pub(crate) fn parse_log_directory(self, directory: &str) -> Option<u64> {
+        let first = number(last_component(directory)?)?.checked_mul(CHUNKS_PER_DIRECTORY)?;
+        // The multiplication can exceed the limit, and callers add the directory's size to the result.
         if first >= NUMBER_LIMIT {
             return None;
         }
-        (self.log_folder(first) == folder).then_some(first)
+        (self.log_directory(first) == directory).then_some(first)
     }
 
     pub(crate) fn log_object(self, object: u64) -> String {
-        format!("{}/{object:012}", self.log_folder(object))
+        format!("{}/{object:012}", self.log_directory(object))
     }
 
     pub(crate) fn parse_log_object(self, name: &str) -> Option<u64> {
@@ -104,13 +104,13 @@ impl Lineage {
 impl BaseName {
     /// The name of one of this base's objects.
     pub(crate) fn of(&self, piece: Piece) -> String {
-        let folder = self.lineage.bases();
+        let directory = self.lineage.bases();
         let index = self.point.index.0;
         let revision = self.point.revision;
         let millis = self.point.millis();
         let Cursor { object, bytes } = self.log;
         let id = self.id;
-        format!("{folder}/{index:020}-{revision}-{millis}-{object}-{bytes}-{id:016x}.{piece}")
+        format!("{directory}/{index:020}-{revision}-{millis}-{object}-{bytes}-{id:016x}.{piece}")
     }
 
     pub(crate) fn parse(lineage: Lineage, name: &str) -> Option<(Self, Piece)> {
@@ -164,7 +164,7 @@ mod tests {
         let object = "lineage-000002/log/000000012/000000012345";
         assert_eq!(lineage.parse_log_object(object), Some(12_345));
         assert_eq!(
-            lineage.parse_log_folder("lineage-000002/log/000000012"),
+            lineage.parse_log_directory("lineage-000002/log/000000012"),
             Some(12_000)
         );
         let (base, piece) = BaseName::parse(lineage, END).unwrap();

@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! - Falling back to an older base never changes the target. It only replays more of the log.
-//! - Damage that no base can bypass is an error. It never causes a fallback to an older lineage.
+//! - Corruption that no base can bypass is an error. It never causes a fallback to an older lineage.
 //! - Each attempt gets a new state machine and disk, so a failed attempt leaves nothing in the result.
 //! - Only the [`Workspace`] is written to. After a crash at any step, the restore can be run again.
 
@@ -136,7 +136,7 @@ impl Archive {
         let mut histories = Vec::new();
         for &lineage in lineages.iter().rev() {
             let mut bases = self.bases(lineage)?;
-            // An interrupted upload or deletion must not be reported as damage.
+            // An interrupted upload or deletion must not be reported as corruption.
             bases.retain(Base::is_finished);
             let tip = tips.iter().find(|tip| tip.lineage == lineage);
             // Empty directories from a failed write would otherwise count as the newest lineage, and make the restore

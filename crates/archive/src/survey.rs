@@ -129,9 +129,9 @@ fn build_survey(archive: &Archive, backup: BackupInventory) -> Result<Survey, Ar
     for mut inventory in backup.lineages {
         add_spans(archive, &mut inventory, &mut survey)?;
 
-        let (key_mismatches, damaged): (Vec<_>, Vec<_>) =
+        let (key_mismatches, corrupt_or_missing): (Vec<_>, Vec<_>) =
             inventory.damage.into_iter().partition(Damage::is_key_mismatch);
-        survey.damage.extend(damaged);
+        survey.damage.extend(corrupt_or_missing);
         // One missing key can affect thousands of objects, which would bury any real corruption.
         survey.damage.extend(key_mismatches.into_iter().take(1));
     }

@@ -180,9 +180,9 @@ impl Bucket for ReadOnlyDirectory {
         ))
     }
 
-    fn list(&self, folder: &str) -> Result<Listing, BucketError> {
+    fn list(&self, directory: &str) -> Result<Listing, BucketError> {
         let mut listing = Listing::default();
-        for entry in fs::read_dir(self.0.join(folder)).unwrap() {
+        for entry in fs::read_dir(self.0.join(directory)).unwrap() {
             let path = entry.unwrap().path();
             let name = path.strip_prefix(&self.0).unwrap().to_str().unwrap().to_owned();
             let bytes = path.metadata().unwrap().len();

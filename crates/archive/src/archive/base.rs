@@ -6,9 +6,9 @@
 //!
 //! | Listing | Meaning |
 //! |---|---|
-//! | No end object | Unfinished: an upload or deletion is running, or was interrupted. This is not damage. |
+//! | No end object | Unfinished: an upload or deletion is running, or was interrupted. This is not corruption. |
 //! | End object and all parts | Complete, although the contents are verified only when they are read. |
-//! | End object, but a part is missing | Damaged. |
+//! | End object, but a part is missing | Corrupt. |
 //!
 //! Invariant: the metadata that a restore needs is returned only for a complete base, and only if it matches the name.
 

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! - [`Tip::last`] counts damaged chunks too, because their names are taken and they may have held writes.
+//! - [`Tip::last`] counts corrupt chunks too, because their names are taken and they may have held writes.
 //! - Only a missing or corrupt chunk is skipped. A failed request never makes an older chunk look like the tip.
 //! - A lineage whose tip is unreadable is not open and belongs to no known cluster, so it is neither continued nor
 //!   expired.
@@ -82,11 +82,11 @@ impl Archive {
         Ok(damage.map(unreadable))
     }
 
-    /// Lists the last [`TIP_SEARCH_DEPTH`] chunks. The newest folder may have fewer, or none after a failed write.
+    /// Lists the last [`TIP_SEARCH_DEPTH`] chunks. The newest directory may have fewer, or none after a failed write.
     pub(super) fn newest_log(&self, lineage: Lineage) -> Result<LogListing, ArchiveError> {
         let mut objects = LogListing::new();
-        for first in self.log_folders(lineage)?.into_iter().rev() {
-            objects.extend(self.log_folder(lineage, first)?);
+        for first in self.log_directories(lineage)?.into_iter().rev() {
+            objects.extend(self.log_directory(lineage, first)?);
             if objects.len() >= TIP_SEARCH_DEPTH {
                 break;
             }

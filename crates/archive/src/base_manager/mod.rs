@@ -280,13 +280,13 @@ impl BaseManager {
         // A mistyped retention period on one member must not delete history when that member becomes leader.
         let members_agree = self.expiry == Expiry::Allowed;
         // Older history is the fallback if the newest base or its log turns out to be unusable.
-        let is_verified = !check.is_verifying();
+        let is_check_complete = !check.is_verifying();
         // Each run lists every lineage, and requests are billed.
         let is_scheduled = self
             .expired_at
             .is_none_or(|at| distance(now, at) >= self.policy.check_every);
 
-        original_had_time && members_agree && is_verified && is_scheduled
+        original_had_time && members_agree && is_check_complete && is_scheduled
     }
 
     fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {

@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! - The state machine sees the snapshot only after all of it has been received.
-//! - A failure of the local disk is never reported as damage to the backup.
+//! - A failure of the local disk is never reported as corruption of the backup.
 //! - Only the workspace's scratch storage is written to. After an error or a crash, the next attempt starts empty.
 
 use std::path::Path;
@@ -117,8 +117,8 @@ fn download_snapshot(
     }
 }
 
-/// Decides whether the backup or the local machine is at fault. Damage makes the restore try an older base. Doing that
-/// for a full disk would download every base in vain, and then report an intact backup as corrupt.
+/// Decides whether the backup or the local machine is at fault. Corruption makes the restore try an older base. Doing
+/// that for a full disk would download every base in vain, and then report an intact backup as corrupt.
 fn classify_storage_error(object: &str, error: StorageError) -> ArchiveError {
     if error.is_senders_fault() {
         Damage::new(object, DamageKind::InconsistentParts).into()

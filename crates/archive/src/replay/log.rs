@@ -26,7 +26,7 @@ use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
 use crate::objects::{LogChunk, Point, time_at};
 use crate::provenance::Provenance;
 
-/// The result of replaying an undamaged log.
+/// The result of replaying an intact log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogOutcome {
     /// The state is the requested one.
@@ -68,7 +68,7 @@ pub(super) fn apply_log<M: Machine>(
     let mut unresolved_damage = None;
 
     for (&number, listed) in log {
-        // Damage after the target must not fail the restore.
+        // Corruption after the target must not fail the restore.
         if has_reached_revision(replay.state, target) {
             break;
         }
@@ -99,7 +99,7 @@ pub(super) fn apply_log<M: Machine>(
         }
     }
 
-    // This includes damage at the very end of the log. Ignoring it would present an older state as the latest.
+    // This includes corruption at the very end of the log. Ignoring it would present an older state as the latest.
     if let Some(damage) = unresolved_damage {
         let reached = replay.state.point;
         return Err(damage

@@ -240,7 +240,7 @@ impl Shipper {
             closes_earlier: false,
         };
 
-        self.archive.bucket.create_folder(&lineage.folder())?;
+        self.archive.bucket.create_folder(&lineage.directory())?;
         self.written_at = source.now;
         Ok(match self.create(lineage, 0, &first)? {
             Creation::Created => Some(Head::after(lineage, 0, &first)),

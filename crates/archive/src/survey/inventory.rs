@@ -1,4 +1,4 @@
-//! Collects the objects of a backup for `list` and `verify`, and decides which absent objects count as damage.
+//! Collects the objects of a backup for `list` and `verify`, and decides which absent objects count as lost.
 //!
 //! A *lineage* is one uninterrupted history of a cluster. It has *bases* (full backups) and a log of consecutively
 //! numbered *chunks*, whose end is the *tip*. Each base names the first chunk that a restore from it reads.
@@ -9,7 +9,7 @@
 //! Invariants:
 //!
 //! - A chunk is reported only if a finished base needs it, or if it is the last one.
-//! - An unfinished base is not damage: its upload or deletion is in progress, or was interrupted.
+//! - An unfinished base is not corrupt: its upload or deletion is in progress, or was interrupted.
 //! - After verification, every chunk in [`Inventory::log`] has been read and has an [`Extent`].
 //! - The backup is never modified.
 
@@ -277,8 +277,8 @@ fn download_base(
 
 /// Returns `true` if the newest lineage may still be uploading its first base.
 fn may_await_first_base(log: &LogListing) -> bool {
-    // A busy cluster fills a folder in about half an hour. Without a limit, an upload that never succeeds would never
-    // be reported.
+    // A busy cluster fills a directory in about half an hour. Without a limit, an upload that never succeeds would
+    // never be reported.
     let is_young = end_of(log) <= CHUNKS_PER_DIRECTORY;
     // Expiry deletes chunk 1 only if the lineage has a base. If both are gone, that base was lost.
     let has_whole_log = log.contains_key(&1);

@@ -118,7 +118,7 @@ pub(super) fn add_spans(
 impl PendingSpan {
     /// Returns `true` if `base` is complete and cannot extend this span.
     fn contains(&self, base: &Base) -> bool {
-        // A base that starts at a later chunk, or has later entries, may get past the damage that ended this span.
+        // A base that starts at a later chunk, or has later entries, may get past the chunk that ended this span.
         let starts_within_log = base.name.log.object <= self.next_chunk;
         let is_state_covered = base.name.point.index <= self.span.last.index;
         // A base with a missing part must be reported instead of counted.
@@ -133,7 +133,7 @@ impl PendingSpan {
         }
     }
 
-    /// Returns `true` if no revision lies between this span and `later`, even if the log between them is damaged.
+    /// Returns `true` if no revision lies between this span and `later`, even if the log between them is corrupt.
     fn adjoins(&self, later: &Span) -> bool {
         later.first.revision <= self.span.last.revision.saturating_add(1)
     }
