@@ -108,6 +108,7 @@ mod tests {
     use quorate_raft::Index;
 
     use super::*;
+    use crate::archive::NumberedChunk;
     use crate::bucket::Object;
     use crate::names::{BaseName, Cursor, Piece};
     use crate::objects::{LogChunk, Point, Recent, Writer};
@@ -230,7 +231,7 @@ mod tests {
         Tip {
             lineage: Lineage(lineage),
             last: 0,
-            newest_readable: Ok((0, chunk)),
+            newest_readable: Ok(NumberedChunk { number: 0, chunk }),
             is_open: true,
         }
     }

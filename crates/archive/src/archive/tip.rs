@@ -23,10 +23,16 @@ pub(crate) struct Tip {
     pub(crate) lineage: Lineage,
     /// The number of the last listed chunk, whether or not it is readable.
     pub(crate) last: u64,
-    /// The number and contents of the newest readable chunk, or the error that ended the search for one.
-    pub(crate) newest_readable: Result<(u64, LogChunk), ArchiveError>,
+    /// The newest readable chunk, or the error that ended the search for one.
+    pub(crate) newest_readable: Result<NumberedChunk, ArchiveError>,
     /// Whether the tip is readable and no other lineage has superseded this one.
     pub(crate) is_open: bool,
+}
+
+/// A log chunk and its number within the lineage.
+pub(crate) struct NumberedChunk {
+    pub(crate) number: u64,
+    pub(crate) chunk: LogChunk,
 }
 
 impl Archive {
@@ -69,7 +75,7 @@ impl Archive {
                         lineage,
                         last,
                         is_open: chunk.closed_for.is_none(),
-                        newest_readable: Ok((number, chunk)),
+                        newest_readable: Ok(NumberedChunk { number, chunk }),
                     }));
                 }
                 Err(error @ ArchiveError::Damaged(_)) => damage = Some(error),
@@ -116,13 +122,13 @@ impl Tip {
 
     /// The last chunk, if it is readable. Unlike [`Self::object`], it shows where the log really ends.
     pub(crate) fn last_chunk(&self) -> Option<&LogChunk> {
-        let (number, chunk) = self.newest_readable.as_ref().ok()?;
+        let NumberedChunk { number, chunk } = self.newest_readable.as_ref().ok()?;
         (*number == self.last).then_some(chunk)
     }
 
     /// The newest readable chunk.
     pub(crate) fn object(&self) -> Option<&LogChunk> {
-        self.newest_readable.as_ref().ok().map(|(_, object)| object)
+        self.newest_readable.as_ref().ok().map(|newest| &newest.chunk)
     }
 
     /// True if the lineage was written by the cluster of `writer`, or by a copy of that cluster.

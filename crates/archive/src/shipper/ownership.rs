@@ -32,7 +32,7 @@ use std::time::Duration;
 use quorate_node::storage::predecessor::Predecessor;
 
 use super::{Source, read_recent};
-use crate::archive::{Base, Tip};
+use crate::archive::{Base, NumberedChunk, Tip};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
 use crate::objects::LogChunk;
@@ -119,7 +119,7 @@ impl Ownership {
     ) -> Result<Claim<'a>, ArchiveError> {
         let mut related = Vec::new();
         for tip in tips.iter().filter(|tip| tip.is_of(source.writer)) {
-            let (number, chunk) = tip.newest_readable.as_ref().map_err(Clone::clone)?;
+            let NumberedChunk { number, chunk } = tip.newest_readable.as_ref().map_err(Clone::clone)?;
             let comparison = self.compare(tip.lineage, chunk, source)?;
             // Appending to a closed lineage would reopen it and undo its successor's takeover.
             if comparison == Comparison::Equal && tip.is_open && is_end_intact(tip, *number, chunk, bases) {
@@ -179,7 +179,7 @@ impl Ownership {
             return Ok(None);
         };
         // An unreadable lineage, such as one encrypted with another key, may belong to a running cluster.
-        let (_, newest_chunk) = newest.newest_readable.as_ref().map_err(Clone::clone)?;
+        let newest_chunk = &newest.newest_readable.as_ref().map_err(Clone::clone)?.chunk;
 
         // An open, matching lineage gets here only if its end is corrupt or lost. It takes precedence, because a
         // newer related lineage may belong to a clone.

@@ -24,7 +24,7 @@ use quorate_raft::Index;
 
 use super::inventory::{Extent, Inventory};
 use super::{Loss, Span, Survey};
-use crate::archive::{Archive, Base};
+use crate::archive::{Archive, Base, NumberedChunk};
 use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
 use crate::objects::{LogChunk, Point};
 
@@ -45,11 +45,6 @@ struct Reach {
     until: SystemTime,
     /// The number of the first chunk that has not been passed.
     next_chunk: u64,
-}
-
-struct NumberedChunk {
-    number: u64,
-    chunk: LogChunk,
 }
 
 /// Adds the spans and losses of a lineage to `survey`. Consumes the inventory's bases, and adds any damage found to it.
