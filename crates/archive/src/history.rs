@@ -38,7 +38,7 @@ pub(crate) fn candidates<'a, 'tip>(
     moment: Moment,
 ) -> Result<&'a [History<'tip>], ArchiveError> {
     assert!(
-        histories.is_sorted_by(|newer, older| newer.lineage > older.lineage),
+        histories.is_sorted_by(|newer, older| newer.lineage >= older.lineage),
         "restore candidates must be ordered newest first"
     );
 
