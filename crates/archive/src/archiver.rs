@@ -3,7 +3,8 @@
 //!
 //! A write is *safe* once it can be restored from the backup, which the [`Tracker`] decides. A *restore point* is a log
 //! index with its revision and time, and the [`Timeline`] holds the points that are not safe yet. The *cluster time* is
-//! derived from the clocks of a majority of the voters.
+//! derived from the clocks of a majority of the voters. If too few have reported after a timeout, it is derived from
+//! the known clocks, possibly only this member's own.
 //!
 //! Invariants:
 //!

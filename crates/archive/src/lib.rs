@@ -16,13 +16,15 @@
 //! - Only one writer can create a lineage's next chunk, and only if its own log has the lineage's last entries.
 //!   Otherwise a cluster and its clone could mix their histories.
 //! - A lineage is open until a successor closes it. A successor first waits for the previous writer's heartbeats to
-//!   stop, so a cluster restored for a test does not take over a running cluster's backup.
+//!   stop, so a cluster restored for a test does not take over a running cluster's backup. It does not wait if the
+//!   lineage matches its own log, because it is then the owner.
 //! - A base counts only once its last object exists. That object is written after all parts were read back and the log
 //!   has reached the base, so a crash during an upload leaves nothing that a restore would use.
 //! - Expiry keeps the newest base from before the retention period and everything after it, so the whole period stays
 //!   restorable. It never deletes another cluster's lineage, which may hold the only copy of that cluster's writes.
 //! - Each object's checksum covers its name, which detects misplaced objects. No object's contents can cause a panic.
-//! - A restore produces the requested state or an error.
+//! - A restore produces the requested state or an error, with one exception. If the newest lineage has no base, a
+//!   restore of the latest state may use an older lineage, which [`Replayed::skips_writes`] reports.
 //!
 //! # Reading order
 //!

@@ -87,8 +87,8 @@ pub(crate) struct Recent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BaseEnd {
     pub(crate) cluster: ClusterId,
-    /// The type of the state machine, or `None` for the server. It stops a restore from loading another application's
-    /// data.
+    /// The type of the state machine, which stops a restore from loading another application's data. `None` for the
+    /// server and for a custom `Machine` that declares no kind, so those cannot be told apart.
     pub(crate) kind: Option<String>,
     pub(crate) meta: SnapshotMeta,
     /// The number of the state machine's snapshot chunks, if the records of segment files follow them.

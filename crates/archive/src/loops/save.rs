@@ -8,7 +8,8 @@
 //! Invariants:
 //!
 //! - Each file is replaced atomically, so a crash leaves the old or the new version. Neither contains log entries: an
-//!   old timeline only makes timestamps less precise, and peers report the predecessor again.
+//!   old timeline makes timestamps less precise, and peers report the predecessor again. An old timeline may also
+//!   predate the first backup. Until the member learns of that backup again, it cannot detect an unmounted volume.
 //! - A failed write is retried at the next step and is not fatal. The disk's own health checks report the fault.
 //! - No lock is held during a write, so a slow disk cannot block uploads or health checks.
 
