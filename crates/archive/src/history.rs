@@ -19,6 +19,7 @@ use crate::archive::{Base, Tip};
 use crate::error::ArchiveError;
 use crate::names::Lineage;
 use crate::objects::{LogChunk, Point};
+use crate::provenance::Provenance;
 use crate::replay::{Goal, Moment};
 
 /// What is known about a lineage before it is replayed.
@@ -106,24 +107,34 @@ impl History<'_> {
                 is_last_revision_known && last_revision < revision
             }
             Moment::Time(_) => {
-                moment.is_well_after(newest_base.time) && !self.was_latest_at(end.last(), moment)
+                let may_have_been_idle =
+                    self.tip_confirms(end.last(), moment) || self.base_confirms(end.last(), moment);
+                moment.is_well_after(newest_base.time) && !may_have_been_idle
             }
         }
     }
 
     /// Returns `true` if `moment` is a time, and the backup shows that no entry had followed `last` by then. This lets
-    /// an idle cluster be restored to a time long after its last write.
-    pub(crate) fn was_latest_at(&self, last: Index, moment: Moment) -> bool {
+    /// an idle cluster be restored to a time long after its last write. `provenance` comes from the replay.
+    pub(crate) fn was_latest_at(&self, last: Index, moment: Moment, provenance: &Provenance) -> bool {
         // The time checks below pass for any other target, and would accept a revision that was never reached.
         if !matches!(moment, Moment::Time(_)) {
             return false;
         }
 
-        let base_confirms = |base: &Base| {
+        // Another cluster's heartbeat shows only that the other cluster was idle.
+        let is_own_tip = self
+            .newest_readable_chunk()
+            .is_some_and(|end| provenance.continues_chain(&end.writer));
+        (is_own_tip && self.tip_confirms(last, moment)) || self.base_confirms(last, moment)
+    }
+
+    /// Returns `true` if a base shows that the state at `last` was still current at `moment`.
+    fn base_confirms(&self, last: Index, moment: Moment) -> bool {
+        self.bases.iter().any(|base| {
             let point = base.name.point;
             point.index == last && !moment.is_well_after(point.time)
-        };
-        self.tip_confirms(last, moment) || self.bases.iter().any(base_confirms)
+        })
     }
 
     /// Returns `true` if the log ends at `last`, and was up to date at `moment`.

@@ -70,6 +70,8 @@ mod replay;
 mod retention;
 mod shipper;
 mod survey;
+#[cfg(test)]
+mod tests;
 mod timeline;
 mod tracker;
 mod verifier;

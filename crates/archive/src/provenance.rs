@@ -32,23 +32,25 @@ impl Provenance {
         }
     }
 
-    /// Returns the next chunk, unless it contains entries from another cluster.
-    pub(crate) fn admit(&mut self, name: &str, chunk: LogChunk) -> Result<LogChunk, Damage> {
+    /// Returns the next chunk, or `None` for another cluster's heartbeat, which the caller must treat as absent. Fails
+    /// if the chunk contains entries from another cluster.
+    pub(crate) fn admit(&mut self, name: &str, chunk: LogChunk) -> Result<Option<LogChunk>, Damage> {
         if self.continues_chain(&chunk.writer) {
             self.previous = Some(chunk.writer.clone());
-            return Ok(chunk);
+            return Ok(Some(chunk));
         }
 
         // An idle cluster can write heartbeats (chunks without entries) before it notices that its backup was replaced
         // by this one. They have nothing to apply, so they are tolerated. Their writer is not recorded: otherwise its
         // entries would be accepted next, and the rightful cluster's rejected.
         if chunk.entries.is_empty() {
-            return Ok(chunk);
+            return Ok(None);
         }
         Err(Damage::new(name, DamageKind::ForeignWriter))
     }
 
-    fn continues_chain(&self, writer: &Writer) -> bool {
+    /// Returns `true` if `writer` belongs to the cluster whose chunks have been accepted so far.
+    pub(crate) fn continues_chain(&self, writer: &Writer) -> bool {
         match &self.previous {
             // The cluster ID is not enough, because clusters with the same settings have the same ID. Comparing with
             // the first writer would be too strict, because all members can be replaced over time. Consecutive writers

@@ -19,6 +19,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_node::Machine;
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::replay::Replay;
 use quorate_node::storage::predecessor::Predecessor;
 use quorate_raft::{Configuration, EntryId};
@@ -34,6 +35,7 @@ use crate::error::{ArchiveError, or_unreadable};
 use crate::history::{History, candidates, not_kept};
 use crate::names::{Lineage, NUMBER_LIMIT};
 use crate::objects::Point;
+use crate::provenance::Provenance;
 
 /// The machine and the disk into which a state is restored. Each attempt gets new ones.
 pub trait Workspace<M> {
@@ -198,11 +200,12 @@ impl Archive {
                 }
             };
 
-            match apply_log(self, &mut state, base, &log, moment, &mut meter) {
+            let mut provenance = Provenance::new(ClusterId(state.cluster));
+            match apply_log(self, &mut state, base, &log, moment, &mut provenance, &mut meter) {
                 Ok(LogOutcome::Reached) => return Ok(Some(state)),
                 // Without other proof that the cluster was idle, the state may lack writes that were never uploaded.
                 Ok(LogOutcome::NotReached) => {
-                    let was_idle = history.was_latest_at(state.last().index, moment);
+                    let was_idle = history.was_latest_at(state.last().index, moment, &provenance);
                     return Ok(was_idle.then_some(state));
                 }
                 Err(error @ ArchiveError::Broken { .. }) => {

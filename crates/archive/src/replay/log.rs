@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! - Entries are applied once, in order and without gaps.
-//! - A missing or unreadable chunk is an error, unless a later chunk continues the log without it.
+//! - A missing or unreadable chunk is an error, unless a later chunk of the same cluster continues the log without it.
 //! - A restore by time applies an entry only after a point shows that it was written by the target time.
 //! - A target time counts as reached only with evidence that no earlier write is missing, apart from the one second of
 //!   tolerance in [`Moment::is_well_after`].
@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use quorate_node::Machine;
-use quorate_node::codec::frame::ClusterId;
 use quorate_raft::{Entry, EntryId, Payload};
 
 use super::{Moment, Replayed};
@@ -52,10 +51,10 @@ pub(super) fn apply_log<M: Machine>(
     base: &Base,
     log: &LogListing,
     target: Moment,
+    provenance: &mut Provenance,
     meter: &mut ProgressMeter<'_, '_>,
 ) -> Result<LogOutcome, ArchiveError> {
     let mut reading = archive.reading(log.values());
-    let mut provenance = Provenance::new(ClusterId(state.cluster));
     let mut replay = LogReplay {
         state,
         target,
@@ -72,15 +71,23 @@ pub(super) fn apply_log<M: Machine>(
         if has_reached_revision(replay.state, target) {
             break;
         }
+
+        meter.count(listed)?;
+        let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
+        // A chunk from another cluster's backup can have a valid checksum and matching indexes.
+        let admitted = read.and_then(|chunk| provenance.admit(&listed.name, chunk));
+        // The number, index and time of another cluster's heartbeat describe that cluster's log. Using them would hide
+        // lost writes.
+        let Some(admitted) = admitted.transpose() else {
+            continue;
+        };
+
         if number != expected_number {
             unresolved_damage.get_or_insert(Damage::missing(&base.name.lineage.log_object(expected_number)));
         }
         expected_number = number + 1;
 
-        meter.count(listed)?;
-        let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
-        // A chunk from another cluster's backup can have a valid checksum and matching indexes.
-        let chunk = match read.and_then(|chunk| provenance.admit(&listed.name, chunk)) {
+        let chunk = match admitted {
             Ok(chunk) => chunk,
             Err(damage) => {
                 unresolved_damage.get_or_insert(damage);

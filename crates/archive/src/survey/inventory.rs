@@ -47,7 +47,9 @@ pub(super) struct Inventory {
     pub(super) log: LogListing,
     /// The entries in each chunk, by chunk number. Empty unless the lineage has been verified.
     pub(super) extents: BTreeMap<u64, Extent>,
-    /// One more than the number of the last listed chunk, readable or not.
+    /// The numbers of the relevant chunks, readable or not, except those known to be another cluster's heartbeats.
+    listed_numbers: BTreeSet<u64>,
+    /// One more than the last of `listed_numbers`.
     pub(super) log_end: u64,
     pub(super) tip: Option<TipState>,
     /// Whether the lineage has a log but no base, and neither a first upload nor expiry explains that.
@@ -74,6 +76,8 @@ pub(super) struct Extent {
 /// The state at the newest readable chunk.
 #[derive(Clone, Copy)]
 pub(super) struct TipState {
+    number: u64,
+    pub(super) cluster: ClusterId,
     pub(super) last: Index,
     /// The last time at which this state is known to have been current.
     pub(super) as_of: SystemTime,
@@ -137,13 +141,17 @@ impl Inventory {
             }
         }
 
-        let tip = tip.and_then(Tip::object).map(|chunk| TipState {
-            last: chunk.last(),
-            as_of: chunk.as_of,
+        let newest_readable = tip.and_then(|tip| tip.newest_readable.as_ref().ok());
+        let tip = newest_readable.map(|newest| TipState {
+            number: newest.number,
+            cluster: newest.chunk.writer.cluster,
+            last: newest.chunk.last(),
+            as_of: newest.chunk.as_of,
         });
         Self {
             lineage,
             bases,
+            listed_numbers: log.keys().copied().collect(),
             log,
             extents: BTreeMap::new(),
             log_end,
@@ -155,6 +163,15 @@ impl Inventory {
 
     pub(super) fn has_readable_tip(&self) -> bool {
         self.tip.is_some()
+    }
+
+    /// Treats another cluster's heartbeat as absent, as a restore does. It shows neither where this log ends nor until
+    /// when it was current.
+    pub(super) fn ignore_foreign_heartbeat(&mut self, number: u64) {
+        self.log.remove(&number);
+        self.listed_numbers.remove(&number);
+        self.log_end = self.listed_numbers.last().map_or(0, |last| last + 1);
+        self.tip = self.tip.filter(|tip| tip.number != number);
     }
 
     /// Downloads every object, and records those that a restore could not use.
@@ -216,14 +233,16 @@ impl Inventory {
                 provenance = Some(Provenance::new(base.remove()));
             }
 
-            let mut read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
-            if let Some(provenance) = &mut provenance {
-                read = read.and_then(|chunk| provenance.admit(&listed.name, chunk));
-            }
+            let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
+            let admitted = match &mut provenance {
+                Some(provenance) => read.and_then(|chunk| provenance.admit(&listed.name, chunk)),
+                None => read.map(Some),
+            };
             meter.count(&listed)?;
 
-            match read {
-                Ok(chunk) => {
+            match admitted {
+                Ok(None) => self.ignore_foreign_heartbeat(number),
+                Ok(Some(chunk)) => {
                     self.extents.insert(number, Extent::of(&chunk));
                     self.log.insert(number, listed);
                 }

@@ -20,6 +20,7 @@
 
 use std::time::SystemTime;
 
+use quorate_node::codec::frame::ClusterId;
 use quorate_raft::Index;
 
 use super::inventory::{Extent, Inventory};
@@ -173,7 +174,7 @@ fn span_from(
     inventory: &mut Inventory,
 ) -> Result<Option<PendingSpan>, ArchiveError> {
     let cluster = match or_unreadable(base.label(), archive.base_end(base))? {
-        Ok(end) => end.cluster.0,
+        Ok(end) => end.cluster,
         Err(damage) => {
             inventory.damage.push(damage);
             return Ok(None);
@@ -181,7 +182,7 @@ fn span_from(
     };
 
     let first = base.name.point;
-    let reach = follow_log(archive, base, inventory)?;
+    let reach = follow_log(archive, base, cluster, inventory)?;
     assert!(
         reach.point.index >= first.index,
         "the span from {first} ends before its base, at {}",
@@ -190,7 +191,7 @@ fn span_from(
 
     let span = Span {
         lineage: inventory.lineage.0,
-        cluster,
+        cluster: cluster.0,
         first,
         last: reach.point,
         until: reach.until,
@@ -202,8 +203,13 @@ fn span_from(
     }))
 }
 
-/// Follows the log from `base` until it ends or entries are missing.
-fn follow_log(archive: &Archive, base: &Base, inventory: &mut Inventory) -> Result<Reach, ArchiveError> {
+/// Follows the log from `base`, which `cluster` wrote, until it ends or entries are missing.
+fn follow_log(
+    archive: &Archive,
+    base: &Base,
+    cluster: ClusterId,
+    inventory: &mut Inventory,
+) -> Result<Reach, ArchiveError> {
     let start = base.name.point;
     let mut reach = Reach {
         last_index: start.index,
@@ -216,14 +222,14 @@ fn follow_log(archive: &Archive, base: &Base, inventory: &mut Inventory) -> Resu
         // Chunk names contain no indexes or times, so the end of the sequence has to be read.
         let sequence_end = pass_consecutive_chunks(inventory, &mut reach);
         let newest_first = (reach.next_chunk..sequence_end).rev();
-        if let Some(last) = first_readable(archive, newest_first, inventory)? {
+        if let Some(last) = first_readable(archive, newest_first, cluster, inventory)? {
             reach.next_chunk = last.number + 1;
             reach.advance(Extent::of(&last.chunk));
             reach.update_time(&last.chunk, start);
         }
 
         let later = Vec::from_iter(inventory.log.range(reach.next_chunk..).map(|(number, _)| *number));
-        match first_readable(archive, later, inventory)? {
+        match first_readable(archive, later, cluster, inventory)? {
             // No entry is missing: the skipped chunks were empty heartbeats, or the base contains their entries.
             Some(next) if next.chunk.after <= reach.last_index => reach.next_chunk = next.number,
             Some(_) | None => break,
@@ -233,6 +239,7 @@ fn follow_log(archive: &Archive, base: &Base, inventory: &mut Inventory) -> Resu
     // An idle cluster's base can follow its last heartbeat, yet have the time of an older snapshot. The heartbeat then
     // gives the later time, provided that it describes the same state.
     if let Some(tip) = inventory.tip
+        && tip.cluster == cluster
         && tip.last == reach.last_index
     {
         reach.until = reach.until.max(tip.as_of);
@@ -262,17 +269,26 @@ fn pass_consecutive_chunks(inventory: &mut Inventory, reach: &mut Reach) -> u64 
 }
 
 /// Reads the listed chunks with these `numbers` until one is readable. The unreadable ones are recorded as damage and
-/// removed from the inventory, so that no later pass assumes them to be intact.
+/// removed from the inventory, so that no later pass assumes them to be intact. Foreign heartbeats are removed too.
 fn first_readable(
     archive: &Archive,
     numbers: impl IntoIterator<Item = u64>,
+    cluster: ClusterId,
     inventory: &mut Inventory,
 ) -> Result<Option<NumberedChunk>, ArchiveError> {
     for number in numbers {
         let listed = &inventory.log[&number];
         let read = archive.reading([listed]).next_as(LogChunk::decode);
         match or_unreadable(&listed.name, read)? {
-            Ok(chunk) => return Ok(Some(NumberedChunk { number, chunk })),
+            Ok(chunk) => {
+                // `verify` has already checked the whole chain of writers. `list` can compare only the cluster ID.
+                let is_verified = inventory.extents.contains_key(&number);
+                let is_foreign_heartbeat = chunk.entries.is_empty() && chunk.writer.cluster != cluster;
+                if is_verified || !is_foreign_heartbeat {
+                    return Ok(Some(NumberedChunk { number, chunk }));
+                }
+                inventory.ignore_foreign_heartbeat(number);
+            }
             Err(damage) => {
                 inventory.log.remove(&number);
                 inventory.damage.push(damage);

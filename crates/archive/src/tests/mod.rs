@@ -1,0 +1,88 @@
+//! Checks that restores and surveys agree about a log with corrupt, foreign or replaced chunks.
+
+pub(crate) mod fixture;
+
+use std::time::Duration;
+
+use quorate_node::codec::frame::ClusterId;
+
+use self::fixture::{LINEAGE, TestBackup};
+use crate::objects::LogChunk;
+use crate::{ArchiveError, Moment, Survey};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn foreign_heartbeat_does_not_hide_corrupt_chunk() {
+    let backup = TestBackup::load();
+    backup.truncate_chunk(3);
+    backup.put_chunk(4, &foreign_heartbeat_after(&backup.chunk(2)));
+
+    assert_restore_stops_at_chunk_3(&backup);
+    assert_chunk_3_is_lost(&backup.verify());
+    assert_chunk_3_is_lost(&backup.archive.list().unwrap());
+}
+
+#[test]
+fn foreign_heartbeat_does_not_change_restorable_range() {
+    // The other cluster numbers its heartbeat according to its own log, which may be longer.
+    for number in [5, 9] {
+        let backup = TestBackup::load();
+        let own = heartbeat_after(&backup.chunk(3));
+        backup.put_chunk(4, &own);
+        let spans = backup.verify().spans;
+        backup.put_chunk(number, &foreign_heartbeat_after(&own));
+
+        let too_late = backup.restore(Moment::Time(own.as_of + HOUR / 2));
+        assert!(matches!(too_late, Err(ArchiveError::NotKept(_))), "{too_late:?}");
+        assert_eq!(backup.restore(Moment::Time(own.as_of)), Ok(30));
+        assert_eq!(backup.restore(Moment::Latest), Ok(30));
+        for survey in [backup.verify(), backup.archive.list().unwrap()] {
+            assert_eq!(survey.spans, spans);
+            assert!(survey.losses.is_empty(), "{survey:?}");
+        }
+    }
+}
+
+#[test]
+fn own_heartbeat_shows_that_corrupt_chunk_was_empty() {
+    let backup = TestBackup::load();
+    backup.put_chunk(4, &heartbeat_after(&backup.chunk(3)));
+    backup.put_chunk(5, &heartbeat_after(&backup.chunk(4)));
+    backup.truncate_chunk(4);
+
+    assert_eq!(backup.restore(Moment::Latest), Ok(30));
+    assert!(backup.verify().losses.is_empty());
+}
+
+fn heartbeat_after(previous: &LogChunk) -> LogChunk {
+    LogChunk {
+        as_of: previous.as_of + HOUR,
+        lease: Some(HOUR),
+        ..previous.next()
+    }
+}
+
+fn foreign_heartbeat_after(previous: &LogChunk) -> LogChunk {
+    let mut heartbeat = heartbeat_after(previous);
+    heartbeat.writer.cluster = ClusterId(previous.writer.cluster.0 + 1);
+    heartbeat
+}
+
+#[track_caller]
+fn assert_restore_stops_at_chunk_3(backup: &TestBackup) {
+    let latest = backup.restore(Moment::Latest);
+    let Err(ArchiveError::Broken { damage, reached }) = &latest else {
+        panic!("expected a broken log, got {latest:?}");
+    };
+    assert_eq!(damage.object, LINEAGE.log_object(3));
+    assert_eq!(backup.restore(Moment::Revision(reached.revision)), Ok(23));
+}
+
+#[track_caller]
+fn assert_chunk_3_is_lost(survey: &Survey) {
+    assert_eq!(survey.losses.len(), 1, "{survey:?}");
+    assert_eq!(survey.losses[0].after.unwrap().revision, 23);
+    assert_eq!(survey.losses[0].before, None);
+    assert_eq!(survey.damage[0].object, LINEAGE.log_object(3));
+}
