@@ -171,6 +171,12 @@ impl LogChunk {
         self.bytes_before + weight_of(&self.entries)
     }
 
+    /// Whether `after` shows where the preceding chunks end, even if they are unreadable. A closing chunk is built from
+    /// the newest readable chunk, so it omits the entries of any corrupt chunks in between.
+    pub(crate) fn accounts_for_earlier_chunks(&self) -> bool {
+        self.closed_for.is_none()
+    }
+
     /// An empty chunk that continues this one. It keeps the writer and `as_of`, so a successor that closes the lineage
     /// with it neither becomes its owner nor claims that its state was current for longer.
     pub(crate) fn next(&self) -> Self {

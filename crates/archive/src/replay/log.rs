@@ -99,8 +99,11 @@ pub(super) fn apply_log<M: Machine>(
             break;
         };
 
-        // The log continues without a gap, so the skipped chunks were not needed.
-        unresolved_damage = None;
+        // The log continues without a gap, so the skipped chunks were not needed. The chunk that closes the log does
+        // not prove this, because its writer may have skipped them too.
+        if chunk.accounts_for_earlier_chunks() {
+            unresolved_damage = None;
+        }
         if replay.apply_chunk(chunk)?.is_break() {
             break;
         }

@@ -200,7 +200,8 @@ impl Shipper {
     /// that writer is fenced off, or this call returns [`Creation::Exists`].
     ///
     /// A crash before this step changes nothing. After it, the lineage is still restorable, and the next leader finds
-    /// it closed and starts the successor.
+    /// it closed and starts the successor. The closing chunk continues the newest readable chunk, so a restore does not
+    /// accept it as evidence that corrupt chunks before it were empty.
     fn close(&self, tip: &Tip, successor: Lineage) -> Result<Creation, ArchiveError> {
         assert!(
             tip.lineage < successor,

@@ -229,11 +229,17 @@ fn follow_log(
         }
 
         let later = Vec::from_iter(inventory.log.range(reach.next_chunk..).map(|(number, _)| *number));
-        match first_readable(archive, later, cluster, inventory)? {
-            // No entry is missing: the skipped chunks were empty heartbeats, or the base contains their entries.
-            Some(next) if next.chunk.after <= reach.last_index => reach.next_chunk = next.number,
-            Some(_) | None => break,
+        let Some(next) = first_readable(archive, later, cluster, inventory)? else {
+            break;
+        };
+        // No entry is missing if the skipped chunks were empty heartbeats, or the base contains their entries. The
+        // chunk that closes the lineage does not prove this, because its writer may have skipped them too.
+        let has_all_entries =
+            next.chunk.after <= reach.last_index && next.chunk.accounts_for_earlier_chunks();
+        if !has_all_entries {
+            break;
         }
+        reach.next_chunk = next.number;
     }
 
     // An idle cluster's base can follow its last heartbeat, yet have the time of an older snapshot. The heartbeat then

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 
 use self::fixture::{LINEAGE, TestBackup};
+use crate::names::Lineage;
 use crate::objects::LogChunk;
 use crate::{ArchiveError, Moment, Survey};
 
@@ -53,6 +54,33 @@ fn own_heartbeat_shows_that_corrupt_chunk_was_empty() {
 
     assert_eq!(backup.restore(Moment::Latest), Ok(30));
     assert!(backup.verify().losses.is_empty());
+}
+
+#[test]
+fn closing_chunk_does_not_hide_corrupt_chunk() {
+    let backup = TestBackup::load();
+    backup.truncate_chunk(3);
+    // A leader closed the lineage from its newest readable chunk, and crashed before it started the next lineage.
+    backup.put_chunk(4, &closing_chunk_after(&backup.chunk(2)));
+
+    assert_restore_stops_at_chunk_3(&backup);
+    assert_chunk_3_is_lost(&backup.verify());
+}
+
+#[test]
+fn intact_closed_lineage_is_restored() {
+    let backup = TestBackup::load();
+    backup.put_chunk(4, &closing_chunk_after(&backup.chunk(3)));
+
+    assert_eq!(backup.restore(Moment::Latest), Ok(30));
+    assert!(backup.verify().losses.is_empty());
+}
+
+fn closing_chunk_after(previous: &LogChunk) -> LogChunk {
+    LogChunk {
+        closed_for: Some(Lineage(2)),
+        ..previous.next()
+    }
 }
 
 fn heartbeat_after(previous: &LogChunk) -> LogChunk {
