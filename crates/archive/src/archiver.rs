@@ -220,6 +220,11 @@ impl Archiver {
         self.origin.lock().map(|origin| origin + uptime)
     }
 
+    /// The cluster time, if known.
+    pub(crate) fn cluster_time(&self) -> Option<SystemTime> {
+        Some(SystemTime::UNIX_EPOCH + self.time_at(self.uptime())?)
+    }
+
     /// The cluster time, or the local wall clock while the cluster time is unknown.
     pub(crate) fn now(&self) -> SystemTime {
         let clocks = (self.setup.clock)();
@@ -263,3 +268,78 @@ impl Drop for FlushGuard<'_> {
 
 /// A member keeps two snapshots, and may be saving a third.
 const KNOWN_SNAPSHOTS: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use quorate_node::codec::Incarnation;
+    use quorate_node::codec::frame::ClusterId;
+    use quorate_node::health::TICK;
+    use quorate_node::storage::Options;
+    use quorate_raft::{Configuration, GroupId, NodeId};
+    use quorate_wal::MemDisk;
+
+    use super::*;
+    use crate::head::Head;
+    use crate::loops::BaseLoop;
+    use crate::tests::fixture::{LINEAGE, TestBackup};
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn no_job_starts_if_cluster_time_is_lost_during_check() {
+        let backup = TestBackup::load();
+        let head = Head::after(LINEAGE, 3, &backup.chunk(3));
+        let cluster_time = head.as_of.duration_since(SystemTime::UNIX_EPOCH).unwrap();
+        // By the local clock, every full backup is outdated and beyond the retention period.
+        let member = Arc::new(archiver(&backup, cluster_time + DAY * 365));
+        *member.origin.lock() = Some(cluster_time);
+        member.tracker.lock().lead(Some(Term(2)));
+        member.record(Term(2), Task::Ship(Some(head)), None);
+
+        let weak = Arc::downgrade(&member);
+        backup.after_read(move |_, _| {
+            *weak.upgrade().unwrap().origin.lock() = None;
+        });
+        let delay = BaseLoop::new(&member).step(&member, &|| {});
+
+        assert_eq!(member.present(), None, "the check must have read the bucket");
+        assert_eq!(delay, TICK, "a job was started according to the local clock");
+    }
+
+    fn archiver(backup: &TestBackup, local_time: Duration) -> Archiver {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let identity = Identity {
+            cluster: ClusterId(1),
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+        };
+        let options = Options {
+            directory: "data".to_owned(),
+            identity,
+            group: GroupId(1),
+            configuration: Configuration::new([NodeId(1)], []).unwrap(),
+            wal: quorate_wal::Options {
+                segment_bytes: 16 << 10,
+                ..quorate_wal::Options::new(1)
+            },
+        };
+        let (storage, _) = Storage::open(Arc::clone(&disk), options).unwrap();
+
+        let setup = Setup {
+            archive: backup.archive.clone(),
+            url: "memory".to_owned(),
+            policy: Policy::with_retention(DAY),
+            auto_restore: false,
+            identity,
+            kind: None,
+            disk,
+            clock: Box::new(move || ClockReading {
+                monotonic: Duration::ZERO,
+                boot: Duration::ZERO,
+                real: local_time,
+            }),
+            random: 0,
+        };
+        Archiver::new(setup, &storage)
+    }
+}

@@ -8,6 +8,7 @@
 //! - The permission to delete expired history is refreshed before every step, so a member that reports a different
 //!   retention period also stops an expiry job that has already started.
 //! - The bucket is accessed only if this member leads, has a head and knows the cluster time when the step starts.
+//! - Checks and expiry never fall back to the local clock if the cluster time becomes unknown during a step.
 //! - No job or check result is carried over into another term, because other leaders may have changed the bucket.
 //! - The tracker is unlocked during I/O, so a hanging bucket cannot block the health checks.
 
@@ -69,9 +70,9 @@ impl BaseLoop {
         self.observe_storage(member);
 
         // Without the cluster time, one fast local clock could expire history within the retention period.
-        if member.present().is_none() {
+        let Some(now) = member.cluster_time() else {
             return TICK;
-        }
+        };
         // Without a head, this member has not established that the backup belongs to its cluster.
         let Some(head) = head else {
             return TICK;
@@ -79,7 +80,7 @@ impl BaseLoop {
         let term = term.expect("only a leader has a head");
 
         if self.check_retry.is_due(member.uptime()) {
-            let outcome = self.manager.check(&head, member.now(), inherited);
+            let outcome = self.manager.check(&head, now, inherited);
             match outcome {
                 Ok(()) => self.check_retry = Schedule::IMMEDIATE,
                 Err(_) => self.check_retry.back_off(member.uptime()),
@@ -87,7 +88,11 @@ impl BaseLoop {
             member.record(term, Task::Check(self.manager.last_check()), outcome.err());
         }
 
-        let work = self.manager.work(&head, member.now(), &mut |index| {
+        // The check may have taken minutes, during which the cluster time can become unknown.
+        let Some(now) = member.cluster_time() else {
+            return TICK;
+        };
+        let work = self.manager.work(&head, now, &mut |index| {
             self.base_id = self.base_id.wrapping_add(1);
             let snapshot = open_snapshot(member, EntryId::new(index, term), self.base_id)?;
             if snapshot.is_none() {

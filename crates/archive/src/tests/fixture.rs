@@ -64,6 +64,11 @@ impl TestBackup {
         bytes.truncate(bytes.len() / 2);
     }
 
+    /// Calls `hook` with the name of each object that has just been read, to simulate a concurrent event.
+    pub(crate) fn after_read(&self, hook: impl FnMut(&str, &mut Objects) + Send + 'static) {
+        *self.bucket.after_read.lock() = Some(Box::new(hook));
+    }
+
     /// Returns the restored revision.
     pub(crate) fn restore(&self, moment: Moment) -> Result<u64, ArchiveError> {
         let state =
@@ -81,19 +86,24 @@ impl TestBackup {
 }
 
 type Objects = BTreeMap<String, Bytes>;
+type ReadHook = Box<dyn FnMut(&str, &mut Objects) + Send>;
 
 /// A bucket that the code under test may only read.
 #[derive(Default)]
 struct MemoryBucket {
     objects: Mutex<Objects>,
+    after_read: Mutex<Option<ReadHook>>,
 }
 
 impl Bucket for MemoryBucket {
     fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
-        let stored = self.objects.lock();
+        let mut stored = self.objects.lock();
         let mut results = Vec::new();
         for object in objects {
             results.push(stored.get(&object.name).cloned());
+            if let Some(hook) = self.after_read.lock().as_mut() {
+                hook(&object.name, &mut stored);
+            }
         }
         Ok(results)
     }
