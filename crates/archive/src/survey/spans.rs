@@ -236,7 +236,10 @@ fn follow_log(
         // chunk that closes the lineage does not prove this, because its writer may have skipped them too.
         let has_all_entries =
             next.chunk.after <= reach.last_index && next.chunk.accounts_for_earlier_chunks();
-        if !has_all_entries {
+        // If no chunk was skipped, this is the one that verification found discontiguous. It may have been replaced
+        // since, but its recorded extent would stop every further pass, and the loop would never end.
+        let makes_progress = next.number > reach.next_chunk;
+        if !has_all_entries || !makes_progress {
             break;
         }
         reach.next_chunk = next.number;

@@ -76,6 +76,34 @@ fn intact_closed_lineage_is_restored() {
     assert!(backup.verify().losses.is_empty());
 }
 
+#[test]
+fn verify_finishes_if_discontiguous_chunk_is_replaced() {
+    let backup = TestBackup::load();
+    let name = LINEAGE.log_object(3);
+    let original = backup.chunk(3);
+    let contiguous = backup.archive.keys.seal(&name, &original.encode()).unwrap();
+    backup.put_chunk(3, &original.next());
+
+    let mut reads = 0;
+    backup.after_read(move |read, objects| {
+        if read != name {
+            return;
+        }
+        reads += 1;
+        assert!(reads < 100, "verify keeps reading {name}");
+        // The first read finds the end of the log, and the second verifies the chunk.
+        if reads == 2 {
+            objects.insert(name.clone(), contiguous.clone());
+        }
+    });
+
+    assert_chunk_3_is_lost(&backup.verify());
+    assert!(
+        backup.verify().losses.is_empty(),
+        "the next run must see the repair"
+    );
+}
+
 fn closing_chunk_after(previous: &LogChunk) -> LogChunk {
     LogChunk {
         closed_for: Some(Lineage(2)),
