@@ -67,17 +67,24 @@ impl Wanted {
     /// # Errors
     /// Fails if the leader would revert any part of the change.
     pub fn check_change(&self, members: &Configuration, target: &Target) -> Result<(), ListConflict> {
+        // A `Target` is the membership at which a change ends. `present` includes the effect of any pending change, so
+        // a removal that is already in progress is not attributed to this one.
         let present = Target::of(members);
         for node in present.voters().difference(target.voters()) {
             self.check_removed_voter(&MemberContext::of(&members.info(*node)))?;
         }
 
+        // This visits all voters and learners of the target. A `MemberContext` has a member's name and peer addresses.
+        // For a member that the change adds, `old` has neither.
         for (node, info) in target.info() {
             let old = MemberContext::of(&members.info(*node));
             let new = MemberContext::of(info);
             // A newcomer is a learner that a pending change already promotes, so this change does not add it.
             let was_voter = members.is_voter(*node) || members.newcomers().contains(node);
 
+            // A learner may be unlisted, so the checks for voters would wrongly reject it. An existing voter may move
+            // to its listed address. A new voter passes both checks only if it is a learner that already has a listed
+            // address.
             if !target.voters().contains(node) {
                 self.check_takes_no_listed_address(&old, &new)?;
             } else if was_voter {
@@ -103,6 +110,7 @@ impl Wanted {
 
     /// The leader would restore a voter's listed name and address, so they may only be changed to match the file.
     fn check_updated_voter(&self, old: &MemberContext, new: &MemberContext) -> Result<(), ListConflict> {
+        // Every remaining voter is checked. One that already differs from the file must not block an unrelated change.
         let is_unchanged = old.addresses.first() == new.addresses.first() && old.name == new.name;
         let matches_file = self
             .at_address_of(new)
@@ -132,6 +140,7 @@ impl Wanted {
         old: &MemberContext,
         new: &MemberContext,
     ) -> Result<(), ListConflict> {
+        // A learner that the leader has added at a listed address must not block a change that leaves it there.
         let changes_address = old.addresses.first() != new.addresses.first();
         if changes_address && let Some(listed) = self.at_address_of(new) {
             return Err(ListConflict::ListedAddress {

@@ -149,6 +149,8 @@ impl Wanted {
     /// not capture a member of another cluster. The exception is the cluster that the `recover` line replaces, whose
     /// members are meant to join the new one.
     pub(super) fn admits(&self, prior_data: PriorData, cluster: ClusterId) -> bool {
+        // In the other cases, the process has no data, or data whose cluster ID is unreadable. Refusing the latter
+        // would prevent the replacement of a member with a corrupt identity file.
         let PriorData::Cluster(prior_cluster) = prior_data else {
             return true;
         };
@@ -198,6 +200,7 @@ impl Wanted {
 
         let words: Vec<_> = item.split_whitespace().collect();
         match *words {
+            // A blank line, a comment or a trailing comma.
             [] => {}
             // Two survivors would each bootstrap a cluster.
             ["recover", ..] if self.recovery.is_some() => return Err(SyntaxError::SecondRecoverLine),
@@ -205,8 +208,10 @@ impl Wanted {
                 let line = Recovery::parse(survivor, cluster, last).ok_or(SyntaxError::RecoverLine)?;
                 self.recovery = Some(line);
             }
+            // This arm only selects a more helpful message than the ones below.
             ["recover", ..] => return Err(SyntaxError::RecoverLine),
             [member] => self.members.push(WantedMember::parse(member, MemberKind::Full)?),
+            // Any other second word is an error. Otherwise a missing comma would drop a member and create a witness.
             [member, kind] if kind.trim_matches(QUOTES) == "witness" => {
                 self.members
                     .push(WantedMember::parse(member, MemberKind::Witness)?);
@@ -233,6 +238,7 @@ impl Wanted {
         }
 
         match self.members.len() {
+            // This only selects the message. The check for witnesses below would also reject an empty file.
             0 => return Err(ValidationError::NoMembers),
             // Replacing a member needs a quorum without it, which two members never have.
             2 => return Err(ValidationError::TwoMembers),
@@ -245,6 +251,8 @@ impl Wanted {
         if !self.members.iter().any(stores_data) {
             return Err(ValidationError::OnlyWitnesses);
         }
+        // The other members stop until the survivor answers at its listed address, so an unlisted survivor would keep
+        // them down.
         if let Some(line) = &self.recovery
             && !self.named(&line.survivor).is_some_and(stores_data)
         {
@@ -308,13 +316,15 @@ impl WantedMember {
         let (name, address) = text.split_once('=').ok_or(SyntaxError::Member)?;
         let name = name.trim_matches(QUOTES);
         let address = strip_scheme(address.trim_matches(QUOTES));
+        // This only selects the message. The checks of the port and host would also reject these characters.
         if address.contains(['/', '@']) {
             return Err(SyntaxError::PathOrCredentials);
         }
 
         let (host, port) = address.rsplit_once(':').ok_or(SyntaxError::Port)?;
         let port: NonZeroU16 = port.parse().map_err(|_| SyntaxError::Port)?;
-        // Names are printed in logs and terminals, which control characters would garble.
+        // Names are printed in logs and terminals, which control characters would garble. An empty name is how etcd's
+        // clients recognize a member that has never started.
         if name.is_empty() || name.contains(char::is_control) {
             return Err(SyntaxError::Member);
         }
@@ -347,7 +357,8 @@ fn strip_scheme(address: &str) -> &str {
     address
 }
 
-/// Accepts a host name, an IPv4 address, or an IPv6 address in brackets.
+/// Accepts a host name, an IPv4 address, or an IPv6 address in brackets. A malformed host would otherwise show up only
+/// later, as an unreachable member. Without brackets, the last group of an IPv6 address could be mistaken for the port.
 fn validate_host(host: &str) -> Result<(), SyntaxError> {
     let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));

@@ -62,8 +62,9 @@ pub use old_data::{Examination, is_intact};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
 
-/// True for this node itself and, on a leader, for each member that it has had contact with within an election
-/// timeout. A new leader presumes that all members are active.
+/// True for this node itself and, on a leader, for each member that it has had contact with within an election timeout.
+/// A new leader presumes that all members are active. `progress` is the leader's replication state for its peers.
+/// Without the first condition, a leader would treat itself as a failed member.
 fn is_active(status: &Status, node: NodeId) -> bool {
     node == status.id || status.progress.get(&node).is_some_and(|peer| peer.active)
 }

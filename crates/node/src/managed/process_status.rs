@@ -43,7 +43,9 @@ pub enum State {
 }
 
 impl State {
-    /// True if the process is known to have data of a cluster other than `cluster`.
+    /// True if the process is known to have data of a cluster other than `cluster`. After quorum loss, callers take
+    /// this as a sign that a replacement cluster already exists, and neither create another nor resume the old one.
+    /// Unreadable data does not count, or one corrupt member could block both.
     pub(super) fn has_data_of_other_cluster(&self, cluster: ClusterId) -> bool {
         match self {
             Self::Member(member) => member.cluster != cluster,
@@ -82,7 +84,8 @@ pub enum PriorData {
 }
 
 impl PriorData {
-    /// True if the process has data on disk, or cannot rule that out.
+    /// True if the process has data on disk, or cannot rule that out. `Declared` is excluded, because every empty
+    /// process that sees a backup reports it, so no backup could ever be restored.
     pub(super) fn exists(self) -> bool {
         matches!(self, Self::Unknown | Self::Cluster(_))
     }
@@ -139,6 +142,7 @@ impl Answers {
     pub(super) fn node_at(&self, address: &str, cluster: ClusterId) -> Option<NodeId> {
         match &self.0.get(address)?.state {
             State::Member(member) => (member.cluster == cluster).then_some(member.node),
+            // A leader adds the candidate ID before the process starts its node, so it may already be a member's ID.
             State::Unjoined(unjoined) => Some(unjoined.candidate),
         }
     }
@@ -224,11 +228,15 @@ impl ProcessStatus {
         let WireProcessStatus { name, state } = match bytes {
             [] => return Err(DecodeError::Empty),
             [VERSION, body @ ..] => WireProcessStatus::decode(body)?,
+            // Another version's fields could decode successfully but mean something else.
             [version, ..] => return Err(DecodeError::Kind(*version)),
         };
+        // A default state would claim that the process has no data, which could allow a bootstrap.
         let state = match state.ok_or(DecodeError::Missing("state"))? {
             WireState::Unjoined(wire) => State::Unjoined(Unjoined {
                 candidate: NodeId(wire.candidate),
+                // Without a cluster ID, the flags distinguish the other cases. `Unknown` is the safe fallback, because
+                // it prevents both an empty bootstrap and a restore.
                 prior_data: match wire.prior_data {
                     Some(cluster) => PriorData::Cluster(ClusterId(cluster)),
                     None if !wire.had_cluster => PriorData::Nothing,
@@ -241,6 +249,7 @@ impl ProcessStatus {
             WireState::Member(wire) => State::Member(Box::new(Membership {
                 cluster: ClusterId(wire.cluster),
                 node: NodeId(wire.node),
+                // Defensive: `encode` always sets this field.
                 members: wire.members.unwrap_or_default().try_into()?,
                 commit_index: Index(wire.commit_index),
                 has_leader: wire.has_leader,
@@ -257,6 +266,8 @@ impl ProcessStatus {
 /// Returns the node's configuration if it is committed. A joining process sets its old data aside when it sees its new
 /// ID here. An uncommitted entry could come from a leader without a quorum, whose cluster may still need that data.
 fn committed_configuration(status: &Status) -> Configuration {
+    // `configuration_index` is the log index of the latest configuration. The unknown configuration has no members, and
+    // peers take it as evidence of neither an addition nor a removal.
     if status.configuration_index <= status.commit_index {
         Configuration::clone(&status.configuration)
     } else {

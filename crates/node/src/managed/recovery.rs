@@ -23,6 +23,7 @@ use crate::roster::address_of;
 pub(super) struct RecoveryWatch {
     /// A line that can never take effect. It is remembered so that a later outage of its survivor stops no member.
     expired_line: Option<Recovery>,
+    /// Set by the caller when a refusal stops the node, and cleared by it whenever a node starts.
     pub(super) refusal: Option<Refusal>,
 }
 
@@ -52,7 +53,9 @@ impl RecoveryWatch {
         (line.cluster == cluster && !is_expired).then_some(line)
     }
 
-    /// Returns the address of the survivor of `cluster`, if it has refused this member.
+    /// Returns the address of the survivor of `cluster`, if it has refused this member. The cluster IDs differ only if
+    /// the directory has received another cluster's data since the refusal, with no node started in between, for
+    /// example because a volume was mounted. The refusal must not block that data.
     pub(super) fn survivor_of(&self, cluster: ClusterId) -> Option<&String> {
         let refusal = self.refusal.as_ref()?;
         (refusal.old_cluster == cluster).then_some(&refusal.survivor_address)
@@ -66,13 +69,16 @@ impl RecoveryWatch {
         wanted: &Wanted,
         answers: &Answers,
     ) -> RecoveryStage {
+        // Otherwise the member would wait until it is restarted, even though the new cluster is gone.
         self.refusal.take_if(|refusal| refusal.is_obsolete(answers));
 
         let line = self.pending(cluster, wanted);
+        // `has_survivor_bootstrapped` also accepts an expired line, which must not authorize giving up the ID here.
         if line.is_some() && has_survivor_bootstrapped(cluster, wanted, answers) {
             return RecoveryStage::Done;
         }
-        // Either cluster may have writes that the other lacks, so the operator has to choose between them.
+        // The refusal proves a recovery that the check above did not confirm. Either cluster may have writes that the
+        // other lacks, so without a line the operator has to choose between them.
         if self.survivor_of(cluster).is_some() {
             return RecoveryStage::Unknown;
         }
@@ -80,7 +86,10 @@ impl RecoveryWatch {
             return RecoveryStage::NotStarted;
         };
 
+        // A `Member` runs a node. An `Unjoined` process has no usable data, and `prior_data` describes its newest
+        // unusable data. `None` means that no process with the survivor's name answered at its address.
         match wanted.named(&line.survivor).and_then(|listed| answers.of(listed)) {
+            // The survivor has not recovered yet. Running lets the old cluster regain its quorum without losing writes.
             Some(State::Member(survivor)) => {
                 assert_eq!(
                     survivor.cluster, cluster,
@@ -108,7 +117,8 @@ impl Refusal {
     fn is_obsolete(&self, answers: &Answers) -> bool {
         // An unreachable survivor may still be running.
         let survivor_answered = answers.0.contains_key(&self.survivor_address);
-        // The new cluster can continue on other members after the survivor has lost its disk.
+        // The new cluster can continue on other members after the survivor has lost its disk. Both running nodes and
+        // unusable data with a readable cluster ID count.
         let other_cluster_exists = answers
             .0
             .values()
@@ -129,16 +139,21 @@ fn has_passed(survivor: &Membership, line: &Recovery) -> bool {
 
 /// True if the members file names a survivor of `cluster`, and that survivor is a member of another cluster.
 pub(super) fn has_survivor_bootstrapped(cluster: ClusterId, wanted: &Wanted, answers: &Answers) -> bool {
+    // The line may stay in the file after the recovery. Without the filter, a member of the new cluster could give up
+    // its ID when the survivor is restarted from a copy of its old data.
     let line = wanted.recovery().filter(|line| line.cluster == cluster);
+    // The parser rejects a line whose survivor is not listed, so this returns only if there is no such line.
     let Some(survivor) = line.and_then(|line| wanted.named(&line.survivor)) else {
         return false;
     };
+    // A recovery always creates a new cluster ID. The survivor's own answer counts even before it has a leader.
     if matches!(answers.of(survivor), Some(State::Member(peer)) if peer.cluster != cluster) {
         return true;
     }
 
     // The survivor may be down, or may have been restarted from an old copy of its directory. The new cluster's
     // configuration still has its address. So do leftover members of earlier clusters, but those have no leader.
+    // Without the address check, an unrelated cluster at a mistyped address would make this member give up its ID.
     answers.members().any(|peer| {
         let has_survivor_address = |node| address_of(&peer.members, node).as_ref() == Some(&survivor.address);
         let is_other_live_cluster = peer.cluster != cluster && peer.has_leader;

@@ -48,7 +48,9 @@ enum InitialData {
 }
 
 impl Joiner {
-    /// Advances the agreement. `joiners` has the latest status of every listed member, including this one.
+    /// Advances the agreement. `joiners` has the latest status of every listed member, including this one. The caller
+    /// has checked that all of them answered, have no data on disk and have the same file, and that the backup is
+    /// either known to be absent or allowed to be restored.
     pub(super) fn agree(&mut self, wanted: &Wanted, joiners: &[ListedJoiner]) -> JoinDecision {
         assert_all_are_empty(wanted, joiners);
         let initial_data = match self.backup {
@@ -58,13 +60,16 @@ impl Joiner {
         };
         let proposal = Proposal::new(joiners, initial_data);
 
+        // Only a joiner without an agreement may make one. If `accept` declines, the next round tries again.
         let Some(agreement) = &self.agreement else {
             self.agreement = proposal.accept(self.candidate, wanted);
             return JoinDecision::Wait(Wait::ForAgreement);
         };
 
         // A peer has restarted, or the file or the backup has changed, so waiting could last forever. A peer may
-        // already have acted on the old agreement, so agreeing to something else requires a new candidate ID.
+        // already have acted on the old agreement, so agreeing to something else requires a new candidate ID. On
+        // `Withdraw`, the caller replaces this joiner with one that has a new ID. The checksum is compared separately,
+        // because the cluster ID does not cover names, addresses or kinds.
         let is_obsolete =
             agreement.assignment.cluster != proposal.cluster || agreement.file_checksum != wanted.checksum();
         if is_obsolete {
@@ -93,6 +98,7 @@ impl Joiner {
     /// Each restore creates its own cluster, so only one member may restore. All members have the same list, sorted
     /// by name, and so select the same one.
     fn restore_or_wait(&self, wanted: &Wanted) -> JoinDecision {
+        // A `Full` member stores data. A witness only votes, and so cannot hold the restored data.
         let restorer = wanted
             .members()
             .iter()
@@ -139,6 +145,7 @@ impl<'a> Proposal<'a> {
             .joiners
             .iter()
             .map(|(node, joiner)| (*node, joiner.listed.info()));
+        // Defensive: these fail only without a full member, and a valid members file always lists one.
         let voters = Configuration::new(self.joiners.keys().copied(), []).ok()?;
         let members = voters.with_info(info).ok()?;
         assert!(
@@ -166,6 +173,7 @@ impl<'a> Proposal<'a> {
 
 /// The caller must have ruled out an existing cluster, whose data a new cluster would hide.
 fn assert_all_are_empty(wanted: &Wanted, joiners: &[ListedJoiner]) {
+    // `exists` means data on disk. It is false for a joiner that only knows of a backup.
     let empty = joiners.iter().filter(|joiner| !joiner.status.prior_data.exists());
     assert_eq!(
         empty.count(),

@@ -31,6 +31,8 @@ use crate::codec::frame::ClusterId;
 pub struct Joiner {
     name: String,
     candidate: NodeId,
+    /// The evidence of an earlier cluster: none (`Nothing`), only a setting or a possible backup (`Declared`), or
+    /// unusable data on disk (`Cluster`, or `Unknown` if its cluster ID is unreadable).
     prior_data: PriorData,
     backup: Backup,
     /// The cluster that this joiner has agreed to bootstrap. Set at most once.
@@ -76,7 +78,8 @@ pub enum JoinDecision {
     Bootstrap(Assignment),
     /// Set any old data aside, and start a node as a new member of an existing cluster.
     Join(Assignment),
-    /// Restore the backup as a single-member cluster, which the other members then join.
+    /// Restore the backup as a single-member cluster, which the other members then join. After the agreement, only the
+    /// first listed member by name that is not a witness gets this decision.
     Restore,
 }
 
@@ -117,7 +120,8 @@ impl Joiner {
         self.quiet_rounds = 0;
     }
 
-    /// Records the latest state of the backup. If a backup is configured, call this before any other method.
+    /// Records the latest state of the backup. If a backup is configured, call this before any other method. The
+    /// initial state is `Absent`, which would allow an empty cluster next to the backup.
     pub fn set_backup(&mut self, backup: Backup) {
         self.backup = backup;
     }
@@ -143,6 +147,7 @@ impl Joiner {
 
     /// Ends a round.
     pub fn decide(&mut self, wanted: &Wanted, answers: &Answers) -> JoinDecision {
+        // This comes first, because the checks below wait for as long as any listed member runs a node.
         if let Some(decision) = self.find_assignment(answers) {
             return decision;
         }
@@ -157,6 +162,7 @@ impl Joiner {
 
     /// Returns the decision to start a node, if a running cluster already includes the candidate ID.
     fn find_assignment(&self, answers: &Answers) -> Option<JoinDecision> {
+        // These are the peers that run a node, in any cluster.
         for peer in answers.members() {
             // That peer saw all members agree and started first. It may need this member to elect a leader.
             if let Some(agreement) = &self.agreement
@@ -164,8 +170,9 @@ impl Joiner {
             {
                 return Some(JoinDecision::Bootstrap(agreement.assignment.clone()));
             }
-            // Peers report only committed configurations. A quorum has therefore accepted the new ID without the
-            // help of this process's old data, which makes it safe to set that data aside.
+            // Peers report only committed configurations. A quorum has therefore accepted the new ID without the help
+            // of this process's old data, which makes it safe to set that data aside. The leader has checked that the
+            // data is not known to belong to an unrelated cluster.
             if peer.members.is_member(self.candidate) {
                 return Some(JoinDecision::Join(Assignment {
                     cluster: peer.cluster,
@@ -194,6 +201,8 @@ impl Joiner {
             return Err(Wait::NotListed(names.collect()));
         };
 
+        // Only a sole member polls its own address, so no answer is the normal case. An answer with this candidate ID
+        // comes from this process itself.
         match answers.of(own_entry) {
             None => Ok(()),
             Some(State::Unjoined(joiner)) if joiner.candidate == self.candidate => Ok(()),
@@ -203,6 +212,9 @@ impl Joiner {
     }
 
     /// A leader proves that a cluster exists. It will add this joiner, unless the old data is from another cluster.
+    /// `admits` is false in that case, except if the members file declares that other cluster to be replaced by a
+    /// recovery. `check_all_are_empty` also blocks on a running listed member, but the caller needs `ForLeader` to keep
+    /// this candidate ID instead of retrying its old data.
     fn check_no_leader(&self, wanted: &Wanted, answers: &Answers) -> Result<(), Wait> {
         match answers.members().find(|peer| peer.has_leader) {
             None => Ok(()),
@@ -214,6 +226,8 @@ impl Joiner {
     /// A wrong members file can omit every member that has data. Those members reveal themselves by connecting to
     /// this process. A sole member has no peer to compare files with, so it always waits for such a connection first.
     fn check_no_unlisted_cluster(&self, wanted: &Wanted) -> Result<(), Wait> {
+        // Without this limit, a sole member would never bootstrap, and a cluster that has since been stopped would
+        // block the bootstrap forever.
         if self.quiet_rounds >= QUIET_ROUNDS {
             return Ok(());
         }
@@ -234,6 +248,8 @@ impl Joiner {
             Backup::RestoreDisabled => Err(Wait::ForPermission),
             // Some member is configured to join an existing cluster, or sees a backup that this one does not.
             Backup::Absent if !declared.is_empty() => Err(Wait::Declared(declared)),
+            // `Declared` does not block a restore: every joiner that sees the backup reports it. Joiners that disagree
+            // about the backup derive different cluster IDs, so their agreement never completes.
             Backup::Absent | Backup::Restorable => Ok(()),
         }
     }
@@ -242,6 +258,8 @@ impl Joiner {
         let own_state = State::Unjoined(self.own_status(wanted));
         let mut survey = Survey::default();
         for listed in wanted.members() {
+            // This process usually does not poll itself, and would count as unreachable. For the others, `of` treats an
+            // answer with the wrong name as no answer.
             let state = if listed.name == self.name {
                 Some(&own_state)
             } else {
@@ -257,7 +275,8 @@ impl Joiner {
     }
 
     fn own_status(&self, wanted: &Wanted) -> Unjoined {
-        // Peers without the backup settings must also learn that a cluster may have existed.
+        // Peers without the backup settings must also learn that a cluster may have existed. Data on disk is reported
+        // as it is, because `Declared` would allow the restore of a backup that may be older.
         let only_backup_may_have_data =
             self.prior_data == PriorData::Nothing && self.backup != Backup::Absent;
         let prior_data = if only_backup_may_have_data {
@@ -284,7 +303,8 @@ impl Survey<'_> {
         if !self.unreachable.is_empty() {
             return Err(Wait::ForAnswers(self.unreachable.clone()));
         }
-        // Corrupt or outdated data proves that a cluster existed. An empty cluster would hide the loss.
+        // Corrupt or outdated data proves that a cluster existed. An empty cluster would hide the loss. `exists` is
+        // false for `Declared`, which `check_backup` handles.
         let with_data = self.names_of_joiners(|joiner| joiner.prior_data.exists());
         if !with_data.is_empty() {
             return Err(Wait::Lost(with_data));
@@ -295,6 +315,7 @@ impl Survey<'_> {
     /// Each member builds the initial Raft configuration from its own file, and Raft requires them to be identical.
     fn check_same_file(&self, wanted: &Wanted) -> Result<(), Wait> {
         let checksum = wanted.checksum();
+        // `joiner.wanted` is the checksum of that joiner's member list.
         let differing = self.names_of_joiners(|joiner| joiner.wanted != checksum);
         if !differing.is_empty() {
             return Err(Wait::OtherList(differing));

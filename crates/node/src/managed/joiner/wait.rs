@@ -21,7 +21,8 @@ pub enum Wait {
     Displaced,
     /// No listed member has data, but a node of this cluster keeps connecting. The members file probably omits it.
     Expected(ClusterId),
-    /// The cluster has a leader, which has not added this process yet.
+    /// The cluster has a leader, which has not added this process yet. While this is the reason, the process does not
+    /// periodically retry its old data, which would discard the member ID that the leader is about to add.
     ForLeader,
     /// The peers form this cluster, but the local data belongs to another. Joining would set that data aside.
     Foreign(ClusterId),
@@ -41,7 +42,8 @@ pub enum Wait {
     ForRestore(String),
     /// These members have a different members file, and would start with a different Raft configuration.
     OtherList(Vec<String>),
-    /// No member has data, and the members have not all agreed on each other's IDs yet.
+    /// No member has data, and the members have not all agreed on each other's IDs yet. A sole listed member also
+    /// reports this while it waits briefly for a connection from an existing cluster.
     ForAgreement,
 }
 

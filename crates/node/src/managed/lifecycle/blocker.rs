@@ -22,7 +22,7 @@ pub enum Blocker<'a> {
     Recovered(ClusterId, &'a str),
     /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
     RecoveryLine(&'a Recovery),
-    /// A restore into the data directory has not finished.
+    /// An operator's restore into the data directory is running or was interrupted, so the files are incomplete.
     Restore,
     /// The member has no usable data, and cannot join or bootstrap a cluster yet.
     Joining(PriorData, &'a Wait),
@@ -38,16 +38,20 @@ impl Lifecycle {
     /// Returns the reason why no node can start, or `None` if no reason is known.
     #[must_use]
     pub fn blocker<'a>(&'a self, wanted: &'a Wanted) -> Option<Blocker<'a>> {
+        // A process in either of the next two states is not joining, and would otherwise report no reason.
         if let State::AwaitingSpace { error, .. } = &self.state {
             return Some(Blocker::DiskSpace(error));
         }
 
+        // The process has usable data of `cluster`, but a survivor may have replaced that cluster.
         if let State::AwaitingSurvivor(cluster) = self.state {
-            // A survivor that refused this member proves that the new cluster exists. That takes precedence, because
-            // the advice for a line alone is to start the survivor or delete the line, and neither would help.
+            // A survivor that refused this member's connection proves that the new cluster exists. That takes
+            // precedence, because the advice for a line alone is to start the survivor or delete the line, and neither
+            // would help.
             if let Some(address) = self.recovery.survivor_of(cluster) {
                 return Some(Blocker::Recovered(cluster, address));
             }
+            // If the operator has just deleted the line, there is nothing to report: the wait is about to end.
             if let Some(line) = wanted.recovery() {
                 return Some(Blocker::RecoveryLine(line));
             }
@@ -57,6 +61,8 @@ impl Lifecycle {
         if self.directory.is_being_restored() {
             return Some(Blocker::Restore);
         }
+        // `found` is what the data directory contained. There is no reason to report if the process is not joining, or
+        // has not polled its peers yet.
         Some(Blocker::Joining(self.joining()?.found, self.wait()?))
     }
 
@@ -85,6 +91,8 @@ impl Lifecycle {
                  and restart the member"
             ),
             Blocker::Joining(found, wait) => {
+                // `Declared` means that only a setting or a backup indicates a cluster. `Unknown` is data whose cluster
+                // ID is unreadable. The distinction affects only the message.
                 let data = match found {
                     PriorData::Nothing | PriorData::Declared => "no data",
                     PriorData::Unknown | PriorData::Cluster(_) => "corrupt or outdated data",

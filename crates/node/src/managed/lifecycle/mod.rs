@@ -6,7 +6,7 @@
 //! ```text
 //! start ─┬─ Open ───────────────────────────────> on_started, reconcile … ─> on_stopped ─> start
 //!        ├─ Recover ─> end_recovery ─> start           ^
-//!        └─ decide … ─┬─ Open, Begin, Join ────────────┘
+//!        └─ decide … ─┬─ Open, Bootstrap, Join ────────┘
 //!                     ├─ Restore ─> end_recovery ─> start
 //!                     └─ Retry ─> start
 //! ```
@@ -147,13 +147,16 @@ impl Lifecycle {
         }
     }
 
-    /// Switches to the directory that the data path refers to after a mount or unmount. No node may be running.
+    /// Switches to the directory that the data path refers to after a mount or unmount. No node may be running. The
+    /// caller checks for a changed directory before each call that can move or delete the current data.
     pub fn mount(&mut self, directory: Directory) {
         self.directory = Arc::new(directory);
         // The verdict on the previous volume must not cause this one to be moved or deleted.
         self.unusable = None;
 
         // A joiner whose volume was unmounted must remember that it had data, or it could bootstrap an empty cluster.
+        // `Nothing` means that the new directory has no data, not even set aside. In every other case, `Stopped`
+        // cancels the step in progress and leads back to `start`, which inspects the new directory.
         let keeps_joining =
             matches!(self.state, State::Joining(_)) && self.directory.prior_data() == PriorData::Nothing;
         if !keeps_joining {
@@ -171,7 +174,8 @@ impl Lifecycle {
         // A partially moved directory would look corrupt or empty.
         self.directory.finish_interrupted_moves()?;
 
-        // Without this check, each restart would make the cluster admit a new ID that can never start.
+        // Unusable data must be moved before another node starts, which takes free space if part of it is on another
+        // file system. Without this check, each restart would make the cluster admit a new ID that can never start.
         if let Some(unusable) = &self.unusable
             && let Err(error) = self.directory.check_move_fits()
         {
@@ -183,11 +187,14 @@ impl Lifecycle {
             return Ok(None);
         }
 
+        // `None` if the identity file is missing or unreadable.
         let cluster = self.directory.owner().map(|owner| owner.cluster);
         match self.unusable.take() {
             // If these files were set aside instead, they would count as data and prevent a new bootstrap. After a
             // crash, the next start either completes the deletion or finds the empty log again.
             Some(UnusableData::Abandoned) => self.directory.abandon()?,
+            // A recovery can lose acknowledged writes, so the file must still have exactly this line. The running node
+            // has checked that the line matches its log, and that no peer reports a leader.
             Some(UnusableData::Survivor(line)) if wanted.recovery() == Some(&line) => {
                 self.begin_recovery(RecoverySource::Survivor(line))?;
                 return Ok(Some(Next::Recover(cluster)));
@@ -199,11 +206,14 @@ impl Lifecycle {
             None => {}
         }
 
+        // `Open` would fail or revive an ID that was given up. `prior_data` also covers data that is set aside, and
+        // tells the peers not to bootstrap an empty cluster.
         if !self.has_usable_data() {
             self.state = State::NoUsableData(self.directory.prior_data());
             return Ok(None);
         }
-        // Starting the node could give the old cluster a quorum next to the recovered one.
+        // Starting the node could give the old cluster a quorum next to the recovered one. Without a readable identity,
+        // no node can start, so `Open` only serves to report the problem.
         if let Some(cluster) = cluster
             && self.may_have_been_recovered(cluster, wanted)
         {
@@ -232,6 +242,7 @@ impl Lifecycle {
             return Ok(false);
         };
 
+        // A failed build leaves incomplete files. Discarding a result loses nothing, because its source is kept.
         let is_allowed = self.may_install(&source, wanted, answers);
         if is_made && is_allowed {
             self.directory.install_new_data()?;
@@ -252,10 +263,12 @@ impl Lifecycle {
 
         match damage.remedy {
             // A node can start without this metadata file. Its contents are lost either way, and a new ID would also
-            // cost the cluster a voter for a while. If a crash undoes the deletion, the next start repeats it.
+            // cost the cluster a voter for a while. If a crash undoes the deletion, the next start repeats it. A failed
+            // deletion is not retried, because the same error would recur in a loop.
             Remedy::DeleteFile { name, .. } => self.directory.delete_file(name).is_ok(),
             // A sole member has no peer to get the data from, and would wait forever.
             Remedy::ReplaceMember if wanted.members().len() == 1 => false,
+            // Votes or acknowledged entries may be lost, so this ID must not run unless the data is repaired.
             Remedy::ReplaceMember => {
                 self.unusable = Some(UnusableData::Corrupt);
                 true
@@ -268,7 +281,9 @@ impl Lifecycle {
         self.unusable.is_none() && self.directory.has_data() && !self.directory.is_being_restored()
     }
 
-    /// True if a `recover` line names `cluster`, or a survivor has refused a connection from this member.
+    /// True if a `recover` line names `cluster`, or a survivor has refused a connection from this member. The refusal
+    /// covers a member whose own file lacks the line. A line stops counting once the survivor is seen to have committed
+    /// entries beyond it, because it can then never take effect.
     fn may_have_been_recovered(&self, cluster: ClusterId, wanted: &Wanted) -> bool {
         self.recovery.pending(cluster, wanted).is_some() || self.recovery.survivor_of(cluster).is_some()
     }
@@ -287,11 +302,14 @@ impl Lifecycle {
     /// Checks the preconditions of a recovery or restore again, because building the data can take minutes.
     fn may_install(&self, source: &RecoverySource, wanted: &Wanted, answers: &Answers) -> bool {
         match source {
-            // Data that has appeared on any member may be newer than the backup.
+            // Data that has appeared on any member may be newer than the backup. `show_data` is true if a peer runs a
+            // node or has data on disk. A peer that does not answer is no obstacle: it reported no data before the
+            // restore.
             RecoverySource::Backup => !answers.show_data() && !self.directory.has_data(),
             RecoverySource::Survivor(line) => {
                 let is_still_requested = wanted.recovery() == Some(line);
-                // Another member has recovered first, or the old cluster has regained its quorum.
+                // Another member has recovered first, or the old cluster has regained its quorum. `members` returns the
+                // peers that run a node, and `line.cluster` is the old cluster.
                 let would_split_brain = answers
                     .members()
                     .any(|peer| peer.cluster != line.cluster || peer.has_leader);

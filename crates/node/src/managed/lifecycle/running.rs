@@ -77,6 +77,7 @@ impl Lifecycle {
         election_timeout: Duration,
         least_free: u64,
     ) -> Option<&'static str> {
+        // `Assigned` means that the node has just started with a new ID in an empty directory.
         let is_restart = !matches!(self.state, State::Assigned(_));
         let assigned = if let State::Assigned(assigned) = &mut self.state {
             std::mem::take(assigned)
@@ -96,14 +97,16 @@ impl Lifecycle {
         self.recovery.refusal = None;
 
         // A joining node knows its peers only from memory until it receives a configuration. If it restarts before
-        // that, it cannot reply to the leader and would never catch up.
+        // that, it cannot reply to the leader and would never catch up. On its first run, an unknown configuration is
+        // normal, and giving up would make every join fail.
         if is_restart && status.configuration.is_unknown() {
             return Some(self.give_up_interrupted_join(status));
         }
         None
     }
 
-    /// Starts a round of a running node. Returns the addresses to poll.
+    /// Starts a round of a running node. Returns the addresses to poll. Like [`Self::reconcile`] and
+    /// [`Self::on_stopped`], it does nothing unless [`Self::on_started`] has registered a node.
     pub fn reconciler_questions(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         let State::Running(running) = &mut self.state else {
             return Vec::new();
@@ -111,7 +114,9 @@ impl Lifecycle {
         let mut addresses = running.reconciler.addresses_to_poll(status, wanted, now);
 
         // The reconciler polls nothing in a healthy cluster. But a survivor that is not polled would look unreachable
-        // and stop this node, and deleting old data early requires peers to confirm their copies.
+        // and stop this node, and deleting old data early requires peers to confirm their copies. `pending` returns a
+        // `recover` line that can still replace this cluster. `needs_answers` is true if there is old data, and this
+        // node is a witness or lacks disk space, so it may never have a complete copy of its own.
         let is_recovery_pending = self.recovery.pending(running.cluster, wanted).is_some();
         if is_recovery_pending || running.old_data.needs_answers(status) {
             addresses.extend(wanted.members().iter().map(|listed| listed.address.clone()));
@@ -135,6 +140,8 @@ impl Lifecycle {
         };
 
         // If this node kept running, the old cluster could acknowledge writes that the recovered one lacks.
+        // `NotStarted` means that no recovery is requested, the survivor answered with this cluster's data, or this
+        // member is the survivor. Whether to give up the ID is decided after the node has stopped.
         let stage = self.recovery.stage(&self.name, running.cluster, wanted, answers);
         if stage != RecoveryStage::NotStarted {
             running.awaits_survivor = true;
@@ -150,15 +157,19 @@ impl Lifecycle {
             None => {}
             Some(Action::Change(target)) => actions.change = Some(target),
             Some(Action::Halted) => actions.halted = Some(running.reconciler.advice(status, wanted, answers)),
+            // The ID was removed, or its cluster was replaced. The process keeps the data and rejoins with a new ID.
             Some(Action::GiveUp(reason)) => {
                 self.unusable = Some(UnusableData::Outdated);
                 actions.give_up = Some(reason);
                 actions.stop = Some(reason.message());
             }
+            // The log is empty and no quorum is possible. A running node would keep the others from bootstrapping.
             Some(Action::Abandon) => {
                 self.mark_for_deletion(status);
                 actions.stop = Some(EMPTY_LOG);
             }
+            // Quorum is lost, and the `recover` line matches this node's name, cluster and last entry. The next start
+            // recovers only if the file still has that line.
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
                 self.unusable = Some(UnusableData::Survivor(line));
@@ -168,7 +179,8 @@ impl Lifecycle {
         actions
     }
 
-    /// Accepts the [examination](Actions::examination) back after the caller has run one step of it.
+    /// Accepts the [examination](Actions::examination) back after the caller has run one step of it. An examination
+    /// checks whether the node's own data is intact, so a result that outlives the node is dropped.
     pub fn on_examined(&mut self, examination: Examination) {
         if let State::Running(running) = &mut self.state {
             running.old_data.on_examined(examination);
@@ -189,7 +201,8 @@ impl Lifecycle {
         let State::Running(running) = &self.state else {
             return false;
         };
-        // The data may have writes that the new cluster lacks, so it stays usable while the process waits.
+        // The data may have writes that the new cluster lacks, so it stays usable while the process waits. The recorded
+        // refusal keeps the next start from running the node again.
         if let Stop::Recovered(survivor_address) = stop {
             self.recovery.refusal = Some(Refusal {
                 old_cluster: running.cluster,
@@ -198,6 +211,7 @@ impl Lifecycle {
             return true;
         }
         // If the recovery does not happen, the old cluster may need this ID's vote, even if it is no longer listed.
+        // This stop is reported as `Removed`, so the code below would give up the ID.
         if running.awaits_survivor {
             return true;
         }
@@ -206,8 +220,9 @@ impl Lifecycle {
             return false;
         }
 
-        // A retired directory is known to be an outdated copy. Other failures, such as I/O errors, leave the ID valid
-        // and are reported instead of causing a replacement.
+        // A removed ID is never added again. A retired directory is known to be an outdated copy, which may have lost
+        // votes or entries. Other failures, such as I/O errors, leave the ID valid and are reported instead of causing
+        // a replacement.
         let needs_new_id = stop == Stop::Removed || running.progress.is_retired();
         if needs_new_id {
             // Overwriting an existing reason would cancel the recovery or deletion for which the node was stopped.
@@ -218,6 +233,7 @@ impl Lifecycle {
 
     /// Gives up the member ID of a node that has no configuration. Returns the reason to stop the node.
     fn give_up_interrupted_join(&mut self, status: &Status) -> &'static str {
+        // An empty log has nothing to lose. If it were kept, it would count as data and prevent a new bootstrap.
         if status.last.index == Index::ZERO {
             self.mark_for_deletion(status);
             EMPTY_LOG

@@ -30,7 +30,8 @@ use crate::storage::StorageError;
 /// An attempt to join or bootstrap a cluster with one new member ID.
 pub(super) struct Joining {
     joiner: Joiner,
-    /// What the data directory contained when it was inspected.
+    /// What the data directory contained when it was inspected. `Nothing` means no data, not even set aside. Data is
+    /// identified only by its cluster ID, if that is readable.
     pub(super) found: PriorData,
     since: Duration,
     /// True if the members file had a `recover` line at the start. The old ID may have been given up because of it.
@@ -42,6 +43,8 @@ pub(super) struct Joining {
 impl Lifecycle {
     /// Starts a round in which no node is running. Returns the addresses to poll.
     pub fn addresses_to_poll(&mut self, inputs: &Inputs) -> Vec<String> {
+        // `start` found no usable data. The ID is drawn on this transition, and not in every round, because a
+        // leader needs time to add it.
         if let State::NoUsableData(found) = self.state {
             self.start_joiner(found, inputs);
         }
@@ -51,7 +54,8 @@ impl Lifecycle {
         }
 
         let mut addresses = inputs.wanted.others(&self.name);
-        // A survivor that refused this member may not be in its file, but only its answer can lift the refusal.
+        // A survivor that refused this member's connection may not be in its file, but only its answer can lift the
+        // refusal. The second condition only avoids a duplicate request.
         if let Some(refusal) = &self.recovery.refusal
             && !addresses.contains(&refusal.survivor_address)
         {
@@ -67,7 +71,8 @@ impl Lifecycle {
         Some(self.joining()?.joiner.process_status(wanted))
     }
 
-    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap.
+    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap. Only a
+    /// joiner decides on a bootstrap, so other states ignore it.
     pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         if let State::Joining(joining) = &mut self.state {
             joining.joiner.on_peer_connection(cluster);
@@ -103,6 +108,7 @@ impl Lifecycle {
         if now >= since + REPAIR_RETRY_INTERVAL {
             return Some(self.reconsider_data());
         }
+        // Retrying without enough space would return to this state and reset the timer above.
         self.directory.check_move_fits().is_ok().then_some(Next::Retry)
     }
 
@@ -113,9 +119,12 @@ impl Lifecycle {
         answers: &Answers,
     ) -> Option<Next> {
         match self.recovery.stage(&self.name, cluster, wanted, answers) {
+            // No recovery is requested, the survivor still has the old cluster's data, or this member is the survivor.
             RecoveryStage::NotStarted => Some(Next::Open),
-            // Starting the node could give the old cluster a quorum next to the recovered one.
+            // The survivor may have bootstrapped a new cluster. Starting the node could give the old cluster a quorum
+            // next to it.
             RecoveryStage::Unknown => None,
+            // The new cluster exists, and the `recover` line authorizes giving up the old ID in order to join it.
             RecoveryStage::Done => {
                 self.unusable = Some(UnusableData::Outdated);
                 Some(Next::Retry)
@@ -133,7 +142,9 @@ impl Lifecycle {
         }
 
         let has_new_data = joining.is_new_data(self.directory.prior_data());
-        // If the operator has canceled the recovery, the old cluster may need the old ID for its quorum.
+        // If the operator has canceled the recovery, the old cluster may need the old ID for its quorum. Without
+        // unusable data, there is no old ID to return to. Without `had_recover_line`, an ordinary replacement would
+        // start over in every round.
         let is_recovery_canceled =
             self.unusable.is_some() && joining.had_recover_line && inputs.wanted.recovery().is_none();
         if has_new_data || is_recovery_canceled {
@@ -150,18 +161,22 @@ impl Lifecycle {
                 }
                 Ok(None)
             }
+            // The ID has agreed to a bootstrap that is now obsolete, and must never agree to a second one.
             JoinDecision::Withdraw => {
                 let found = joining.found;
                 self.start_joiner(found, inputs);
                 Ok(None)
             }
+            // All members in the file have reported no data, and have agreed that only this one restores the backup.
             JoinDecision::Restore => {
                 self.begin_recovery(RecoverySource::Backup)?;
                 Ok(Some(Next::Restore))
             }
+            // All members in the file have reported no data and agreed on the cluster, so nothing is set aside.
             JoinDecision::Bootstrap(assignment) => Ok(Some(
                 self.start_if_empty(Assigned::default(), Next::Bootstrap(assignment)),
             )),
+            // A peer has reported a configuration with the new ID, and peers report only committed configurations.
             JoinDecision::Join(assignment) => {
                 let assigned = self.prepare_join(&assignment, answers)?;
                 Ok(Some(self.start_if_empty(assigned, Next::Join(assignment))))
@@ -185,6 +200,8 @@ impl Lifecycle {
             self.directory.set_aside()?;
         }
 
+        // The node will ignore configurations from before this index, which omit it and would look like its removal. A
+        // peer that lacks the new ID could give too low an index. Any of the others would do.
         let joined_at = answers
             .members()
             .filter(|peer| peer.members.is_member(node))
@@ -215,7 +232,9 @@ impl Lifecycle {
 
     /// Starts an attempt to join with a new member ID.
     fn start_joiner(&mut self, found: PriorData, inputs: &Inputs) {
-        // An unmounted volume looks empty. The setting tells all peers not to bootstrap an empty cluster.
+        // An unmounted volume looks empty. If the process is configured to join an existing cluster, `Declared` tells
+        // all peers not to bootstrap an empty one. It must not replace found data, which also prevents the restore of a
+        // backup.
         let is_declared = found == PriorData::Nothing && inputs.expects_cluster;
         let prior_data = if is_declared { PriorData::Declared } else { found };
 
@@ -247,7 +266,7 @@ impl Joining {
 
     /// True if it is time to try the old data again. Without a leader, that may be the only way to regain a quorum.
     fn should_retry_old_data(&self, unusable: &UnusableData, now: Duration) -> bool {
-        // A retry would discard the ID that the leader is about to add.
+        // The cluster has a leader. A retry would discard the ID that the leader is about to add.
         if self.wait == Some(Wait::ForLeader) {
             return false;
         }
@@ -255,7 +274,8 @@ impl Joining {
         if *unusable == UnusableData::Corrupt {
             return now >= self.since + REPAIR_RETRY_INTERVAL;
         }
-        // The cluster that looked like the survivor's may have been an unrelated one, and may be gone.
+        // The cluster that looked like the survivor's may have been an unrelated one, and may be gone. Without a
+        // `recover` line, the ID was given up for a permanent reason, such as its removal, so a retry is useless.
         self.had_recover_line && now >= self.since + RECOVERY_RECHECK_INTERVAL
     }
 }
