@@ -10,8 +10,8 @@
 //!
 //! # Invariants
 //!
-//! - After startup, the files are rewritten only if they are intact, or if they changed in a way that does not
-//!   suggest a script for etcd: only the log marker was deleted, or `GUARD` was.
+//! - After startup, the files are rewritten only if they are intact, if only the log marker was deleted, or if `GUARD`
+//!   was deleted and `member` holds no files of etcd. Scripts for etcd do not touch `GUARD`.
 //! - A failed rewrite never stops the member, because the files hold no data.
 //! - The process may exit at any point: the next start accepts a partial rewrite (see [`write_markers`]).
 
@@ -52,6 +52,7 @@ impl MarkerKeeper {
         let started = std::thread::Builder::new()
             .name("markers".into())
             .spawn(move || maintain(&directory, &requests));
+        // The member runs on with the markers written above, but they are neither repaired nor rotated at shutdown.
         if let Err(error) = started {
             tracing::warn!(
                 %error,
@@ -65,7 +66,8 @@ impl MarkerKeeper {
     /// Rotates the token for a clean shutdown. Call this while the directory is still locked.
     pub(crate) async fn stop(&self) {
         let (done, finished) = oneshot::channel();
-        // Sending fails if the thread is not running, in which case there is nothing to wait for.
+        // Sending fails if the thread is not running. The check is only defensive: a failed send drops `done`, which
+        // would end the wait immediately.
         if self.stop.send(StopRequest { done }).is_ok() {
             let _ = tokio::time::timeout(STOP_TIMEOUT, finished).await;
         }
@@ -113,11 +115,15 @@ fn is_log_marker_pruned(directory: &OsDisk) -> bool {
 
 /// Writes a new token at shutdown, so that a copy of `member` taken during this run no longer matches `GUARD`.
 fn rotate_token(directory: &OsDisk) {
+    // Each state is `Token`, `NoToken` (empty, corrupt or unreadable) or `Missing`. `member` is `Missing` if either
+    // marker is, and `ForeignFiles` if it appears to hold etcd's database or log.
     let member = read_member(directory);
     let guard = read_token(directory, GUARD);
 
     // If a script changed `member` during this run, the next start must see that. A copy from this run has the
     // current token, so only its creation time reveals it.
+    // `was_member_recreated` compares that time with the one recorded in `GUARD`, and is false if either is
+    // unavailable.
     let is_intact = tokens_match(member, guard) && !was_member_recreated(directory);
     // `GUARD` is also missing if the whole data directory was deleted. Writing there would only fail with a warning.
     let directory_exists = directory.root().is_dir();
@@ -135,6 +141,10 @@ fn tokens_match(member: MarkerState, guard: MarkerState) -> bool {
 
 /// True if `GUARD` was deleted and may be written again. Scripts for etcd do not know that file, so its loss should
 /// not prevent the next start. But if `member` holds etcd's files, markers must not be mixed into that data.
+///
+/// It is true even if `member` was deleted or replaced with other markers, which then goes undetected. Removing both
+/// `member` and `GUARD` is how an operator overrides a refusal. A replacement cannot be recognized without the token
+/// and creation times in `GUARD`.
 fn may_recreate_guard(member: MarkerState, guard: MarkerState) -> bool {
     guard == MarkerState::Missing && member != MarkerState::ForeignFiles
 }

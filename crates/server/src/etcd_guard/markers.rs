@@ -39,6 +39,8 @@ pub(super) enum MarkerState {
 }
 
 /// Writes both markers and `GUARD` with a new token. This erases the evidence of any earlier change to `member`.
+///
+/// The caller must have checked for such a change, or have just restored the directory.
 pub(crate) fn write_markers(directory: &OsDisk) -> io::Result<()> {
     // A crash before this write leaves the old state. After it, `GUARD` is empty, and the next start accepts missing
     // markers and any token. Without it, a crash below could leave two different tokens.
@@ -68,6 +70,7 @@ pub(crate) fn write_markers(directory: &OsDisk) -> io::Result<()> {
 
     // This write enables detection again. If a crash tears it, each record is either correct or absent.
     let mut guard_text = String::new();
+    // A time that is unavailable is omitted, which leaves only the token to detect a copy.
     if let Some(time) = creation_time(directory, LOG_MARKER) {
         guard_text.push_str(&format_record(MEMBER, time));
     }
@@ -84,6 +87,7 @@ pub(super) fn read_member(directory: &OsDisk) -> MarkerState {
     if has_foreign_files(directory) {
         return MarkerState::ForeignFiles;
     }
+    // A regular file has no markers below it, so the file itself is read.
     if has_legacy_marker(directory) {
         return read_token(directory, MEMBER);
     }
@@ -110,11 +114,14 @@ fn has_foreign_sibling(directory: &OsDisk, marker: &str, suffix: &str) -> bool {
     let marker = Path::new(marker);
     match directory.list(parent_of(marker)) {
         Ok(names) => names.iter().any(|name| is_foreign_name(name, marker, suffix)),
-        // A restore that ran as root leaves a `member` that cannot be listed. If the identity file is unreadable too,
-        // the problem is the ownership of the whole data directory, which storage reports.
+        // A restore that ran as root leaves a `member` that cannot be listed. If the identity file, which every member
+        // has next to its data, is unreadable too, the problem is the ownership of the whole data directory. Opening
+        // the storage reports that.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             read_text(directory, identity::FILE).is_ok()
         }
+        // Usually the directory does not exist. Counting that as etcd's files would refuse data that has no markers
+        // yet.
         Err(_) => false,
     }
 }
@@ -133,10 +140,12 @@ pub(super) fn was_member_recreated(directory: &OsDisk) -> bool {
     let guard_text = read_text(directory, GUARD).unwrap_or_default();
 
     // Copying the whole data directory recreates both files. That is legitimate, because the data is copied too.
+    // If the origin of `GUARD` is unknown, such a copy cannot be ruled out.
     if file_origin(directory, GUARD, parse_record(&guard_text, GUARD)) != FileOrigin::Original {
         return false;
     }
 
+    // A copy from release 0.2.0 has neither a log marker nor a token, so only the time of `member` reveals it.
     let marker = if has_legacy_marker(directory) {
         MEMBER
     } else {

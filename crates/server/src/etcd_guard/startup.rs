@@ -5,6 +5,10 @@
 //! holds two *marker* files, one of which contains a random *token*. The file `GUARD`, next to `member`, contains
 //! the same token. The token changes at every start and clean shutdown.
 //!
+//! `member` and `GUARD` each read as `Token`, `Missing`, or `NoToken` if empty, corrupt, unreadable or from release
+//! 0.2.0. `member` can also be `ForeignFiles`: it appears to hold etcd's database or log. *Storage* is the layer that
+//! opens Quorate's data after this check. Its *identity file* records the cluster ID and member ID.
+//!
 //! # Invariants
 //!
 //! - The check changes no file, so a refusal loses nothing and is repeated until the operator acts.
@@ -23,6 +27,8 @@ use crate::remedy::shell_path;
 use crate::server::StartError;
 
 /// Refuses a data directory in which `member` was replaced or deleted.
+///
+/// Call this before the markers are rewritten, which erases the evidence.
 pub(crate) fn check(path: &Path) -> Result<(), StartError> {
     // Opening a missing directory would create it, although the start may still fail.
     if !path.is_dir() {
@@ -82,6 +88,7 @@ fn detect_tampering(state: DirectoryState, was_recreated: impl FnOnce() -> bool)
     match (state.member, state.guard) {
         // This is etcd's own data directory. Storage refuses it with migration instructions, whereas our advice to
         // move `member` away would start an empty store.
+        // With `GUARD` or Quorate's data present, the directory is Quorate's, and the next rule applies.
         (ForeignFiles, Missing) if !state.has_data => None,
 
         // A script restored an etcd snapshot into `member`. Starting would ignore that snapshot.
@@ -119,6 +126,7 @@ fn has_unfinished_restore(path: &Path) -> bool {
 
 /// True if the directory holds anything that a wipe should have removed.
 fn has_data(directory: &OsDisk, path: &Path) -> bool {
+    // `contents.data` has only a node's own files, which excludes `member`, `GUARD` and the operator's files.
     let contents = Contents::of(directory, Path::new(""));
     let has_data_files = contents.is_ok_and(|contents| !contents.data.is_empty());
 

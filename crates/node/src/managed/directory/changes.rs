@@ -5,11 +5,15 @@
 //! name says what is in progress. A crash before the marker is durable changes nothing. After a later crash, the next
 //! start finds the marker and completes the operation.
 //!
+//! A *recovery* builds the data of a new cluster from this member's data after quorum loss, and a *restore* builds it
+//! from a backup. Both work in a *scratch* directory, whose contents never count as data. `has_data` is true if the
+//! data directory, apart from `set-aside`, has a node's or another database's files, or cannot be listed.
+//!
 //! | Marker | Contents | Remaining work |
 //! |---|---|---|
 //! | `leaving` | Part of the old data | Move the rest in, and rename it to the next number: `1`, `2`, … |
 //! | `abandoning` | Part of a node with an empty log | Move the rest in, and delete it. |
-//! | `recovered` | The complete result of a recovery or restore | Set the old data aside, and rename it to `arriving`. |
+//! | `recovered` | The complete result of a recovery or restore | Set the old data aside and rename it to `arriving`. |
 //! | `arriving` | Part of that result | Move the rest to the data directory, and delete the marker. |
 //! | `deleting` | Files that are no longer needed | Delete it. |
 //!
@@ -35,6 +39,7 @@ impl Directory {
             let is_interrupted = self
                 .try_exists(marker)
                 .map_err(|error| self.listing_error(error))?;
+            // One call completes all markers. An ordinary start has none, and needs no lock or sync here.
             if is_interrupted {
                 return self.change_and_complete(|| Ok(()));
             }
@@ -51,7 +56,8 @@ impl Directory {
         self.move_out(|| self.create_durably(LEAVING))
     }
 
-    /// Deletes the files of a node that has never stored a log entry.
+    /// Deletes the files of a node that has never stored a log entry. The caller guarantees that; it is not checked
+    /// here.
     pub(crate) fn abandon(&self) -> Result<(), StorageError> {
         self.move_out(|| self.create_durably(ABANDONING))
     }
@@ -111,11 +117,13 @@ impl Directory {
     fn complete_moves(&self) -> io::Result<()> {
         // A killed process may have left a marker unsynced. A power failure could then lose the marker, along with
         // the files that were moved into it.
+        // If `set-aside` does not exist, there is no marker, and syncing it would fail.
         if self.try_exists(SET_ASIDE)? {
             self.sync_markers()?;
         }
 
         // While `recovered` exists, any data in the data directory is old, and would be overwritten by the new data.
+        // Without old data, `leaving` would become an empty numbered directory, which is never deleted.
         if self.try_exists(RECOVERED)? && self.has_data() {
             self.create_durably(LEAVING)?;
         }
@@ -172,6 +180,7 @@ impl Directory {
             "{root:?} would be deleted without having been set aside"
         );
 
+        // `contents.data` has the node's files, and `contents.other` the foreign ones.
         let mut contents = self.contents(root)?;
         if contents.other.is_empty() {
             return self.delete_atomically(root);
@@ -221,6 +230,7 @@ impl Directory {
             error.kind(),
             io::ErrorKind::IsADirectory | io::ErrorKind::PermissionDenied
         );
+        // Any other error is a real failure. Continuing could follow a link that could not be removed.
         if !may_be_directory {
             return Err(error);
         }

@@ -4,6 +4,8 @@
 //! `set-aside/2` and so on, where the highest number is the newest. These are inside the data directory because that
 //! is often a volume of its own. A *foreign* file is one that no node wrote, such as an operator's certificate.
 //!
+//! The *identity file* records the cluster ID and member ID that a directory's data belongs to.
+//!
 //! # Invariants
 //!
 //! - Data that is set aside or unreadable still counts as data. Reporting it as absent could let the members
@@ -56,6 +58,7 @@ impl Directory {
     /// True unless a new node can start here. Besides a node's complete data, this covers a log that has lost its
     /// identity file, another database's files, and a directory that cannot be listed. It ignores `set-aside`.
     pub(super) fn has_data(&self) -> bool {
+        // `refuse_data_store` changes nothing, and fails in the last three cases.
         self.exists(identity::FILE) || refuse_data_store(self.disk.as_ref(), &self.name).is_err()
     }
 
@@ -81,10 +84,13 @@ impl Directory {
         names.iter().any(|name| is_proof_of_node(name))
     }
 
-    /// Returns the cluster that the newest data belongs to.
+    /// Returns the cluster that the newest data belongs to. Peers receive the result, and only `Nothing` lets them
+    /// bootstrap an empty cluster or restore a backup. `Unknown` means that data may exist, but its cluster ID is
+    /// unreadable.
     pub(super) fn prior_data(&self) -> PriorData {
         let has_current_data = self.has_data();
         let set_aside = self.set_aside_directories();
+        // The current data is newer than any that was set aside.
         if has_current_data {
             return self.cluster_of(Path::new(ROOT));
         }
@@ -108,11 +114,13 @@ impl Directory {
     /// Returns the directories in `set-aside`, oldest first, that an intact copy of `cluster` makes redundant. Only
     /// these may be used for repairs and deleted. The caller decides when such a copy exists.
     pub(super) fn deletable_directories(&self, cluster: ClusterId, members: &Configuration) -> Vec<PathBuf> {
+        // If the listing fails, nothing is offered for deletion.
         let mut directories = self.set_aside_directories().unwrap_or_default();
         directories.retain(|path| {
             let data = self.subdirectory(path);
             // Another cluster's data, such as that from before a recovery, may have writes that exist nowhere else.
             // So may disputed data, whose node saw a leader that lacked some of its committed entries.
+            // The node records that in its progress file. If that file cannot be read, the data counts as disputed.
             belongs_to_cluster(&data, cluster, members) && !ProgressFile::is_disputed_in(data.as_ref())
         });
         directories
@@ -175,6 +183,7 @@ impl Directory {
 
     /// Returns the size of a file or a directory tree.
     fn bytes_of(&self, path: &Path) -> u64 {
+        // Listing fails for a regular file.
         if let Ok(names) = self.disk.list(path) {
             return names.iter().map(|name| self.bytes_of(&path.join(name))).sum();
         }
@@ -185,6 +194,8 @@ impl Directory {
     /// Returns the directories of earlier member IDs, oldest first.
     fn set_aside_directories(&self) -> io::Result<Vec<PathBuf>> {
         // A deletion leaves foreign files behind. They would otherwise count as unreadable data forever.
+        // `data` has the node's files, and `other` the foreign ones. A directory that is empty or cannot be listed
+        // still counts, because it is evidence that a cluster has existed.
         let is_only_foreign = |contents: Contents| contents.data.is_empty() && !contents.other.is_empty();
         let mut directories = self.numbered_directories()?;
         directories.retain(|path| !self.contents(path).is_ok_and(is_only_foreign));
@@ -194,10 +205,12 @@ impl Directory {
     /// Returns all numbered directories in `set-aside`, in ascending order.
     fn numbered_directories(&self) -> io::Result<Vec<PathBuf>> {
         let names = match self.disk.list(Path::new(SET_ASIDE)) {
+            // A new member has no `set-aside`. An error here would count as data, and prevent every bootstrap.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
         };
         let mut directories = Vec::from_iter(names.iter().map(|name| Path::new(SET_ASIDE).join(name)));
+        // The other entries, such as the scratch directory and unfinished moves, are not the data of an earlier ID.
         directories.retain(|path| number_of(path).is_some());
         directories.sort_by_key(|path| number_of(path));
         Ok(directories)
@@ -207,7 +220,8 @@ impl Directory {
         Contents::of(self.disk.as_ref(), root)
     }
 
-    /// True if the parent directory can be listed and contains `path`. Markers require [`Self::try_exists`].
+    /// True if the parent directory can be listed and contains `path`. Code that moves files uses [`Self::try_exists`]
+    /// instead, because it must not skip a step after a failed listing.
     fn exists(&self, path: impl AsRef<Path>) -> bool {
         self.try_exists(path).unwrap_or(false)
     }
@@ -228,6 +242,7 @@ fn belongs_to_cluster(data: &Arc<dyn Disk>, cluster: ClusterId, members: &Config
 
     // Data with a corrupt identity file would otherwise be kept forever. Managed members have random IDs, so a
     // recorded peer that is a current member also identifies the cluster.
+    // `KnownPeers` is the file with the IDs of the node's peers. If it is unreadable too, the data is kept.
     let Ok(peers) = KnownPeers::open(Arc::clone(data), "") else {
         return false;
     };

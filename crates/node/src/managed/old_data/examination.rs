@@ -5,6 +5,10 @@
 //! at a [`Position`] that is the same on all members. The *live* segments are those that the state machine uses now. A
 //! snapshot lists the segments that it would use after a restart.
 //!
+//! `damages()` lists only the corrupt records that have been detected so far, which is why a scan is needed. If the
+//! disk cannot hold both copies, or the member is a witness, the caller may delete the old data without this
+//! verification, once two other voters report intact copies.
+//!
 //! # Invariants
 //!
 //! - The examination deletes nothing. If a read of the new data fails or stalls, the copy is not verified.
@@ -73,6 +77,7 @@ impl Examination {
 
     /// Repairs known corruption, or verifies the next batch of records. May block on the disk.
     pub fn step(&mut self, status: &Status, snapshots: &Snapshots) {
+        // No data is set aside while the node runs, so searching again would only repeat the disk reads.
         if !self.has_found_all {
             self.find_old_data(status);
         }
@@ -92,6 +97,7 @@ impl Examination {
     /// True if the last step verified the new copy, and the node has detected no corruption since. Call this once per
     /// step, immediately before deleting the old data.
     pub(super) fn confirm_verified_copy(&mut self) -> bool {
+        // There are no live segments if the state machine uses none, or if there is no old data to protect.
         let is_still_intact = self
             .live_segments
             .take()
@@ -105,6 +111,7 @@ impl Examination {
         let Ok(free) = self.directory.free() else {
             return false;
         };
+        // An optimization that avoids measuring the new copy.
         if free >= self.required_space {
             return false;
         }
@@ -131,7 +138,10 @@ impl Examination {
 
     fn find_old_data(&mut self, status: &Status) {
         // A directory with a corrupt identity file is recognized by its peers, which requires the configuration.
+        // A joining node's configuration is unknown until the leader has sent one.
         self.has_found_all = !status.configuration.is_unknown();
+        // This omits data that no copy makes redundant: that of other clusters, and data with committed entries that a
+        // leader lacked.
         self.directories = self
             .directory
             .deletable_directories(self.cluster, &status.configuration);
@@ -154,6 +164,7 @@ impl Examination {
             for damage in &damages {
                 self.repair(live, damage.position);
             }
+            // A repair may have failed, and a successful one is not in a snapshot yet.
             if !damages.is_empty() {
                 return false;
             }
@@ -163,6 +174,7 @@ impl Examination {
         if is_witness(status) || !has_caught_up(status) {
             return false;
         }
+        // Only segment records can be repaired from the old data, so without segments, catching up is enough.
         live.is_none_or(|live| self.verify_snapshot(snapshots, live))
     }
 
@@ -188,6 +200,7 @@ impl Examination {
             Ok(None) => return true,
             Err(_) => return false,
         };
+        // Positions are the same in every snapshot, so the scan of a newer one also continues at `resume_at`.
         let Ok(records) = snapshot.from(self.resume_at) else {
             return false;
         };
@@ -209,6 +222,7 @@ impl Examination {
                 Ok(record) => bytes_read += record.len(),
                 Err(_) => {
                     bytes_read += FAILED_READ_COST;
+                    // A record that is no longer needed is never repaired, and would block the scan.
                     if report_if_needed(live, position) {
                         is_intact = false;
                     }
@@ -220,9 +234,12 @@ impl Examination {
 
     /// Returns the segments of the snapshot that the last step was scanning, or else those of the newest snapshot.
     fn take_or_open_snapshot(&mut self, snapshots: &Snapshots) -> Result<Option<Segments>, StorageError> {
+        // An optimization that avoids opening all segment files again in each step.
         if let Some(snapshot) = self.snapshot_segments.take() {
             return Ok(Some(snapshot));
         }
+        // The IDs are in ascending order. `salvage_segments` tolerates corrupt and missing segment files, and returns
+        // `None` if the snapshot has no list of segments.
         match snapshots.ids()?.pop() {
             Some(newest) => snapshots.salvage_segments(newest),
             None => Ok(None),
@@ -234,6 +251,7 @@ impl Examination {
 fn has_caught_up(status: &Status) -> bool {
     // The entry that made the new ID a voter follows all of those entries in the log. It must be applied, which
     // implies that it is committed, and durable, so that a crash cannot lose the entries before it.
+    // `configuration_index` is the index of that entry or a later one.
     let is_voter = status.configuration.is_voter(status.id);
     let has_stored_promotion = status.configuration_index <= status.applied_index.min(status.durable_index);
     // Without a leader, the cluster may have lost its quorum, and the operator may need every copy.
@@ -242,6 +260,7 @@ fn has_caught_up(status: &Status) -> bool {
 
 /// Handles a record that is unreadable in the snapshot. Returns true if the record may still be needed.
 fn report_if_needed(live: &Segments, position: Position) -> bool {
+    // `place` looks up the record's location in memory, without reading it.
     match live.place(position) {
         // The record has been compacted since the snapshot.
         Ok(None) => false,
@@ -250,6 +269,7 @@ fn report_if_needed(live: &Segments, position: Position) -> bool {
             drop(location.read());
             true
         }
+        // The segment store has stopped after a failure, so nothing shows that the record was compacted.
         Err(_) => true,
     }
 }
@@ -261,6 +281,7 @@ fn open_old_segments(directory: &Directory, path: &Path) -> Option<Segments> {
     newest_first.find_map(|id| snapshots.salvage_segments(id).ok().flatten())
 }
 
+/// Reads verify a checksum, so a record that is corrupt in the old data too is never used for a repair.
 fn read_record(segments: &Segments, position: Position) -> Option<Bytes> {
     let location = segments.place(position).ok().flatten()?;
     location.read().ok()

@@ -5,6 +5,9 @@
 //! per *round*, in which the member can also request its peers' status. The evidence from disk comes from an
 //! [`Examination`], which the caller advances on another thread so that a stalled read cannot block the rounds.
 //!
+//! The examination selects the directories. It omits the data of other clusters, and data with committed entries that a
+//! leader lacked, so neither is ever deleted here. A *witness* is a voter that stores no data.
+//!
 //! # Invariants
 //!
 //! Apart from the partial copies that repeated attempts to rejoin leave behind (see [`superseded()`]), old data is
@@ -76,6 +79,7 @@ impl OldData {
     }
 
     /// True if case 2 may apply, which requires the peers' status. Waiting for case 1 could then take forever.
+    /// Without old data this is false, or a witness would poll its peers for nothing.
     pub(super) fn needs_answers(&self, status: &Status) -> bool {
         self.exists && (self.steps_without_space > 0 || is_witness(status))
     }
@@ -112,16 +116,19 @@ impl OldData {
         actions: &mut Actions,
     ) -> Phase {
         let superseded = std::mem::take(&mut self.superseded);
+        // These need no examination, because their IDs are not voters. The check only avoids needless I/O.
         if !superseded.is_empty() {
             // After a failure, these directories are deleted with the rest of the old data.
             actions.deletion_error = self.directory.delete_set_aside(&superseded).err();
         }
 
         let may_rely_on_peers = self.may_rely_on_peers(&examination, status, answers);
+        // Case 1: the last step verified the copy, and the node has detected no corruption since.
         let has_verified_copy = examination.confirm_verified_copy();
         if has_verified_copy || may_rely_on_peers {
             examination.close_old_segments();
             actions.deletion_error = self.directory.delete_set_aside(examination.directories()).err();
+            // After a failure, the examination continues, and a later round retries the deletion.
             if actions.deletion_error.is_none() {
                 actions.has_deleted = self.exists;
                 self.exists = false;
@@ -139,6 +146,7 @@ impl OldData {
 
     /// Case 2: true if the old data may be deleted although this member has no verified copy.
     fn may_rely_on_peers(&self, examination: &Examination, status: &Status, answers: &Answers) -> bool {
+        // Answers may have been requested for another purpose. A member that can get its own copy waits for case 1.
         if !self.needs_answers(status) {
             return false;
         }
@@ -146,7 +154,8 @@ impl OldData {
         if self.count_intact_copies(status, answers) < REQUIRED_PEER_COPIES {
             return false;
         }
-        // The last step is a round old. If space has been added since, wait for the stronger evidence of case 1.
+        // The last step is a round old, so `lacks_space` queries the disk again. If space has been added since, wait
+        // for the stronger evidence of case 1. A witness never reaches case 1.
         is_witness(status) || examination.lacks_space()
     }
 
@@ -163,6 +172,7 @@ impl OldData {
 
     /// True if `peer` durably stores every committed entry that the old data can contain.
     fn has_intact_copy(&self, peer: &Membership, own_id: NodeId) -> bool {
+        // Another cluster has other data. This member polls its own address too, but its copy is not verified.
         let is_other_member = peer.cluster == self.cluster && peer.node != own_id;
         // Peers report only committed configurations. The entry that added this member's new ID follows everything
         // that was committed under its old ID, so a peer that reports the new ID is not missing any of that.
@@ -182,6 +192,7 @@ impl OldData {
         if matches!(self.phase, Phase::Examining { rounds } if rounds > STALLED_ROUNDS) {
             return Some(warning(Cause::DiskSlow, READ_STALLED));
         }
+        // The counter is not reset by a deletion, so without `exists` the warning would outlast the old data.
         if self.exists && self.steps_without_space > SPACE_WARNING_STEPS {
             return Some(warning(Cause::SpaceLow, NO_SPACE));
         }
@@ -192,6 +203,7 @@ impl OldData {
 /// True if the node knows of no corrupt record. Peers receive this as [`Membership::is_intact`].
 #[must_use]
 pub fn is_intact(snapshots: &Snapshots) -> bool {
+    // `records` is `None` if the state machine uses no segment files.
     snapshots
         .records()
         .is_none_or(|records| records.segments().usage().damaged_records == 0)

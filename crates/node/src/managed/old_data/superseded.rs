@@ -10,6 +10,9 @@
 //! kept          kept            superseded    superseded    kept
 //! ```
 //!
+//! The caller runs this after the newest data has been set aside, and deletes the result once the new node has started.
+//! A directory's *identity file* records its cluster ID and member ID.
+//!
 //! # Invariants
 //!
 //! - The ID of a superseded directory is not a voter in the committed configuration, so no quorum relies on its data.
@@ -34,6 +37,7 @@ pub(crate) fn superseded(directory: &Directory, assignment: &Assignment, answers
     }
 
     let members = &assignment.members;
+    // This omits the data of other clusters, and data with committed entries that a leader lacked.
     let mut oldest_first = directory.deletable_directories(assignment.cluster, members);
     // The voter may have acknowledged writes, and older data may still be needed to repair its records. If no
     // directory belongs to a voter, keep the oldest, which is the data from before the first attempt.
@@ -48,6 +52,8 @@ pub(crate) fn superseded(directory: &Directory, assignment: &Assignment, answers
 }
 
 /// True if a voter of this cluster that stores data, unlike a witness, reports no corrupt record.
+/// A learner does not count, because it may not have received the data yet. One voter is enough, because a current
+/// voter's directory is kept in any case.
 fn voter_has_intact_copy(assignment: &Assignment, answers: &Answers) -> bool {
     answers.members().any(|peer| {
         peer.cluster == assignment.cluster && is_full_voter(&assignment.members, peer.node) && peer.is_intact

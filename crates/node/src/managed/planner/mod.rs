@@ -9,6 +9,9 @@
 //! - A process has *answered* if it replied to this round's status request.
 //! - A *newcomer* is a learner that the pending change will promote. Raft changes no voter until all newcomers have
 //!   caught up. Until then, the leader can replace the pending change with another.
+//! - A *witness* is a voter that stores no data.
+//! - A [`Target`] is a membership to reach. `Target::of` returns that of the pending change, or else the current
+//!   membership. Its `info()` has an entry for each voter and learner.
 //!
 //! # Invariants
 //!
@@ -17,6 +20,7 @@
 //! - A listed voter is never removed just because it is unreachable, so a partition cannot shrink the cluster.
 //! - An unlisted voter is removed only if a working quorum remains.
 //!
+//! The caller proposes the result on the condition that the configuration is unchanged, so a stale plan has no effect.
 //! The planner stores nothing. After a crash, the next leader plans again from the configuration in the Raft log.
 
 mod voter_choice;
@@ -69,6 +73,7 @@ impl Planner<'_> {
             target = self.keeping_newcomers().desired_membership(&list)?;
         }
 
+        // Otherwise the leader would repeat the same proposal in every round.
         let is_already_planned = target == Target::of(&self.status.configuration);
         if is_already_planned {
             return None;
@@ -77,6 +82,7 @@ impl Planner<'_> {
     }
 
     /// Raft allows one configuration change at a time, because overlapping changes could create disjoint quorums.
+    /// A joint configuration, which has both the old and the new voters, is the middle of such a change.
     fn can_propose(&self) -> bool {
         let is_committed = self.status.configuration_index <= self.status.commit_index;
         is_committed && !self.status.configuration.is_joint()
@@ -93,6 +99,7 @@ impl Planner<'_> {
     /// True if `target` changes the voters or removes an unlisted learner. An unreachable newcomer blocks both.
     fn has_other_change(&self, target: &Target, list: &[WantedMember]) -> bool {
         let members = &self.status.configuration;
+        // A learner at a listed address does not count, or dropping the newcomer would be its own justification.
         let is_removed =
             |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, list);
         target.voters() != members.voters() || members.learners().iter().any(is_removed)
@@ -121,6 +128,8 @@ impl Planner<'_> {
             .collect()
     }
 
+    /// The leader counts without an answer, because it usually does not poll itself. A voter that has not answered, or
+    /// that reports no checksum of its file (release 0.2.0), counts as having a different file.
     fn quorum_has_same_file(&self) -> bool {
         let checksum = Some(self.wanted.checksum());
         self.status.configuration.has_quorum(|node| {
@@ -137,12 +146,17 @@ impl Planner<'_> {
 
         let mut voters = BTreeMap::new();
         for listed in list {
+            // `choose_voter` prefers a working member at the address, then an eligible process that answered there,
+            // then a starting learner, and last the inactive voter. An entry with none of these is skipped, so that it
+            // does not block the other changes.
             if let Some(node) = self.choose_voter(listed) {
                 voters.insert(node, self.member_info(node, listed));
             }
         }
 
         // A member at a listed address that was not chosen has been replaced, and is omitted from the result.
+        // A chosen member that is moving still has its old address in the configuration, and must not count as
+        // unlisted.
         let is_unlisted = |node: &NodeId| !voters.contains_key(node) && !self.has_listed_address(*node, list);
         let unlisted_voters: Vec<_> = members.voters().iter().copied().filter(is_unlisted).collect();
         // Unlisted learners belong to the operator, who adds and removes them manually.
@@ -181,6 +195,7 @@ impl Planner<'_> {
 
         // A listed member may never start, for example because of a typo. Removing working voters in the meantime
         // would leave fewer copies of the data than the operator asked for.
+        // An unreachable voter provides no usable copy, and a successor replaces one, so those voters may still leave.
         let would_be_too_small = voters.len() - leaving.len() < list.len();
         if would_be_too_small {
             leaving.retain(|node| self.unreachable.contains(node) || self.has_successor(*node, list));
@@ -212,6 +227,7 @@ impl Planner<'_> {
 
         // Files are updated at different times. A voter whose own file still lists it would treat its removal as a
         // lost member ID and wait to rejoin. An unreachable voter cannot agree, but must still be removable.
+        // `is_wanted` means that the peer's own file lists its name. The leader's own file is the source of `list`.
         let agrees = node == self.status.id || self.answer_of(node).is_some_and(|peer| !peer.is_wanted);
         agrees || self.unreachable.contains(&node)
     }
@@ -233,8 +249,9 @@ impl Planner<'_> {
 
     /// True if a majority of the `remaining` voters can be expected to acknowledge the removal of `leaving`.
     fn has_working_quorum(&self, remaining: &BTreeSet<NodeId>, leaving: &BTreeSet<NodeId>) -> bool {
-        // A member that has just crashed stays active for an election timeout, so starting a removal also requires
-        // an answer in this round. Continuing one does not, or a single lost answer would cancel it.
+        // A member that has just crashed stays active for an election timeout, so starting a removal also requires an
+        // answer in this round. Continuing one does not, or a single lost answer would cancel it. An answer alone is
+        // not enough, because it does not show that Raft messages arrive.
         let is_continuation = leaving.iter().all(|node| self.is_removal_pending(*node));
         let is_working = |node: NodeId| {
             // Raft itself waits for a future voter to catch up before relying on it.
@@ -250,6 +267,7 @@ impl Planner<'_> {
     }
 
     /// Committing wrong addresses can cost the cluster its quorum, and then no leader can correct them.
+    /// `choose_voter` returns only an ID that either has the listed address or has answered there.
     fn assert_address_is_confirmed(&self, node: NodeId, info: &MemberInfo) {
         let address = MemberContext::of(info).addresses.into_iter().next();
         let answered = address
@@ -266,12 +284,14 @@ impl Planner<'_> {
         !Target::of(&self.status.configuration).voters().contains(&voter)
     }
 
+    /// True if the configuration has `node` at an address in `list`, and `node` is not known to have moved away.
     fn has_listed_address(&self, node: NodeId, list: &[WantedMember]) -> bool {
         list.iter()
             .any(|listed| self.members_at(listed).any(|member| member == node))
     }
 
     /// Returns the answer that a member of this cluster gave in this round, at any address.
+    /// Member IDs are unique only within a cluster, so another cluster's node must not answer for it.
     fn answer_of(&self, node: NodeId) -> Option<&Membership> {
         self.answers
             .members()

@@ -7,6 +7,11 @@
 //! A member is *active* if Raft has had contact with it within an election timeout, and *unreachable* once it has been
 //! inactive for several. Its *recorded* name and address are those in the Raft configuration.
 //!
+//! `answers.of` returns the answer at a listed address only if it has the listed name. `answers.node_at` returns the ID
+//! that answered at an address under any name, and ignores nodes of other clusters. `moved` has the members whose Raft
+//! traffic the leader redirects to a listed address. `wanted` is the leader's own members file. Unless a quorum of
+//! voters has the same file, the caller derives the listed members from the configuration instead.
+//!
 //! # Invariants
 //!
 //! - A voter that responds to the leader at a listed address is never displaced by another process at that address.
@@ -42,6 +47,7 @@ impl Planner<'_> {
 
         // 3. A learner that was just added, which does not answer while its node starts. An unreachable one is
         //    skipped, because waiting for it to catch up would block the whole membership change.
+        //    A learner that the pending change removes is skipped too, or this would undo its removal.
         let may_be_starting = |node: &NodeId| self.is_staying(*node) && !self.unreachable.contains(node);
         if let Some(node) = learners.into_iter().find(may_be_starting) {
             return Some(node);
@@ -73,14 +79,17 @@ impl Planner<'_> {
     /// Returns the ID of the process that answered with the name and address of `listed`, if it may become a voter.
     fn eligible_process(&self, listed: &WantedMember) -> Option<NodeId> {
         match self.answers.of(listed)? {
+            // The process has no usable data, and offers a new random ID: `candidate`.
             State::Unjoined(joiner) => {
                 // While the voters' files differ, `listed` comes from the configuration instead. If the leader's own
                 // file omits the name, a new ID would add a voter that is about to be removed.
                 let is_in_own_file = self.wanted.named(&listed.name).is_some();
-                // A wrong address must not make a member of another cluster set its data aside.
+                // A wrong address must not make a member of another cluster set its data aside. `admits` is false for
+                // data of another cluster, unless the file's `recover` line says that cluster is being replaced.
                 let may_join = self.wanted.admits(joiner.prior_data, self.cluster);
                 (is_in_own_file && may_join).then_some(joiner.candidate)
             }
+            // The process runs a Raft node. If that is in another cluster, an equal member ID means nothing.
             State::Member(peer) => {
                 // A removed ID is never added again. Its directory may be an old copy that has forgotten votes.
                 let is_member =
@@ -94,9 +103,11 @@ impl Planner<'_> {
     /// Recording the copy's address would disconnect the original, whose later votes and entries the copy lacks.
     fn may_be_copy(&self, node: NodeId, listed: &WantedMember) -> bool {
         let members = &self.status.configuration;
+        // Without a recorded address, there is no original to disconnect.
         let Some(recorded_address) = address_of(members, node) else {
             return false;
         };
+        // The address does not change. The check below would mistake a voter for one that displaces itself.
         if recorded_address == listed.address {
             return false;
         }
@@ -109,9 +120,11 @@ impl Planner<'_> {
     /// True if `node` also runs under a name other than that of `listed`. Two addresses can lead to one process, but
     /// two names imply two processes.
     fn runs_under_other_name(&self, node: NodeId, recorded_address: &str, listed: &WantedMember) -> bool {
+        // The leader is the original and knows its own name, which may be newer than the recorded one.
         if node == self.status.id {
             return self.name != listed.name;
         }
+        // An answer with another ID comes from a process that took over the address, and says nothing about `node`.
         if let Some(answer) = self.answers.0.get(recorded_address)
             && self.answers.node_at(recorded_address, self.cluster) == Some(node)
         {
@@ -151,6 +164,8 @@ impl Planner<'_> {
             return false;
         }
 
+        // Without another process here, nothing needs the address, and the ordinary move applies. Without an answer
+        // elsewhere, `node` may just be down, and must stay here to be kept or replaced.
         let answered_at = |member: &WantedMember| self.answers.node_at(&member.address, self.cluster);
         let other_answers_here = answered_at(listed).is_some_and(|other| other != node);
         let answers_elsewhere = file.iter().any(|member| answered_at(member) == Some(node));
@@ -161,11 +176,14 @@ impl Planner<'_> {
     /// editing the file cannot give a witness the data of a full member.
     pub(super) fn member_info(&self, node: NodeId, listed: &WantedMember) -> MemberInfo {
         let members = &self.status.configuration;
+        // A new ID has no recorded metadata, so its name, address and kind come from the listed member.
         if !members.is_member(node) {
             return listed.info();
         }
 
         let recorded = members.info(node);
+        // `context` holds the name, the address and the application's fields. Only a move replaces it, because that
+        // discards the application's fields.
         let keeps_address = self.members_at(listed).any(|member| member == node);
         if !keeps_address {
             return MemberInfo {
@@ -183,6 +201,7 @@ impl Planner<'_> {
     fn is_renamed(&self, node: NodeId, listed: &WantedMember) -> bool {
         let has_answered = self.answers.node_at(&listed.address, self.cluster) == Some(node);
         let has_listed_name = self.answers.of(listed).is_some();
+        // Without the comparison, `with_name` would append the same name again, and cause a needless change.
         self.name_of(node) != listed.name && has_answered && has_listed_name
     }
 }

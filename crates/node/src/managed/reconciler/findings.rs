@@ -4,6 +4,10 @@
 //! requests. A *listed* member is an entry of the file. A `recover` line in the file selects the member whose data
 //! bootstraps a new cluster after quorum loss.
 //!
+//! A *recorded* name or address is the one in the Raft configuration. A *witness* votes but stores no data. A process
+//! answers as `Member` if it runs a Raft node, and as `Unjoined` if it waits for a member ID. In that case,
+//! `prior_data` says which cluster its unusable data belongs to, if that is known.
+//!
 //! # Invariants
 //!
 //! - Nothing here changes any state, but operators act on the text. A `recover` line can lose writes, so it is not
@@ -70,6 +74,7 @@ impl Reconciler {
 
         let line = Recovery::new(&self.name, self.cluster, status.last);
         // Without this message, a mistyped or outdated line would be ignored with no explanation.
+        // A line that names another survivor is for that member to check, because it describes that member's log.
         if let Some(other) = wanted.recovery()
             && other.survivor == line.survivor
             && *other != line
@@ -90,8 +95,9 @@ impl Reconciler {
 
     /// Returns the name of a process at a listed address that has the data of another cluster.
     fn foreign_member<'a>(&self, wanted: &Wanted, answers: &'a Answers) -> Option<&'a str> {
-        // `admits` excuses data of the cluster that a `recover` line replaces, since its members are about to rejoin.
-        // A cluster that still has a leader is not excused: that is split brain.
+        // `admits` is false only for data that is known to be another cluster's. It excuses the cluster that a
+        // `recover` line replaces, since its members are about to rejoin. A cluster that still has a leader is not
+        // excused: that is split brain.
         let is_foreign = |state: &State| match state {
             State::Member(peer) if peer.has_leader => peer.cluster != self.cluster,
             State::Member(peer) => !wanted.admits(PriorData::Cluster(peer.cluster), self.cluster),
@@ -109,10 +115,12 @@ impl Reconciler {
     fn copied_directory(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<String> {
         let members = &status.configuration;
         for listed in wanted.members() {
+            // There is no ID to compare if nothing answered, or if a node of another cluster did.
             let Some(node) = answers.node_at(&listed.address, self.cluster) else {
                 continue;
             };
             // Unless the voter is known to be running, this process may be its only instance.
+            // `is_active` holds for this node and, on a leader, for peers heard from within an election timeout.
             if !members.is_voter(node) || !is_active(status, node) {
                 continue;
             }
@@ -138,6 +146,7 @@ impl Reconciler {
     /// is unreachable. A line for another cluster ID is normal after a recovery.
     fn unneeded_recover_line(&self, status: &Status, wanted: &Wanted) -> Option<String> {
         let line = wanted.recovery()?;
+        // Without a leader, the line may be needed, and the operator must not be told to delete it.
         if line.cluster != self.cluster || status.leader.is_none() {
             return None;
         }
@@ -150,11 +159,13 @@ impl Reconciler {
     /// Describes how the members file differs from the voters, counting a pending change as done.
     fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
         let members = &status.configuration;
-        // A node that is still joining has no current configuration to compare with.
+        // A node that is still joining has no configuration (it is unknown), or one from before it was added. Comparing
+        // with that would report false differences.
         if members.is_unknown() || !members.is_member(status.id) {
             return None;
         }
         // The leader waits one timeout before a removal. Allow a second one, or ordinary edits would cause warnings.
+        // `changed_after` is when the previous file was last seen, and `has_lasted` adds the second timeout.
         let change_due_at = self.file_version.map(|file| file.changed_after + self.timeout);
         if !self.has_lasted(change_due_at, now) {
             return None;
@@ -202,6 +213,8 @@ impl Reconciler {
         if !recorded_name.is_empty() && recorded_name != listed.name {
             return Some(Mismatch::RecordedName(recorded_name));
         }
+        // `self.name` is the name with which this process was started. It can be wrong although the file and the
+        // configuration agree. Each member checks only its own.
         if voter == status.id && listed.name != self.name {
             return Some(Mismatch::ProcessName);
         }

@@ -4,6 +4,10 @@
 //! the Raft configuration. After permanent quorum loss, an operator adds a `recover` line to that file. The line
 //! selects the *survivor*: the member whose data bootstraps a new cluster.
 //!
+//! A process answers as `Member` if it runs a Raft node, and as `Unjoined` if it waits to start one with the ID
+//! `candidate`. The caller executes the result: `GiveUp` rejoins with a new member ID, `Abandon` deletes the node's
+//! files first, `Recover` bootstraps the new cluster, and `Halted` only logs instructions for the operator.
+//!
 //! # Invariants
 //!
 //! - Giving up a member ID is always safe. To the other members it looks like a crash, and the data is kept.
@@ -36,6 +40,7 @@ impl Reconciler {
         );
         // This timer keeps running only if its condition is found again below.
         let witness_quorum_since = self.witness_quorum_since.take();
+        // Another cluster's configuration omits this node, and would look like its removal.
         let peers: Vec<_> = answers
             .members()
             .filter(|peer| peer.cluster == self.cluster)
@@ -49,15 +54,18 @@ impl Reconciler {
         if peers.iter().any(|peer| peer.has_leader) {
             return None;
         }
-        // The old cluster must not regain a quorum next to the cluster that replaces it.
+        // A `recover` line names this cluster, and the answers show its survivor in another one. The old cluster must
+        // not regain a quorum next to the cluster that replaces it.
         if has_survivor_bootstrapped(self.cluster, wanted, answers) {
             return Some(Action::GiveUp(GiveUpReason::Recovered));
         }
         // An empty log has nothing to lose or recover, but a running node prevents the others from bootstrapping.
+        // While a quorum is still possible, the node stays, because the first election may need its vote.
         if status.last.index == Index::ZERO {
             return is_quorum_lost(status, &peers, answers).then_some(Action::Abandon);
         }
 
+        // A cluster that can still elect a leader loses no write by waiting, so even a matching line is ignored.
         match reachable_quorum(status, &peers) {
             ReachableQuorum::FullMembers => return None,
             ReachableQuorum::NeedsWitness => {
@@ -81,6 +89,7 @@ impl Reconciler {
         // A lagging peer may not know yet that this node was added. Believing it would force a needless resync.
         // `joined_at` covers a new node whose own log has no configuration yet.
         let min_commit_index = status.configuration_index.max(self.joined_at);
+        // The newest report decides, because older ones may predate the removal.
         let newest = peers
             .iter()
             // A peer reports an unknown, empty configuration while its latest one is uncommitted.
@@ -98,12 +107,14 @@ impl Reconciler {
         // cluster ID, and a new leader of the old cluster appends an entry, so either one invalidates the line.
         let is_same_cluster = line.cluster == self.cluster;
         let is_same_log = line.last == status.last;
+        // Several members can have the same log. Without the name, each of them would bootstrap a cluster.
         line.survivor == self.name && is_same_cluster && is_same_log
     }
 
     /// True if another process may have performed the recovery, or has taken this member's address.
     fn has_rival(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> bool {
         wanted.members().iter().any(|listed| {
+            // Missing answers are expected after quorum loss. Counting them as rivals would prevent the recovery.
             let Some(answer) = answers.0.get(&listed.address) else {
                 return false;
             };
@@ -112,6 +123,7 @@ impl Reconciler {
                 return true;
             }
             // The other members look for the survivor at its listed address, and would not see the new cluster.
+            // The caller makes a survivor poll its own address for this check.
             let is_this_node = matches!(&answer.state, State::Member(peer) if peer.node == status.id);
             listed.name == self.name && !is_this_node
         })
@@ -150,6 +162,7 @@ fn is_quorum_lost(status: &Status, peers: &[&Membership], answers: &Answers) -> 
         return false;
     }
 
+    // The closure returns true for a voter that is lost. One that runs at any address has at most moved.
     members.cannot_have_quorum(|node| {
         // A voter that does not answer may come back with its data.
         let Some(answer) = address_of(members, node).and_then(|address| answers.0.get(&address)) else {
@@ -161,6 +174,7 @@ fn is_quorum_lost(status: &Status, peers: &[&Membership], answers: &Answers) -> 
     })
 }
 
+/// This node counts without an answer, because it usually does not poll itself.
 fn is_running(node: NodeId, status: &Status, peers: &[&Membership]) -> bool {
     node == status.id || peers.iter().any(|peer| peer.node == node)
 }

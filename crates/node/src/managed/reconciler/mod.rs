@@ -126,6 +126,7 @@ impl Reconciler {
         } else {
             self.has_lasted(self.leaderless_since, now)
         };
+        // An optimization: `decide` would have nothing to do with the answers.
         if !needs_answers {
             return Vec::new();
         }
@@ -135,6 +136,7 @@ impl Reconciler {
         let members = &status.configuration;
         let mut addresses = listed_addresses(wanted);
         addresses.extend(recorded_addresses(members, &members.members()));
+        // Skipping the member's own address saves a request.
         if let Some(own_address) = address_of(members, status.id)
             && !self.must_poll_own_address(&own_address, status, wanted)
         {
@@ -187,7 +189,10 @@ impl Reconciler {
         let members = &status.configuration;
         let listed = listed_addresses(wanted);
 
+        // `Target::of` is the membership after the pending change. Without answers, the leader could not revise that
+        // change, or record the address of a redirected member.
         let is_change_pending = Target::of(members).voters() != members.voters() || !self.moved.is_empty();
+        // A difference in addresses calls for an addition, removal or move, and one in names for a rename.
         let addresses_match = recorded_addresses(members, members.voters()) == listed;
         let names_match = members
             .voters()
@@ -212,6 +217,7 @@ impl Reconciler {
         let is_renamed_leader =
             status.role == RoleKind::Leader && !has_listed_name(&status.configuration, status.id, wanted);
         // A survivor must not bootstrap a cluster at an address that leads to another process.
+        // `is_survivor` is true if the `recover` line matches this member's name, cluster ID and last log entry.
         let is_survivor = self.is_survivor(status, wanted);
 
         !is_listed_there || is_renamed_leader || is_survivor
@@ -219,6 +225,7 @@ impl Reconciler {
 
     /// Starts the timers of conditions that have appeared, and clears those of conditions that have ended.
     fn observe(&mut self, status: &Status, wanted: &Wanted, now: Duration) {
+        // Each edit of the list restarts the wait before a removal, because the file may be partially written.
         let checksum = wanted.checksum();
         if self.file_version.is_none_or(|file| file.checksum != checksum) {
             self.file_version = Some(FileVersion {
@@ -236,6 +243,7 @@ impl Reconciler {
             self.leaderless_since.get_or_insert(now);
         }
 
+        // `progress` is empty unless this node leads, so these timers end with its leadership.
         let previous = std::mem::take(&mut self.inactive_since);
         for (node, peer) in &status.progress {
             if !peer.active {
@@ -250,9 +258,13 @@ impl Reconciler {
         // A leader can record new addresses in the log, so redirections are added only while there is none.
         if status.leader.is_none() {
             for listed in wanted.members() {
+                // Only a running node that answers with the listed name is followed. A process that waits to join has
+                // no node to connect to.
                 let Some(State::Member(peer)) = answers.of(listed) else {
                     continue;
                 };
+                // This member's ID under another name is a second process on a copy of its directory, and not a move.
+                // An ID from another cluster could redirect the traffic of an unrelated member with the same ID.
                 let is_copy_of_self = peer.node == status.id && listed.name != self.name;
                 if peer.cluster == self.cluster && !is_copy_of_self {
                     self.moved.insert(peer.node, listed.address.clone());
@@ -271,6 +283,7 @@ impl Reconciler {
             };
             // If the member still answers at its recorded address, the other process may be a copy.
             let answers_at_recorded = answers.node_at(&recorded, self.cluster) == Some(*node);
+            // Once the new address is recorded, the entry is redundant, and would keep the leader polling forever.
             recorded != *new_address && !answers_at_recorded
         });
     }
