@@ -566,14 +566,16 @@ step_long_crowd() {
 step_switches() {
     build_release || return
     check "200 faults" tests/follow/follow_trials.py "$quorate" "$(command -v etcd)" --only faults --faults 40 --seeds {1..5} --jobs 3
-    scenarios "Kubernetes" 3600 tests/kubernetes/test_switches.py
+    scenarios "Kubernetes" 3600 --capture=no tests/kubernetes/test_switches.py
     check "Patroni" tests/e2e/patroni_postgres.sh "$quorate" follow
     check "Patroni with authentication" tests/e2e/patroni_postgres.sh "$quorate" follow --auth
 }
 
 # A real Kubernetes with 1 GB of Secrets, an undo, kubeadm and the Helm chart. It needs root and control groups of version 1.
 step_kubernetes() {
-    needs_s3 && step_build_releases && build_release || return
+    # Without S3, only the chart scenarios are skipped. The kubeadm migrations need etcd and etcdutl 3.5 on the path.
+    needs_s3
+    step_build_releases && build_release || return
     # The ignored modules have their own steps.
     scenarios "Kubernetes" 7200 tests/kubernetes --previous-quorate="$scratch/${releases[-1]}/quorate" \
         --previous-commit="${releases[-1]}" --ignore=tests/kubernetes/test_{chart_render,chart_short,switches}.py

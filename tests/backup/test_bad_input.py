@@ -149,7 +149,7 @@ def test_corrupt_object_loses_only_reported_revisions(scenario: Scenario) -> Non
         flipped = content[:offset] + bytes([content[offset] ^ 1]) + content[offset + 1 :]
         # A full backup without its end is an unfinished one, and no damage.
         harms = [flipped, content[:offset], *([] if ".end-" in name else [None])]
-        for harmed in harms if scenario.is_long else [scenario.rng.choice(harms)]:
+        for harmed in harms:
             cluster.store.delete(name)
             if harmed is not None:
                 cluster.store.put(name, harmed)

@@ -135,7 +135,7 @@ def test_member_keeps_writes_that_rolled_back_quorum_lost(
             cluster.call(node, "kv/put", {"key": encode(key)})
 
     for node in nodes:
-        node.send(signal.SIGSTOP)
+        node.freeze()
     for node in earlier:
         shutil.copytree(node.data, node.folder / "taken")
     for node in (*earlier, keeper):
@@ -256,7 +256,7 @@ def test_running_member_rewrites_deleted_files(scenario: Scenario) -> None:
     nodes, ids = scenario.bootstrap()
 
     for victim, pattern in zip(nodes, ("wal/0*.wal", "**/*"), strict=False):
-        victim.send(signal.SIGSTOP)
+        victim.freeze()
         for path in sorted(victim.data.glob(pattern), reverse=True):
             if path.is_dir():
                 path.rmdir()
@@ -357,8 +357,9 @@ def test_set_aside_data_repairs_corrupt_value(
     cluster.wait("the old data to be deleted", lambda: not (victim.data / "set-aside").exists())
 
 
+@pytest.mark.parametrize("is_survivor_down", [False, True], ids=["survivor_up", "survivor_down"])
 def test_old_quorum_with_recover_line_accepts_no_writes(
-    scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random
+    scenario: Scenario, cluster: Cluster, writer: Writer, is_survivor_down: bool
 ) -> None:
     """After a recovery, the lost members return with their data and the `recover` line."""
     (survivor, *lost), _ = scenario.bootstrap()
@@ -368,7 +369,6 @@ def test_old_quorum_with_recover_line_accepts_no_writes(
     recover_from(scenario, survivor)
     writer.progress()
     old_cluster, old_revision = next(iter(writer.revisions.items()))
-    is_survivor_down = rng.random() < 0.5
     if is_survivor_down:
         survivor.kill()
     scenario.start(lost)

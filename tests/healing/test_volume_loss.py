@@ -62,11 +62,13 @@ def test_rolling_volume_replacement_can_rely_on_readiness(
     scenario.wait_until_healed(ids, victims)
 
 
-def test_cluster_halts_until_two_lost_volumes_return(scenario: Scenario, cluster: Cluster, rng: random.Random) -> None:
+@pytest.mark.parametrize("is_survivor_down", [False, True], ids=["survivor_up", "survivor_down"])
+def test_cluster_halts_until_two_lost_volumes_return(
+    scenario: Scenario, cluster: Cluster, is_survivor_down: bool
+) -> None:
     (survivor, *lost), ids = scenario.bootstrap()
 
     # The empty members must not bootstrap a cluster even when no running member knows about the old one.
-    is_survivor_down = rng.random() < 0.5
     if is_survivor_down:
         survivor.kill()
     for node in lost:
@@ -92,14 +94,15 @@ def test_two_of_five_members_are_replaced_at_once(scenario: Scenario) -> None:
     scenario.wait_until_healed(ids, nodes[:2])
 
 
-def test_losing_all_volumes_does_not_bootstrap_empty_cluster(scenario: Scenario, rng: random.Random) -> None:
+@pytest.mark.parametrize("evidence", ["flag", "corrupt_directory"])
+def test_losing_all_volumes_does_not_bootstrap_empty_cluster(scenario: Scenario, evidence: str) -> None:
     """Either `--initial-cluster-state existing` or a single corrupt directory prevents the bootstrap."""
     nodes, ids = scenario.bootstrap()
 
     mark_log(scenario, nodes[0])
     for node in nodes:
         take_volume(node)
-    if rng.random() < 0.5:
+    if evidence == "flag":
         for node in nodes:
             node.flags = ["--initial-cluster-state", "existing"]
     else:
@@ -113,9 +116,12 @@ def test_losing_all_volumes_does_not_bootstrap_empty_cluster(scenario: Scenario,
     scenario.wait_until_healed(ids, [])
 
 
-def test_members_start_in_any_order(scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random) -> None:
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+def test_members_start_in_any_order(
+    scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random, names: str
+) -> None:
     """Covers the bootstrap, and a restart of all members after one has lost its volume."""
-    nodes = scenario.add(rng.choice(["abc", "abc", "abcde"]))
+    nodes = scenario.add(names)
     cluster.write_file(nodes)
     last, *others = rng.sample(nodes, len(nodes))
     scenario.start(others, 0.7)
@@ -132,9 +138,8 @@ def test_members_start_in_any_order(scenario: Scenario, cluster: Cluster, writer
     scenario.wait_until_healed(ids, [victim])
 
 
-def test_member_on_stale_volume_is_replaced(
-    scenario: Scenario, cluster: Cluster, writer: Writer, rng: random.Random
-) -> None:
+@pytest.mark.parametrize("first", ["victim", "bystander"])
+def test_member_on_stale_volume_is_replaced(scenario: Scenario, cluster: Cluster, writer: Writer, first: str) -> None:
     """A member returns with a copy of its volume that lacks writes which it has acknowledged."""
     (victim, bystander, _), ids = scenario.bootstrap()
 
@@ -149,7 +154,7 @@ def test_member_on_stale_volume_is_replaced(
     return_volume(victim)
 
     # Only the third member can detect the stale copy, so the other two must not form a quorum before they reach it.
-    if rng.random() < 0.5:
+    if first == "victim":
         cluster.start(victim)
         cluster.wait("the copy to be noticed", lambda: "is a stale copy" in victim.log())
         cluster.start(bystander)

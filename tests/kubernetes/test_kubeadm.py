@@ -136,6 +136,13 @@ def test_offline_migration_restore_and_migration_back(node: ControlPlane, etcd_v
 
 
 def test_live_migration_with_rollback(node: ControlPlane, etcd_version: str) -> None:
+    """The source is an etcd that was restored from a Quorate snapshot, as after an earlier migration and its reversal."""
+    _, stop_api, save, restore, start_quorate, start_api = code_blocks(GUIDE, "Offline migration")
+    node.follow(stop_api, save, restore, start_quorate, start_api)
+    node.assert_serves("quorate", node.quorate_version)
+    node.follow(stop_api, save, *code_blocks(GUIDE, "Migrating back to etcd"), start_api)
+    node.assert_serves("etcd-again", etcd_version)
+
     _, save, start_pods, use_relay, cut_over, roll_back, end, stop_etcd, move_member = code_blocks(GUIDE, "Live migration")
     node.follow(save, start_pods, use_relay)
     node.assert_serves("relayed-etcd", etcd_version, RELAY_PORT)
@@ -156,7 +163,6 @@ def test_live_migration_with_rollback(node: ControlPlane, etcd_version: str) -> 
     node.assert_serves("quorate-in-place", node.quorate_version)
     assert "a, https://10.0.0.1:2380, https://10.0.0.1:2379," in node.shell("quorate ctl member list")
 
-    stop_api = code_blocks(GUIDE, "Offline migration")[1]
     node.follow(stop_api, "rm /etc/kubernetes/manifests/etcd.yaml")
     node.machine.retry("bash", "-c", "! pgrep -x etcd")
 
