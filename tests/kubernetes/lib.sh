@@ -31,7 +31,7 @@ retry() {
 print_diagnostics() {
     kubectl get pods,pvc --all-namespaces -o wide --request-timeout=5s || true
     kubectl get events --all-namespaces --field-selector type=Warning --request-timeout=5s | tail -n 15 || true
-    tail -n 25 "$LOGS"/{store,api-server,controllers}.log "$LOGS"/tools/*/log /var/log/pods/*/*/*.log || true
+    tail -n 25 "$LOGS"/{store,api-server,controllers,scheduler}.log "$LOGS"/tools/*/log /var/log/pods/*/*/*.log || true
 }
 
 # kubeadm_phase PHASE...: runs a phase of `kubeadm init`, with the ClusterConfiguration in $LOGS/cluster.yaml.

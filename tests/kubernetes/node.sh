@@ -65,7 +65,9 @@ JSON
         --kubelet-client-key=/etc/kubernetes/pki/apiserver-kubelet-client.key
     daemon controllers kube-controller-manager --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0 \
         --root-ca-file=/etc/kubernetes/pki/ca.crt --pvclaimbinder-sync-period=2s
-    daemon scheduler kube-scheduler --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0
+    # A pod can stay pending although its claim is bound. By default, the scheduler would retry only after five minutes.
+    daemon scheduler kube-scheduler --kubeconfig="$KUBECONFIG" --leader-elect=false --secure-port=0 \
+        --pod-max-in-unschedulable-pods-duration=10s
     # By default, a changed ConfigMap would take a minute to reach the pods.
     start_kubelet --kubeconfig="$KUBECONFIG" <<<"clusterDNS: ['$node_address']"$'\nclusterDomain: cluster.local\nsyncFrequency: 5s'
     start_dns
