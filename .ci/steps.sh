@@ -577,6 +577,6 @@ step_kubernetes() {
     needs_s3
     step_build_releases && build_release || return
     # The ignored modules have their own steps.
-    scenarios "Kubernetes" 7200 tests/kubernetes --previous-quorate="$scratch/${releases[-1]}/quorate" \
+    scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile --previous-quorate="$scratch/${releases[-1]}/quorate" \
         --previous-commit="${releases[-1]}" --ignore=tests/kubernetes/test_{chart_render,chart_short,switches}.py
 }
