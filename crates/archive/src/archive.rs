@@ -4,6 +4,8 @@
 //! backups) and numbered *log chunks* ([`LogChunk`]) with committed Raft entries. See
 //! `docs/internals/design/backup.md`.
 //!
+//! A *bootstrap* here means creating an empty cluster. *Expiry* deletes history older than the retention period.
+//!
 //! Invariants:
 //!
 //! - Contents are returned only after their checksum has been verified.
@@ -64,7 +66,8 @@ impl Archive {
         Ok(true)
     }
 
-    /// Reports whether a backup exists and may be restored automatically, for a member that starts without data.
+    /// Reports whether a backup exists and may be restored automatically, for a member that starts without data. Only
+    /// [`Backup::Absent`] permits a bootstrap. `may_restore` is the operator's setting for automatic restore.
     #[doc(hidden)]
     #[must_use]
     pub fn look(&self, may_restore: bool) -> Backup {
@@ -94,6 +97,8 @@ impl Archive {
     /// leave empty directories, which must not block a bootstrap. Any chunk or part of a base counts, even if it cannot
     /// be restored, because it proves that a cluster has existed.
     fn is_unused(&self, lineage: Lineage) -> Result<bool, ArchiveError> {
+        // `newest_log` searches past empty directories, so its result is empty only if there is no chunk at all.
+        // `bases` includes unfinished ones.
         Ok(self.newest_log(lineage)?.is_empty() && self.bases(lineage)?.is_empty())
     }
 
@@ -107,6 +112,8 @@ impl Archive {
                 objects.extend(self.log_directory(lineage, first)?);
             }
         }
+        // The first and last directory can also hold chunks outside the range, which the caller must not replay or
+        // delete.
         objects.retain(|number, _| range.contains(number));
         Ok(objects)
     }
@@ -128,6 +135,7 @@ impl Archive {
     pub(crate) fn log_directory(&self, lineage: Lineage, first: u64) -> Result<LogListing, ArchiveError> {
         let mut chunks = LogListing::new();
         for object in self.bucket.list(&lineage.log_directory(first))?.objects {
+            // Any other name is an unrelated file, or a chunk in the wrong directory.
             if let Some(number) = lineage.parse_log_object(&object.name) {
                 chunks.insert(number, object);
             }

@@ -54,7 +54,7 @@ pub trait Bucket: Send + Sync {
     /// Tests whether [`Self::create`] overwrites objects, as some S3-compatible services do.
     ///
     /// `name` must be unique to the caller. If another member deleted the probe between the two writes, a correct
-    /// store would fail the test.
+    /// store would fail the test. The caller refuses to back up to a store that fails it.
     ///
     /// # Errors
     /// If either write fails, which leaves the answer unknown.

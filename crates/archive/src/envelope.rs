@@ -51,6 +51,8 @@ impl Keys {
     pub(crate) fn seal(&self, name: &str, contents: &[u8]) -> Result<Bytes, ArchiveError> {
         // Compression comes first, because ciphertext does not compress.
         let mut body = zstd::bulk::compress(contents, COMPRESSION_LEVEL).map_err(ArchiveError::local)?;
+        // `self.0` lists the keys. It is empty only if no key file is configured: the parser rejects a file without
+        // keys.
         let mode = if self.0.is_empty() { PLAIN } else { ENCRYPTED };
         let mut object = [MAGIC, &VERSION.to_le_bytes(), &[mode]].concat();
 
@@ -80,7 +82,9 @@ impl Keys {
             PLAIN if has_keys => Err(ArchiveError::NotEncrypted),
             PLAIN => decompress(body).ok_or_else(|| corrupt(name)),
             ENCRYPTED if has_keys => self.open_encrypted(name, body),
+            // This differs from `WrongKey` only in its advice to the operator.
             ENCRYPTED => Err(ArchiveError::NeedsKey),
+            // The version is known, and it defines no other mode.
             _ => Err(corrupt(name)),
         }
     }
@@ -145,6 +149,7 @@ fn check_framing<'a>(name: &str, object: &'a [u8]) -> Result<&'a [u8], ArchiveEr
     Ok(rest)
 }
 
+/// The error for lost data. Callers may continue without the object, for example with an older full backup.
 fn corrupt(name: &str) -> ArchiveError {
     Damage::new(name, DamageKind::Corrupt).into()
 }

@@ -170,10 +170,11 @@ pub(crate) enum DamageKind {
 
 impl ArchiveError {
     /// Returns `true` if retrying is unlikely to succeed without operator action. Such errors raise a health
-    /// warning immediately.
+    /// warning immediately. Other errors raise a warning only if they persist.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         match self {
+            // Only the storage backend can tell a configuration error from a temporary outage.
             Self::Bucket(error) => error.is_lasting,
             // `Diverged` also occurs in an ordinary failover, when the deposed leader sees entries that its successor
             // uploaded. An immediate warning would be a false alarm.

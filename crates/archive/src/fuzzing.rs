@@ -1,5 +1,9 @@
 //! The fuzz target for everything that this crate parses: object names, key files and object contents.
 //!
+//! A `Lineage` is the numbered directory of one cluster history. It holds `LogChunk`s (committed entries) and full
+//! backups, each stored under a `BaseName` as `Part`s (snapshot data) and a `BaseEnd` (metadata). A parser that rejects
+//! its input leaves nothing to check.
+//!
 //! These inputs come from a bucket or an operator. The target checks two invariants:
 //!
 //! - No input causes a panic. Otherwise one bad object could crash each member in turn as it becomes the leader.

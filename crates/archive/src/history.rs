@@ -5,6 +5,11 @@
 //! restore target. A lineage is *open* until a successor closes it. After a restore or a clone, several lineages can
 //! have different data for the same revision or time.
 //!
+//! For a chunk, `last()` is the index at which it ends, `reached()` is the last point up to there, and `as_of` is a
+//! time at which that point was the cluster's latest state. An idle cluster advances `as_of` with *heartbeats*: chunks
+//! without entries. `moment.is_well_after(t)` means that the target is a time more than one second after `t`, which is
+//! the tolerance of a restore by time.
+//!
 //! Invariants:
 //!
 //! - If several lineages match the target, the operator must choose.
@@ -74,11 +79,14 @@ impl History<'_> {
     fn matches(&self, moment: Moment) -> bool {
         let bounds = self.first_point().zip(self.newest_readable_chunk());
         match (moment, bounds) {
+            // If superseded lineages matched too, every backup with more than one lineage would be ambiguous.
             (Moment::Latest, _) => self.is_current,
             (Moment::Time(time), Some((first, end))) => {
                 // A current lineage's cluster may have kept running after its last upload. Ignoring it would silently
                 // select a competing lineage.
                 let may_have_been_running = self.is_current || time <= end.as_of;
+                // Without either bound, a lineage would also match the times of its predecessor or successor, and make
+                // them ambiguous.
                 first.time <= time && may_have_been_running
             }
             (Moment::Revision(revision), Some((first, end))) => {
@@ -86,14 +94,17 @@ impl History<'_> {
                 let last_revision = end.reached().revision.max(first.revision);
                 (first.revision..=last_revision).contains(&revision)
             }
+            // Without a base nothing is restorable, and without a readable chunk the range is unknown.
             (_, None) => false,
         }
     }
 
     /// Returns `true` if the lineage certainly ends before `moment`. This only saves a useless download, so the answer
-    /// is `false` in case of doubt.
+    /// is `false` in case of doubt. A wrong `true` would refuse a restorable target. The caller ensures that
+    /// `newest_base` is not after `moment`.
     pub(crate) fn ends_before(&self, moment: Moment, newest_base: Point) -> bool {
-        // A corrupt last chunk may have held the target. The replay must report that chunk.
+        // There is no log, or its last chunk is unreadable. That chunk may have held the target, and the replay must
+        // report it.
         let Some(end) = self.tip.and_then(Tip::last_chunk) else {
             return false;
         };
@@ -103,12 +114,14 @@ impl History<'_> {
             Moment::Revision(revision) => {
                 // A chunk at its size limit can have entries after its last point. Their revisions are unknown.
                 let is_last_revision_known = end.reached().index == end.last();
+                // The base is restorable even if the log's last point is older.
                 let last_revision = end.reached().revision.max(newest_base.revision);
                 is_last_revision_known && last_revision < revision
             }
             Moment::Time(_) => {
                 let may_have_been_idle =
                     self.tip_confirms(end.last(), moment) || self.base_confirms(end.last(), moment);
+                // Within the tolerance of its time, the base alone may satisfy the target.
                 moment.is_well_after(newest_base.time) && !may_have_been_idle
             }
         }
@@ -122,7 +135,8 @@ impl History<'_> {
             return false;
         }
 
-        // Another cluster's heartbeat shows only that the other cluster was idle.
+        // The tip must come from the cluster whose chunks were replayed. Another cluster's heartbeat shows only that
+        // the other cluster was idle.
         let is_own_tip = self
             .newest_readable_chunk()
             .is_some_and(|end| provenance.continues_chain(&end.writer));
@@ -133,6 +147,7 @@ impl History<'_> {
     fn base_confirms(&self, last: Index, moment: Moment) -> bool {
         self.bases.iter().any(|base| {
             let point = base.name.point;
+            // A base at another index, or from too long before the target, does not rule out writes after `last`.
             point.index == last && !moment.is_well_after(point.time)
         })
     }
@@ -147,8 +162,9 @@ impl History<'_> {
             return false;
         }
 
-        // Release 0.2.0, whose chunks have no lease, writes no heartbeats while idle. Its backups could never give this
-        // proof, so they are assumed to be up to date until they are superseded.
+        // Only chunks of release 0.2.0 have no `lease` (the deadline for the next chunk). That release writes no
+        // heartbeats and could never give this proof, so its lineage is assumed to be up to date while it is open.
+        // After that, later writes may be in a successor.
         let is_assumed_current = end.lease.is_none() && self.tip.is_some_and(|tip| tip.is_open);
         is_assumed_current || !moment.is_well_after(end.as_of)
     }
@@ -169,6 +185,7 @@ impl fmt::Display for History<'_> {
 pub(crate) fn not_kept(goal: Goal, histories: &[History<'_>]) -> ArchiveError {
     let mut ends = Vec::new();
     for history in histories {
+        // Only lineages with a known range are suggested. The range includes the base even if the log ends before it.
         if let Some(first) = history.first_point()
             && let Some(end) = history.newest_readable_chunk()
         {

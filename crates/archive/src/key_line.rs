@@ -9,6 +9,8 @@
 //! So only a [`KeyLine::Key`] encrypts, and only a [`KeyLine::Title`] is skipped. Any other line above the first key
 //! stops the member from starting.
 //!
+//! The caller, the key file parser, enforces this. It handles blank lines, `#` comments and short lines itself.
+//!
 //! The rules are heuristics against accidents, not a measure of entropy. A wrong result cannot make a backup
 //! unreadable, because every line that is classified here is also tried for decryption.
 
@@ -35,6 +37,7 @@ impl KeyLine {
             return Self::Reference;
         }
 
+        // A usable key never has whitespace, and a single word is never skipped, because it may be meant as a key.
         if line.contains(char::is_whitespace) {
             if may_contain_key(line) {
                 Self::KeyWithText
@@ -81,6 +84,8 @@ pub(crate) fn embedded_keys(line: &str) -> impl Iterator<Item = &str> {
     let assigned = line.split_once('=').map(|(_, value)| value);
 
     let candidates = words.chain(unquoted).chain(assigned);
+    // Without these tests, a short token, a long word or a name in a title would count as a key, and the title would
+    // stop the member. The last test also keeps a placeholder from being its own embedded key.
     candidates.filter(|word| word.len() >= MIN_KEY_BYTES && looks_random(word) && !has_placeholder_word(word))
 }
 
@@ -98,6 +103,7 @@ fn is_labelled_reference(line: &str) -> bool {
     // Some secret managers use web addresses, such as `https://NAME.vault.azure.net/secrets/NAME`.
     let names_secret = SECRET_LABELS.iter().any(|word| label.contains(word)) || value.contains("/secret");
     let is_ordinary_link = !names_secret && LINK_PREFIXES.iter().any(|prefix| value.starts_with(prefix));
+    // An ordinary link is part of a title. Treating a link to a secret as one would skip the intended key.
     is_one_word && is_reference(value) && !is_ordinary_link
 }
 
@@ -138,6 +144,8 @@ fn has_placeholder_word(text: &str) -> bool {
 /// Returns `true` for one printable ASCII word that alternates between digits, uppercase and lowercase letters as often
 /// as a generated key does. Names and phrases have long runs of one class.
 pub(crate) fn looks_random(word: &str) -> bool {
+    // Key generators print ASCII without spaces. Other characters indicate prose or raw bytes, and may change when an
+    // editor saves the file in another encoding.
     if !word.bytes().all(|byte| byte.is_ascii_graphic()) {
         return false;
     }

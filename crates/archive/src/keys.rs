@@ -3,6 +3,10 @@
 //! A file has one key per line, the raw bytes of one key, or both. An operator rotates keys by adding a line at the
 //! top. Comments, titles, PEM blocks, byte order marks and UTF-16 are tolerated.
 //!
+//! `key_line` provides the heuristics for text. A key has at least `MIN_KEY_BYTES` (32) bytes. `looks_random` accepts
+//! one ASCII word that mixes digits and letters as a generated key does, and `embedded_keys` finds such words beside a
+//! label, a comment or quotes.
+//!
 //! Invariants:
 //!
 //! - Only random text or random bytes encrypt. A title or a PEM header is public, and would protect nothing.
@@ -130,6 +134,8 @@ impl KeyFile {
         let original_text = str::from_utf8(file).ok();
         let encoding = match original_text {
             Some(_) => Encoding::Utf8,
+            // `normalize` produces this character for bytes that are still not valid text. Treating a raw key as UTF-16
+            // would reject it whenever a newline byte makes a short line.
             None if text.contains(char::REPLACEMENT_CHARACTER) => Encoding::Binary,
             None => Encoding::Utf16,
         };
@@ -141,6 +147,7 @@ impl KeyFile {
             parsed.add_long_lines(original_text.trim_start_matches(BYTE_ORDER_MARK), encoding);
         }
         parsed.add_long_lines(&text, encoding);
+        // UTF-8 must not be tried as a raw key: a title in a non-Latin script would pass as random bytes, and encrypt.
         if encoding != Encoding::Utf8 {
             parsed.add_binary_keys(file);
         }
@@ -183,7 +190,8 @@ impl KeyFile {
                 LineRole::Mistake(_) | LineRole::Ignored => {}
             }
 
-            // An operator may have added a label or a comment to a key after it was used.
+            // An operator may have added a label or a comment to a key after it was used. The filter only avoids a
+            // duplicate.
             let embedded = embedded_keys(line).filter(|key| *key != line);
             self.decryption_only.extend(embedded.map(Vec::from));
         }
@@ -194,6 +202,8 @@ impl KeyFile {
     fn add_long_lines(&mut self, text: &str, encoding: Encoding) {
         // `trim` also removes Unicode whitespace, as release 0.2.0 did.
         for line in text.lines().map(str::trim) {
+            // These tests only omit lines that cannot have encrypted anything. They also keep a file of comments from
+            // being accepted for a restore.
             let is_candidate = !is_blank_or_comment(line) && line.len() >= MIN_KEY_BYTES;
             if is_candidate && is_text_line(line, encoding) {
                 self.decryption_only.push(Vec::from(line));
@@ -233,6 +243,7 @@ impl KeyFile {
         // form is a 32-byte key to which text was appended without a newline.
         let first_bytes = without_prefix.get(..MIN_KEY_BYTES).unwrap_or(without_prefix);
         for candidate in [file, without_prefix, middle, key, first_bytes] {
+            // Shorter keys were never accepted, and would let an almost empty file pass as a key file.
             if candidate.len() >= MIN_KEY_BYTES {
                 self.decryption_only.push(candidate.to_vec());
             }
@@ -263,6 +274,7 @@ fn classify_line(line: &str, number: usize, encoding: Encoding) -> Result<LineRo
 
     Ok(match KeyLine::of(line) {
         KeyLine::Key => LineRole::Key,
+        // A title has several words, none of which resembles a key. The other kinds are described in `KeysError`.
         KeyLine::Title => LineRole::Ignored,
         KeyLine::KeyWithText => LineRole::Mistake(KeysError::KeyWithText(number)),
         KeyLine::Reference => LineRole::Mistake(KeysError::Reference(number)),
@@ -289,7 +301,8 @@ fn is_text_line(line: &str, encoding: Encoding) -> bool {
     encoding == Encoding::Utf8 || line.is_ascii()
 }
 
-/// The total length of the lines before the first one that is not a random text key.
+/// The total length of the lines before the first one that is not a random text key. Counting a short or non-random
+/// line could cut off part of a raw key that contains a newline byte.
 fn leading_text_key_bytes<'a>(lines: impl Iterator<Item = &'a [u8]>) -> usize {
     let is_key = |text: &str| text.len() >= MIN_KEY_BYTES && looks_random(text);
     let keys = lines.take_while(|line| str::from_utf8(line).map(str::trim).is_ok_and(is_key));

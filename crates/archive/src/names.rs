@@ -115,6 +115,7 @@ impl BaseName {
 
     pub(crate) fn parse(lineage: Lineage, name: &str) -> Option<(Self, Piece)> {
         let fields: Vec<&str> = last_component(name)?.split(['-', '.']).collect();
+        // A name of another shape, such as a copy with the suffix `.bak`, is not part of the backup.
         let [index, revision, millis, object, bytes, id, word, count] = fields[..] else {
             return None;
         };

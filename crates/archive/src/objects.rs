@@ -12,6 +12,9 @@
 //! | [`Writer::directories`] | Clusters that were bootstrapped separately with the same settings |
 //! | [`Recent`] | Clones of one cluster, once their logs have diverged |
 //!
+//! This file only provides the comparisons. A leader continues a lineage only if its last writer is related and its
+//! `Recent` matches the local log. A restore rejects entries from an unrelated writer.
+//!
 //! Invariants of the chunks that a cluster writes:
 //!
 //! - Entries have consecutive indexes, and each chunk starts where the previous one ends.
@@ -113,6 +116,8 @@ pub(crate) struct Answer {
 impl Writer {
     /// True if both are members of one cluster, or of copies of one.
     pub(crate) fn is_related_to(&self, other: &Self) -> bool {
+        // Defensive: a data directory gets its random ID together with its cluster ID, so different clusters are not
+        // expected to share one.
         if self.cluster != other.cluster {
             return false;
         }
@@ -150,6 +155,9 @@ impl Recent {
         let term = crc32c::crc32c(&entry.id.term.0.to_le_bytes());
         match &entry.payload {
             Payload::Command(command) => crc32c::crc32c_append(term, command),
+            // `Stripped` is a command without its data, so its checksum differs from that of the full command. This is
+            // harmless: only witnesses (voters without application data) store it, and they never upload their log or
+            // compare it with a backup.
             Payload::Noop | Payload::Configuration(_) | Payload::Stripped => term,
         }
     }
@@ -172,7 +180,8 @@ impl LogChunk {
     }
 
     /// Whether `after` shows where the preceding chunks end, even if they are unreadable. A closing chunk is built from
-    /// the newest readable chunk, so it omits the entries of any corrupt chunks in between.
+    /// the newest readable chunk, so it omits the entries of any corrupt chunks in between. A restore that trusted it
+    /// would silently lose those writes.
     pub(crate) fn accounts_for_earlier_chunks(&self) -> bool {
         self.closed_for.is_none()
     }

@@ -7,6 +7,8 @@
 //! Each chunk records its [`Writer`]: the cluster ID and the random IDs of the members' data directories. Two writers
 //! are *related* if they have the same cluster ID and at least one directory ID in common.
 //!
+//! The caller passes chunks in order, and separately checks that their entries continue the log without a gap.
+//!
 //! Invariant: entries are accepted only from a chain of related writers that starts with the base's cluster ID. A
 //! clone that runs on copies of the data directories is related to the original, and is not detected here.
 
@@ -56,7 +58,7 @@ impl Provenance {
             // the first writer would be too strict, because all members can be replaced over time. Consecutive writers
             // are always related: a member continues only a log whose last writer is related to it.
             Some(previous) => previous.is_related_to(writer),
-            // A base records no directory IDs.
+            // A base records no directory IDs, so the first chunk is accepted from any cluster with the same ID.
             None => writer.cluster == self.cluster,
         }
     }

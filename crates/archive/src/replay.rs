@@ -4,6 +4,9 @@
 //! log of *chunks*, whose end is the *tip*. It is *open* until a successor closes it. A restore loads the newest base
 //! at or before the target (a [`Moment`]) and applies the log after it. See `docs/internals/design/backup.md`.
 //!
+//! A base's name gives its index, revision and time (`name.point`), and the first chunk to replay after it
+//! (`name.log.object`). `moment.includes(point)` means that the point is at or before the target.
+//!
 //! Invariants:
 //!
 //! - Falling back to an older base never changes the target. It only replays more of the log.
@@ -110,6 +113,8 @@ impl Archive {
             histories.retain(|history| history.lineage.0 == wanted);
         }
 
+        // `candidates` fails if several lineages match the target. Otherwise it returns the matching one and all older
+        // ones, or all of them if none matches, newest first.
         for history in candidates(&histories, goal.moment)? {
             let Some(mut state) = self.replay_lineage(history, goal.moment, workspace, watch)? else {
                 continue;
@@ -138,7 +143,8 @@ impl Archive {
         let mut histories = Vec::new();
         for &lineage in lineages.iter().rev() {
             let mut bases = self.bases(lineage)?;
-            // An interrupted upload or deletion must not be reported as corruption.
+            // A base is finished if its metadata object exists, which is written last and deleted first. An interrupted
+            // upload or deletion must not be reported as corruption.
             bases.retain(Base::is_finished);
             let tip = tips.iter().find(|tip| tip.lineage == lineage);
             // Empty directories from a failed write would otherwise count as the newest lineage, and make the restore
@@ -147,8 +153,9 @@ impl Archive {
                 continue;
             }
 
-            // The newest lineage counts even if it is not open: its tip may be unreadable, or its successor may have
-            // crashed right after closing it.
+            // A restore of the latest state matches the *current* lineages. Every open one is current, so that the
+            // operator has to choose between competing clusters. So is the newest one even if it is not open: its tip
+            // may be unreadable, or its successor may have crashed right after closing it.
             let is_newest = histories.is_empty();
             let is_current = is_newest || tip.is_some_and(|tip| tip.is_open);
             histories.push(History {
@@ -181,6 +188,7 @@ impl Archive {
         if base_after_target.is_none() && history.ends_before(moment, bases[newest].name.point) {
             return Ok(None);
         }
+        // This affects only the progress report.
         let estimated_log_end = base_after_target.map_or(NUMBER_LIMIT, |base| base.name.log.object);
 
         let mut first_failure = None;
@@ -193,7 +201,8 @@ impl Archive {
             let loaded = load_base(self, base, workspace, &mut meter);
             let mut state = match or_unreadable(base.label(), loaded)? {
                 Ok(state) => state,
-                // Bases share no objects, so an older one may be intact.
+                // The base is incomplete, corrupt or does not match the keys. Bases share no objects, so an older one
+                // may be usable. A key mismatch is reported as such, and not as data loss.
                 Err(damage) => {
                     first_failure.get_or_insert(damage.key_error().unwrap_or(damage.into()));
                     continue;
@@ -203,11 +212,14 @@ impl Archive {
             let mut provenance = Provenance::new(ClusterId(state.cluster));
             match apply_log(self, &mut state, base, &log, moment, &mut provenance, &mut meter) {
                 Ok(LogOutcome::Reached) => return Ok(Some(state)),
-                // Without other proof that the cluster was idle, the state may lack writes that were never uploaded.
+                // The log is intact, but ends before the target or skips its revision. The state may lack writes that
+                // were never uploaded, so it is accepted only for a target time at which the tip or a base shows that
+                // it was still the latest.
                 Ok(LogOutcome::NotReached) => {
                     let was_idle = history.was_latest_at(state.last().index, moment, &provenance);
                     return Ok(was_idle.then_some(state));
                 }
+                // A required chunk is missing, corrupt, from another cluster, or does not continue the log.
                 Err(error @ ArchiveError::Broken { .. }) => {
                     // The log breaks after this base, so a replay from an older base would have to cross the break too.
                     let has_applied_entries = state.last().index != base.name.point.index;
@@ -218,6 +230,8 @@ impl Archive {
                     // differently.
                     first_failure.get_or_insert(error);
                 }
+                // An older base does not help with other errors, such as a failed request, a full disk or a
+                // cancellation.
                 Err(error) => return Err(error),
             }
         }
@@ -235,7 +249,8 @@ fn latest_break(from_newer_base: Option<ArchiveError>, current: ArchiveError) ->
     }
 }
 
-/// Chooses the cluster whose backup the restored cluster may take over. `tips` is ordered newest first.
+/// Chooses the cluster whose backup the restored cluster may take over. `tips` is ordered newest first. The takeover
+/// itself happens later, and only if that cluster has written nothing after this tip.
 fn predecessor_for(restored: Lineage, tips: &[Tip]) -> Option<Predecessor> {
     // The restored lineage may have been closed long ago. The oldest open lineage from there on is taken as its
     // continuation. Any newer open lineage belongs to a competing cluster, and must be left alone.

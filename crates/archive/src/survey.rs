@@ -106,7 +106,8 @@ impl Archive {
     /// reported in [`Survey::damage`], not as an error.
     pub fn verify(&self, watch: &mut Watch<'_>) -> Result<Survey, ArchiveError> {
         let mut backup = BackupInventory::list(self, &self.lineages()?)?;
-        // If the end of no log is readable, the key file may be wrong. Report that before downloading everything.
+        // If the end of no log is readable, the key file may be wrong. This only saves time: `list` reports that error
+        // without downloading everything.
         if !backup.lineages.iter().any(Inventory::has_readable_tip) {
             self.list()?;
         }
@@ -129,6 +130,7 @@ fn build_survey(archive: &Archive, backup: BackupInventory) -> Result<Survey, Ar
     for mut inventory in backup.lineages {
         add_spans(archive, &mut inventory, &mut survey)?;
 
+        // A key mismatch is an intact object that needs another key file. Only such damage has a `key_error`.
         let (key_mismatches, corrupt_or_missing): (Vec<_>, Vec<_>) =
             inventory.damage.into_iter().partition(Damage::is_key_mismatch);
         survey.damage.extend(corrupt_or_missing);

@@ -7,6 +7,9 @@
 //!
 //! Every member keeps a timeline, so that a new leader has the times of entries that the previous one did not upload.
 //!
+//! A vague point's `vague_since` is the earliest possible time of its entries. Only the leader checks the backup.
+//! Callers pass on its findings, and never a follower's, which could mark lost writes as safe.
+//!
 //! Invariants:
 //!
 //! - Points are added in increasing index order.
@@ -51,6 +54,7 @@ impl Timeline {
         point.vague_since = self.vague_since(point);
         // A member that does not know the commit index may be partitioned from a quorum that still accepts writes.
         self.was_current = committed.is_some_and(|committed| point.index >= committed);
+        // Advancing this while lagging would date the missed writes too late, and a restore could silently omit them.
         if self.was_current {
             self.current_at = point.millis();
         }
@@ -89,6 +93,7 @@ impl Timeline {
 
     /// Records that the state at `index` can be restored from the backup.
     pub(crate) fn note_safe(&mut self, index: Index, now: SystemTime) {
+        // A lower report is no evidence of a loss. Only `note_limit` lowers the index.
         self.safe = self.safe.max(index);
 
         // A leader reports zero while nothing is safe, which must not count as having had a backup.
@@ -113,6 +118,7 @@ impl Timeline {
     /// Records that nothing after `last` can be restored. `None` means that nothing can be restored at all.
     pub(crate) fn note_limit(&mut self, last: Option<Point>) {
         let limit = last.map_or(Index::ZERO, |last| last.index);
+        // A limit is only an upper bound, and must not make further writes count as safe.
         self.safe = self.safe.min(limit);
 
         // The points of the lost writes were discarded when they became safe. Without a substitute for their time, an
@@ -120,6 +126,7 @@ impl Timeline {
         if self.safe < self.highest_safe {
             self.lost_since = match last {
                 Some(last) => Some(last.time),
+                // Everything is lost, so the missing writes are at least as old as the first backup.
                 None => self.began,
             };
         }
@@ -165,6 +172,7 @@ impl Timeline {
         // A lagging member applies entries long after they were acknowledged.
         let was_lagging = !self.was_current;
         // A frozen process never observes that it lags, and would give all writes the time at which it resumed.
+        // `PRECISION` (one second) is the error that a restore by time tolerates.
         let was_paused = point.time > time_at(self.current_at) + PRECISION;
         (was_lagging || was_paused).then_some(self.current_at)
     }
@@ -189,6 +197,7 @@ impl From<Archived> for Timeline {
             safe: Index(saved.safe),
             highest_safe: Index(saved.safe),
             current_at: saved.current,
+            // Zero means that no write has ever been safe.
             began: (saved.began > 0).then(|| time_at(saved.began)),
             // The cluster may have accepted writes while this member was down.
             was_current: false,

@@ -10,6 +10,9 @@
 //! | End object and all parts | Complete, although the contents are verified only when they are read. |
 //! | End object, but a part is missing | Corrupt. |
 //!
+//! A base's name also gives the log index of its snapshot (`name.point.index`), and the number of the first *log chunk*
+//! (a batch of committed entries) that a restore replays after it (`name.log.object`).
+//!
 //! Invariant: the metadata that a restore needs is returned only for a complete base, and only if it matches the name.
 
 use std::collections::BTreeMap;
@@ -36,6 +39,7 @@ impl Archive {
     pub(crate) fn bases(&self, lineage: Lineage) -> Result<Vec<Base>, ArchiveError> {
         let mut bases = BTreeMap::<_, BTreeMap<_, _>>::new();
         for object in self.bucket.list(&lineage.bases())?.objects {
+            // Files with other names are not part of the backup, and must be neither restored nor deleted.
             if let Some((name, piece)) = BaseName::parse(lineage, &object.name) {
                 bases.entry(name).or_default().insert(piece, object);
             }
@@ -83,7 +87,8 @@ impl Base {
         let has_later_entries = self.name.point.index > last;
         // Heartbeat chunks have no entries, so their loss shows only in the chunk number.
         let follows_later_chunks = self.name.log.object > next;
-        // An upload may start ahead of the log. It is finished only after the log has caught up.
+        // An unfinished base proves nothing: an upload may start ahead of the log, and is finished only after the log
+        // has caught up. Counting it would make a leader abandon an intact lineage.
         self.is_finished() && (has_later_entries || follows_later_chunks)
     }
 
@@ -94,6 +99,7 @@ impl Base {
     pub(crate) fn end(&self) -> Result<&Object, Damage> {
         let missing = |piece| Damage::missing(&self.name.of(piece));
         let Some((&Piece::End(part_count), end)) = self.pieces.last_key_value() else {
+            // The real number of parts is unknown, so the message assumes that all of them are listed.
             return Err(missing(Piece::End(self.pieces.len() as u64)));
         };
 

@@ -79,6 +79,7 @@ impl Reading<'_> {
 
         let count = batch_len(&self.waiting);
         let objects = Vec::from_iter(self.waiting.drain(..count));
+        // Every `Bucket` returns one result per object, in order, and reports a failed request as an error.
         let results = self.archive.bucket.read(&objects)?;
         self.fetched.extend(objects.into_iter().zip(results));
         Ok(())

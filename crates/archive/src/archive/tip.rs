@@ -74,12 +74,14 @@ impl Archive {
                     return Ok(Some(Tip {
                         lineage,
                         last,
+                        // Only a closing chunk has `closed_for`, which names the successor's lineage.
                         is_open: chunk.closed_for.is_none(),
                         newest_readable: Ok(NumberedChunk { number, chunk }),
                     }));
                 }
+                // The chunk is missing or corrupt, so a retry would not help.
                 Err(error @ ArchiveError::Damaged(_)) => damage = Some(error),
-                // The chunk may be intact, and may be the one that closes the lineage.
+                // The request failed. The chunk may be intact, and may be the one that closes the lineage.
                 Err(error @ ArchiveError::Bucket(_)) => return Err(error),
                 // The chunk needs another key or a newer release. That must not block the use of other lineages.
                 Err(error) => return Ok(Some(unreadable(error))),
@@ -93,6 +95,7 @@ impl Archive {
         let mut objects = LogListing::new();
         for first in self.log_directories(lineage)?.into_iter().rev() {
             objects.extend(self.log_directory(lineage, first)?);
+            // This only saves listing requests.
             if objects.len() >= TIP_SEARCH_DEPTH {
                 break;
             }
@@ -107,12 +110,17 @@ impl Tip {
     /// Release 0.2.0 writes no closing chunks, and uses only the newest lineage. Without this rule, every lineage that
     /// it left behind would look like a competing history.
     fn is_implicitly_closed(&self, newer: &[Self]) -> bool {
+        // Release 0.2.0 may still be writing the newest lineage. If that counted as closed, an upgraded leader could
+        // not continue it.
         if newer.is_empty() {
             return false;
         }
 
-        // All later releases record a lease in every chunk.
+        // All later releases record a `lease` (the deadline for the writer's next chunk) in every chunk. The result for
+        // an unreadable tip does not matter, because that lineage is not open anyway.
         let has_legacy_writer = self.object().is_none_or(|chunk| chunk.lease.is_none());
+        // `closes_earlier` means that release 0.2.0 has written to that newer lineage. After a downgrade, it can
+        // supersede a later release's lineage without closing it.
         let has_legacy_successor = newer
             .iter()
             .filter_map(Self::object)
@@ -131,7 +139,8 @@ impl Tip {
         self.newest_readable.as_ref().ok().map(|newest| &newest.chunk)
     }
 
-    /// True if the lineage was written by the cluster of `writer`, or by a copy of that cluster.
+    /// True if the lineage was written by the cluster of `writer`, or by a copy of that cluster. Such writers have the
+    /// same cluster ID and share the random ID of a member's data directory.
     pub(crate) fn is_of(&self, writer: &Writer) -> bool {
         self.object().is_some_and(|it| it.writer.is_related_to(writer))
     }
@@ -149,7 +158,8 @@ impl Tip {
     /// a revision reused for different data.
     pub(crate) fn highest_revision(tips: &[Self]) -> u64 {
         let chunks = tips.iter().filter_map(Self::object);
-        // `highest_before` covers earlier lineages that have since been deleted.
+        // `reached()` is this lineage's last restore point. `highest_before` is the highest revision of earlier
+        // lineages, which may have been deleted since.
         let revisions = chunks.map(|chunk| chunk.highest_before.max(chunk.reached().revision));
         revisions.max().unwrap_or(0)
     }

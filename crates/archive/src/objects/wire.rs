@@ -69,10 +69,13 @@ impl LogChunk {
             return None;
         }
 
-        // Release 0.2.0 wrote no `as_of`, which then decodes as zero. The last point's time is the best substitute.
+        // `as_of` is a time at which the last point was the cluster's latest state. Release 0.2.0 did not write it, so
+        // it decodes as zero, and a restore by time would not match that backup. The point's own time is the best
+        // substitute.
         let as_of = time_at(wire.points.last()?.millis.max(wire.as_of));
-        // It wrote no lease either, and never marked older lineages (histories) as closed. They would look like
-        // competing histories unless its chunks closed them implicitly.
+        // Only that release wrote no `lease` (the deadline for the writer's next chunk). It never marked older lineages
+        // (histories) as superseded, so `closes_earlier` does that for it. Otherwise they would look like competing
+        // histories, and make a restore ambiguous.
         let closes_earlier = wire.closes_earlier || wire.lease.is_none();
 
         let after = Index(wire.after);
@@ -106,7 +109,8 @@ impl WireLog {
         let are_terms_ordered = self.terms.is_sorted();
         // Pairing lists of different lengths would silently drop entries.
         let has_term_per_body = self.terms.len() == self.bodies.len();
-        // The number and size of the entries are added to these fields, which must not overflow.
+        // The number of entries is added to `after`, and their size to `bytes_before`. The limit of 2^63 prevents an
+        // overflow.
         let are_counters_in_range = self.after < NUMBER_LIMIT && self.bytes_before < NUMBER_LIMIT;
         are_terms_ordered && has_term_per_body && are_counters_in_range
     }
@@ -163,8 +167,10 @@ struct WireLog {
     /// The IDs of the members' data directories, 16 little-endian bytes each.
     #[prost(bytes, tag = "2")]
     directories: Vec<u8>,
+    /// The index before the first entry.
     #[prost(uint64, tag = "3")]
     after: u64,
+    /// The total size of the entries in all earlier chunks.
     #[prost(uint64, tag = "4")]
     bytes_before: u64,
     /// The last point before this chunk, followed by the points within it.

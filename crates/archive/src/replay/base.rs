@@ -30,6 +30,7 @@ pub(super) fn load_base<M: Machine>(
     workspace: &mut dyn Workspace<M>,
     meter: &mut ProgressMeter<'_, '_>,
 ) -> Result<Replayed<M>, ArchiveError> {
+    // This fails if a part is missing from the listing. The download could otherwise store a truncated snapshot.
     let end = archive.base_end(base)?;
     let mut machine = workspace.machine();
     check_machine_kind(end.kind.as_deref(), machine.kind().as_deref())?;
@@ -62,7 +63,8 @@ pub(super) fn load_base<M: Machine>(
     })
 }
 
-/// Rejects the backup of another application, whose bytes might decode without error into a meaningless state.
+/// Rejects the backup of another application, whose bytes might decode without error into a meaningless state. A *kind*
+/// is the name that a state machine declares for its data. Two machines without one cannot be told apart.
 fn check_machine_kind(stored: Option<&str>, expected: Option<&str>) -> Result<(), ArchiveError> {
     if stored == expected {
         return Ok(());
@@ -87,6 +89,8 @@ fn download_snapshot(
     let name = &base.end()?.name;
     let classify = |error| classify_storage_error(name, error);
 
+    // `listed_chunks` is set if the snapshot refers to *segment files*, in which a machine keeps records outside of its
+    // snapshot. In both cases, `read_parts` verifies each part's checksum.
     match end.listed_chunks {
         // The snapshot consists only of the state machine's own chunks.
         None => {
@@ -112,6 +116,7 @@ fn download_snapshot(
                 }
                 meter.count(object)
             })?;
+            // This fails if the answers ended before the snapshot was complete.
             incoming.finish().map_err(classify)
         }
     }
@@ -120,6 +125,7 @@ fn download_snapshot(
 /// Decides whether the backup or the local machine is at fault. Corruption makes the restore try an older base. Doing
 /// that for a full disk would download every base in vain, and then report an intact backup as corrupt.
 fn classify_storage_error(object: &str, error: StorageError) -> ArchiveError {
+    // The sender is the backup: its data is malformed, too large, or needs segment storage that this machine lacks.
     if error.is_senders_fault() {
         Damage::new(object, DamageKind::InconsistentParts).into()
     } else {

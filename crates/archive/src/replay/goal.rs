@@ -58,7 +58,7 @@ impl Moment {
 
     /// Returns `true` if this target is a time more than [`PRECISION`] after `until`. A state that is known to have
     /// been current only until then may lack writes that the restore must contain. Other targets promise nothing about
-    /// time.
+    /// time. The replay refuses such a state instead of returning it.
     pub(crate) fn is_well_after(self, until: SystemTime) -> bool {
         matches!(self, Self::Time(time) if time > until + PRECISION)
     }

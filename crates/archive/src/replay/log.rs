@@ -4,6 +4,10 @@
 //! an index and a time by which that index had been applied. A point is *vague* if the member that recorded it was
 //! lagging or paused, so that its entries may be much older than its time. The restore target is a [`Moment`].
 //!
+//! A chunk's `after` is the index before its first entry, and `as_of` is a time at which its last point was the
+//! cluster's latest state. A *heartbeat* is an idle cluster's chunk without entries. `target.includes(point)` means
+//! that the point is at or before the target.
+//!
 //! Invariants:
 //!
 //! - Entries are applied once, in order and without gaps.
@@ -44,7 +48,8 @@ struct LogReplay<'a, M: Machine> {
     covered_until: SystemTime,
 }
 
-/// Advances `state`, which was loaded from `base`, through the chunks of `log` up to `target`.
+/// Advances `state`, which was loaded from `base`, through the chunks of `log` up to `target`. The caller ensures that
+/// the base is not after the target, and lists `log` from `base.name.log.object`, the first chunk that the base needs.
 pub(super) fn apply_log<M: Machine>(
     archive: &Archive,
     state: &mut Replayed<M>,
@@ -74,7 +79,8 @@ pub(super) fn apply_log<M: Machine>(
 
         meter.count(listed)?;
         let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
-        // A chunk from another cluster's backup can have a valid checksum and matching indexes.
+        // A chunk from another cluster's backup can have a valid checksum and matching indexes. `admit` returns an
+        // error for it, or `None` if it is a heartbeat.
         let admitted = read.and_then(|chunk| provenance.admit(&listed.name, chunk));
         // The number, index and time of another cluster's heartbeat describe that cluster's log. Using them would hide
         // lost writes.
@@ -82,6 +88,8 @@ pub(super) fn apply_log<M: Machine>(
             continue;
         };
 
+        // Chunk numbers are consecutive. Without this check, an error would blame the intact chunk after a missing one,
+        // and a loss just before a closing chunk (see below) could go unnoticed.
         if number != expected_number {
             unresolved_damage.get_or_insert(Damage::missing(&base.name.lineage.log_object(expected_number)));
         }
@@ -99,11 +107,13 @@ pub(super) fn apply_log<M: Machine>(
             break;
         };
 
-        // The log continues without a gap, so the skipped chunks were not needed. The chunk that closes the log does
-        // not prove this, because its writer may have skipped them too.
+        // The log continues without a gap, so the skipped chunks were not needed. The condition is false only for the
+        // closing chunk, which a successor appends to end this log. It proves nothing, because its writer may have
+        // skipped the same chunks.
         if chunk.accounts_for_earlier_chunks() {
             unresolved_damage = None;
         }
+        // The target has been passed. Later chunks must neither add writes nor fail the restore.
         if replay.apply_chunk(chunk)?.is_break() {
             break;
         }
@@ -131,6 +141,7 @@ fn continuation(mut chunk: LogChunk, last: EntryId) -> Option<LogChunk> {
 
     // The first chunks can overlap the base, whose entries must not be applied twice.
     chunk.entries.retain(|entry| entry.id.index > last.index);
+    // Their points would move the restored point back before the base, or end the replay early.
     chunk.points.retain(|point| point.index > last.index);
 
     if let Some(first) = chunk.entries.first() {
@@ -174,11 +185,13 @@ impl<M: Machine> LogReplay<'_, M> {
 
         if let Some(&next) = excluded.first() {
             self.check_no_undated_writes(next)?;
+            // The log extends past the target, so no earlier write can have missed the upload.
             self.covered_until = next.time;
             return Ok(ControlFlow::Break(()));
         }
 
-        // An idle cluster's heartbeat chunks have no points. Their `as_of` shows that the state was still current.
+        // Heartbeats have no points. Their `as_of` shows that the state was still current. A chunk from before the base
+        // must not reduce the time that the base covers.
         self.covered_until = self.covered_until.max(chunk.as_of);
         Ok(ControlFlow::Continue(()))
     }
@@ -216,6 +229,7 @@ impl<M: Machine> LogReplay<'_, M> {
         };
 
         let earliest = self.earliest_pending_write(time_at(vague_since));
+        // Writes that cannot precede the target by more than the tolerance may be omitted.
         if self.target.is_well_after(earliest) && self.has_pending_writes_through(next) {
             return Err(ArchiveError::Undated {
                 before: self.state.point,
@@ -232,6 +246,8 @@ impl<M: Machine> LogReplay<'_, M> {
         let point = self.state.point;
         let is_confirmed = point.vague_since.is_none() || self.covered_until > point.time;
         if is_confirmed {
+            // Both are lower bounds. Using the earlier one would refuse times at which the cluster is known to have
+            // been idle.
             self.covered_until.max(vague_since)
         } else {
             vague_since

@@ -3,6 +3,9 @@
 //! A *lineage* is one uninterrupted history of a cluster. It has *bases* (full backups) and a log of consecutively
 //! numbered *chunks*, whose end is the *tip*. Each base names the first chunk that a restore from it reads.
 //!
+//! That chunk's number is `name.log.object`. A base is *finished* if its metadata object exists, which is written last
+//! and deleted first. A *heartbeat* is an idle cluster's chunk without entries.
+//!
 //! A running cluster uploads and deletes objects during a survey. *Expiry* deletes the oldest bases first, and then the
 //! chunks that no remaining base needs. Reporting those as lost would raise false alarms about a healthy backup.
 //!
@@ -103,6 +106,8 @@ impl BackupInventory {
             backup.bytes = backup.bytes.saturating_add(bytes_of(objects));
 
             let is_newest = lineages.last() == Some(&lineage);
+            // Only the newest lineage is expected to be waiting for its first base, and expiry never deletes all of its
+            // bases.
             let may_lack_base = if is_newest {
                 may_await_first_base(&log)
             } else {
@@ -203,6 +208,7 @@ impl Inventory {
         let mut base_clusters = BTreeMap::new();
         for finished in &mut self.bases {
             let base = &finished.base;
+            // A missing or corrupt object, or a key mismatch, is damage. A failed request aborts the verification.
             match or_unreadable(base.label(), download_base(archive, base, meter))? {
                 Ok(cluster) => {
                     base_clusters.insert(base.name.log.object, cluster);
@@ -235,7 +241,9 @@ impl Inventory {
 
             let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
             let admitted = match &mut provenance {
+                // `admit` returns an error for another cluster's entries, and `None` for its heartbeat.
                 Some(provenance) => read.and_then(|chunk| provenance.admit(&listed.name, chunk)),
+                // No readable base precedes this chunk, so no restore uses it, and there is no cluster to compare with.
                 None => read.map(Some),
             };
             meter.count(&listed)?;
@@ -296,8 +304,8 @@ fn download_base(
 
 /// Returns `true` if the newest lineage may still be uploading its first base.
 fn may_await_first_base(log: &LogListing) -> bool {
-    // A busy cluster fills a directory in about half an hour. Without a limit, an upload that never succeeds would
-    // never be reported.
+    // A busy cluster writes this many chunks (1,000) in about half an hour. Without a limit, an upload that never
+    // succeeds would never be reported.
     let is_young = end_of(log) <= CHUNKS_PER_DIRECTORY;
     // Expiry deletes chunk 1 only if the lineage has a base. If both are gone, that base was lost.
     let has_whole_log = log.contains_key(&1);

@@ -9,6 +9,11 @@
 //!          |--- span ---|  loss    |span|
 //! ```
 //!
+//! A [`Point`] is a log index with its revision and time. A base's name gives its point, and the first chunk to replay
+//! after it (`name.log.object`). A chunk covers the indexes above `after` up to `last`, and its last point (`reached`)
+//! was the cluster's latest state at the time `as_of`. A *heartbeat* is an idle cluster's chunk without entries. The
+//! inventory's `tip` describes the newest readable chunk, and `log_end` is one more than the last chunk number.
+//!
 //! Operators choose restore targets from the result, so these invariants mirror the rules of a restore:
 //!
 //! - A span starts at a base that has all its parts and readable metadata.
@@ -64,6 +69,8 @@ pub(super) fn add_spans(
     let mut pending: Option<PendingSpan> = None;
 
     for (position, finished) in bases.iter().enumerate() {
+        // `verify` has already reported an unreadable object of this base. The checks below do not read its parts, and
+        // could present it as restorable.
         if finished.failed_verification {
             continue;
         }
@@ -79,6 +86,7 @@ pub(super) fn add_spans(
             continue;
         };
         match pending {
+            // Every revision is restorable from one of the two bases, so there is no loss to report.
             Some(earlier) if earlier.adjoins(&next.span) => next.merge(&earlier.span),
             Some(earlier) => {
                 // If the earlier span used the whole listed log, this base may simply have been finished after the log
@@ -98,7 +106,9 @@ pub(super) fn add_spans(
         pending = Some(next);
     }
 
-    // A lineage that is new or is being expired has no base, and that is no loss either.
+    // Having no span is a loss if there are bases, which are then all unusable, or if `lacks_base` is set: the lineage
+    // has a log and should have a base, but has none. That flag is not set if the first base may still be uploading, or
+    // if the lineage may be being deleted after its retention period.
     let should_be_restorable = !bases.is_empty() || inventory.lacks_base;
     if let Some(last) = pending {
         if last.stops_before(inventory.log_end) {
@@ -117,7 +127,7 @@ impl PendingSpan {
         // A base that starts at a later chunk, or has later entries, may get past the chunk that ended this span.
         let starts_within_log = base.name.log.object <= self.next_chunk;
         let is_state_covered = base.name.point.index <= self.span.last.index;
-        // A base with a missing part must be reported instead of counted.
+        // `end` fails if a part is missing. Such a base must be reported instead of counted.
         starts_within_log && is_state_covered && base.end().is_ok()
     }
 
@@ -136,6 +146,7 @@ impl PendingSpan {
 
     fn merge(&mut self, earlier: &Span) {
         self.span.first = earlier.first;
+        // A restore from the earlier base may get further than one from the later base.
         self.span.last = self.span.last.max(earlier.last);
         self.span.bases += earlier.bases;
     }
@@ -162,6 +173,7 @@ impl Reach {
             // about later entries, so it is replaced even if it is later.
             self.until = chunk.as_of;
         } else {
+            // The state is still that of the base, so an older chunk must not reduce the time that the base covers.
             self.until = self.until.max(chunk.as_of);
         }
     }
@@ -232,8 +244,9 @@ fn follow_log(
         let Some(next) = first_readable(archive, later, cluster, inventory)? else {
             break;
         };
-        // No entry is missing if the skipped chunks were empty heartbeats, or the base contains their entries. The
-        // chunk that closes the lineage does not prove this, because its writer may have skipped them too.
+        // No entry is missing if the skipped chunks were heartbeats, or the base contains their entries. The second
+        // condition is false only for the chunk that a successor appends to close the lineage. That chunk proves
+        // nothing, because its writer may have skipped the same chunks.
         let has_all_entries =
             next.chunk.after <= reach.last_index && next.chunk.accounts_for_earlier_chunks();
         // If no chunk was skipped, this is the one that verification found discontiguous. It may have been replaced
@@ -246,7 +259,8 @@ fn follow_log(
     }
 
     // An idle cluster's base can follow its last heartbeat, yet have the time of an older snapshot. The heartbeat then
-    // gives the later time, provided that it describes the same state.
+    // gives the later time. A tip of another cluster or at another index describes a different state, and would extend
+    // the span over times whose writes it lacks.
     if let Some(tip) = inventory.tip
         && tip.cluster == cluster
         && tip.last == reach.last_index
@@ -290,7 +304,9 @@ fn first_readable(
         let read = archive.reading([listed]).next_as(LogChunk::decode);
         match or_unreadable(&listed.name, read)? {
             Ok(chunk) => {
-                // `verify` has already checked the whole chain of writers. `list` can compare only the cluster ID.
+                // Another cluster's heartbeat describes that cluster's log, so its index and time could hide lost
+                // writes. `verify` has already removed those with a stricter check. `list` can compare only the cluster
+                // ID.
                 let is_verified = inventory.extents.contains_key(&number);
                 let is_foreign_heartbeat = chunk.entries.is_empty() && chunk.writer.cluster != cluster;
                 if is_verified || !is_foreign_heartbeat {
