@@ -106,11 +106,13 @@ impl Agreement {
         // The map is rebuilt, so that a removed member neither blocks expiry nor counts toward the majority.
         let mut peers = BTreeMap::new();
         for node in status.configuration.members() {
-            // A witness never writes the backup, and need not have any backup settings.
+            // A witness never writes the backup, and need not have any backup settings. This member is skipped because
+            // `expiry` counts it separately, and would otherwise count it twice.
             if node == status.id || status.configuration.kind(node) == MemberKind::Witness {
                 continue;
             }
             let previous = previous_peers.get(&node).copied().unwrap_or(Peer::Unknown(now));
+            // Without a recent report, all fields are empty. Comparing them would turn `Differs` into `Unknown`.
             let report = verdict.members.get(&node).filter(|member| member.has_report);
             let reported = report.map(|member| self.compare(own, member, now));
             peers.insert(node, previous.updated(reported));
@@ -118,6 +120,8 @@ impl Agreement {
         self.peers = Some(peers);
     }
 
+    /// Returns `Agrees` only if every setting is known and equal. A different URL, key or auto-restore setting does not
+    /// change what has expired, but shows that one of the two configurations is wrong or outdated.
     fn compare(&self, own: &MemberHealth, peer: &MemberHealth, now: Duration) -> Peer {
         match peer.backup.url_checksum {
             None if ignores_backup(own, peer) => return Peer::Differs(Difference::NoBackup),
@@ -140,7 +144,8 @@ impl Agreement {
         }
     }
 
-    /// Decides whether expired history may be deleted. `now` is a monotonic time.
+    /// Decides whether expired history may be deleted. `now` is a monotonic time. The caller asks again before every
+    /// step of expiry, so a new difference also stops a run that has started.
     pub(crate) fn expiry(&self, now: Duration) -> Expiry {
         // An unknown membership must not be mistaken for a single-member cluster.
         let Some(peers) = &self.peers else {
@@ -191,6 +196,8 @@ impl Agreement {
 /// Whether a peer that reports no backup URL really has none. Release 0.2.0 never reports its URL, but if it has one,
 /// it soon repeats the leader's archived index.
 fn ignores_backup(own: &MemberHealth, peer: &MemberHealth) -> bool {
+    // `archived_index` is the highest log index that a member knows to be backed up. Zero is normal before the first
+    // backup and just after the peer starts, and must not then cause a warning and a veto.
     let should_know_index = own.archived_index > Index::ZERO && peer.uptime >= STARTUP_GRACE;
     should_know_index && peer.archived_index == Index::ZERO
 }

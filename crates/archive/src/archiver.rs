@@ -107,6 +107,7 @@ impl Archiver {
 
         let settings = BackupSettings {
             retention_seconds: setup.policy.retention.as_secs(),
+            // The first key encrypts. The others only decrypt, and are not compared between members.
             key: setup.archive.keys.ids().next(),
             auto_restore: setup.auto_restore,
         };
@@ -129,7 +130,8 @@ impl Archiver {
         self.hold.clone()
     }
 
-    /// Records the progress of the state machine.
+    /// Records the progress of the state machine. The caller must have applied the entries already, or a restore point
+    /// could be dated before its writes.
     pub fn note_applied(&self, index: Index, revision: u64) {
         *self.applied.lock() = Applied { index, revision };
     }
@@ -158,6 +160,7 @@ impl Archiver {
         let present = self.present();
         let mut tracker = self.tracker.lock();
 
+        // The index of a local log entry of the current term, or `None` if there is none yet.
         let term_start = tracker.term_start_index(status);
         if let Some(present) = present {
             tracker
@@ -167,7 +170,8 @@ impl Archiver {
 
         tracker.agreement.observe(verdict, status, self.uptime());
         *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
-        // The local clock may have been set back since the points were saved, which would understate the lag.
+        // The local clock may have been set back since the points were saved, which would understate the lag. `oldest`
+        // is the time of the oldest write that is not safe. Without one, the local lag is zero by any clock.
         let is_lag_unknown = time.is_none() && tracker.timeline.oldest().is_some();
         if is_lag_unknown {
             verdict.backup_lag = None;
@@ -225,7 +229,8 @@ impl Archiver {
         Some(SystemTime::UNIX_EPOCH + self.time_at(self.uptime())?)
     }
 
-    /// The cluster time, or the local wall clock while the cluster time is unknown.
+    /// The cluster time, or the local wall clock while the cluster time is unknown. It is used for lag, warnings and
+    /// timeouts, but never to date a restore point or to decide what has expired.
     pub(crate) fn now(&self) -> SystemTime {
         let clocks = (self.setup.clock)();
         SystemTime::UNIX_EPOCH + self.time_at(clocks.monotonic).unwrap_or(clocks.real)
@@ -235,9 +240,11 @@ impl Archiver {
 /// The index that this member must have applied to count as up to date, if known. A lagging member applies writes long
 /// after they were made. Unless the timeline marks its timestamps as imprecise, a restore by time would omit them.
 fn caught_up_index(verdict: &Verdict, status: &Status, term_start: Option<Index>) -> Option<Index> {
-    // Without a leader, this member may be partitioned from a quorum that is still committing writes.
+    // Without a leader, this member may be partitioned from a quorum that is still committing writes. `None` makes the
+    // timeline treat this member as lagging.
     let leader = verdict.members.get(&status.leader?)?;
-    // A lagging follower's own commit index lags too.
+    // A lagging follower's own commit index lags too. The leader's applied index comes from its last health report, so
+    // it can be outdated, and is zero if there is no recent report.
     let committed = leader.applied_index.max(status.commit_index);
     // Early in a term, both can be below what earlier leaders committed. An index of the current term cannot.
     Some(committed.max(term_start?))
@@ -256,6 +263,7 @@ impl FlushGuard<'_> {
     #[must_use]
     pub fn is_pending(&self) -> bool {
         let tracker = self.archiver.tracker.lock();
+        // `is_shipping` is also false on a follower, which uploads nothing, and if the backup is far behind.
         tracker.is_shipping(self.archiver.now()) && tracker.timeline.safe() < self.target
     }
 }

@@ -6,6 +6,10 @@
 //! be restored. A check lists the newest base and the chunks from there to the head, and the [`Verifier`] reads those
 //! that are new or have changed.
 //!
+//! `head.last` is the index of the last uploaded entry, and `head.next.object` is the number of the next chunk. A
+//! [`Verification`] is `Restorable`, `Incomplete` (objects remain to be read), `Missing` (an object is absent, and
+//! those before it are intact) or `Invalid` (an object is unreadable or belongs to another history).
+//!
 //! Invariants:
 //!
 //! - A write is reported as safe only if a successful check included it, or started less than [`TRUSTED_FOR`] earlier.
@@ -44,7 +48,8 @@ pub(crate) struct Check {
     requests_are_free: bool,
     /// `None` if there is no usable base, in which case the leader uploads one.
     pub(crate) base: Option<CurrentBase>,
-    /// While there is no usable base, the last state that is known to be restorable.
+    /// While there is no usable base, the last state that is known to be restorable. `None` then means that no write
+    /// counts as safe. The field is ignored while there is a base.
     pub(crate) limit: Option<Point>,
     rival_search: RivalSearch,
 }
@@ -89,7 +94,8 @@ impl Check {
         };
 
         // Checking after every chunk would cost too much. Without the time limit, though, new writes would still be
-        // reported as safe while checks fail or hang.
+        // reported as safe while checks fail or hang. Included entries need no time limit, because the check has
+        // verified them.
         let is_included = head.last <= checked_through;
         let is_recent = distance(now, self.at) < TRUSTED_FOR;
         has_base && (is_included || is_recent)
@@ -142,7 +148,8 @@ impl RivalSearch {
 
 impl Archive {
     /// Checks the lineage of `head`. Returns `None` if the bucket contradicts `head`, in which case the leader must
-    /// find the end of the log again. `inherited` identifies the objects that an earlier leader verified.
+    /// find the end of the log again. `inherited` identifies the objects that an earlier leader verified. The caller
+    /// guarantees that `previous` and `verifier` belong to the same lineage and term of leadership.
     pub(crate) fn check(
         &self,
         head: &Head,
@@ -154,7 +161,8 @@ impl Archive {
         let lineage = head.lineage;
         let lineages = self.lineages()?;
         let mut bases = self.bases(lineage)?;
-        // A base is finished only after the log has reached it, so the log must have extended beyond `head`.
+        // `is_beyond` holds for a finished base that refers to a later entry or chunk than `head`. A base is finished
+        // only after the log has reached it, so `head` is outdated or the end of the log was deleted.
         if bases
             .iter()
             .any(|base| base.is_beyond(head.last, head.next.object))
@@ -162,7 +170,8 @@ impl Archive {
             return Ok(None);
         }
 
-        // Like a restore, start from the newest base that has all its objects.
+        // Like a restore, start from the newest base that has all its objects. The verifier reads only listed
+        // objects, so it would accept an interrupted upload as restorable.
         bases.retain(|base| base.end().is_ok());
         let mut rejected = previous.map(|check| check.rejected.clone()).unwrap_or_default();
         let mut base = bases.iter().rfind(|base| !rejected.contains(&base.name));
@@ -187,6 +196,7 @@ impl Archive {
                 }
                 verifier.verify(self, base, &log, head)?
             }
+            // The base itself is the missing object: none is complete, or all were rejected.
             None => Verification::Missing,
         };
 
@@ -196,6 +206,7 @@ impl Archive {
             _ if listing_shows_limit(verification, base, &bases) => {
                 self.last_restorable(lineage, &lineages)?
             }
+            // Either the base is usable and no limit applies, or no state is known to be restorable.
             _ => None,
         };
         // Older bases depend on the same chunks and more. A new base repairs the backup whichever object is at fault.
@@ -216,6 +227,7 @@ impl Archive {
             at: now,
             first: previous.map_or(now, |check| check.first),
             checked_through: (verification != Verification::Incomplete).then_some(head.last),
+            // Publish only a result that reaches the head, because the next leader skips the objects in it.
             verified: (verification == Verification::Restorable).then(|| verifier.summary(self)),
             rejected,
             requests_are_free: self.bucket.is_file_system(),
@@ -236,6 +248,7 @@ impl Archive {
             None
         } else {
             let tips = self.tips(&lineages)?;
+            // A tip is the end of a lineage's log. Closed lineages are normal after a restore, and need no warning.
             let other_open = tips.iter().find(|tip| tip.is_open && tip.lineage != own);
             other_open.map(|tip| tip.lineage)
         };
@@ -247,7 +260,9 @@ impl Archive {
     fn last_restorable(&self, lineage: Lineage, lineages: &[Lineage]) -> Result<Option<Point>, ArchiveError> {
         let end = lineages.partition_point(|other| *other <= lineage);
         match self.list_of(&lineages[end.saturating_sub(2)..end]) {
+            // A span is a range of restorable states without gaps.
             Ok(survey) => Ok(survey.spans.last().map(|span| span.last)),
+            // A failed request must be retried. Later checks would keep a `None`, and report every write as lost.
             Err(error @ ArchiveError::Bucket(_)) => Err(error),
             // Unreadable old objects must not fail the check, or the base that repairs the backup would never start.
             Err(_) => Ok(None),
@@ -258,6 +273,7 @@ impl Archive {
 /// Whether listings show how far a restore would get. They reveal missing objects but not invalid ones, so relying on
 /// them in other cases could report lost writes as safe.
 fn listing_shows_limit(verification: Verification, selected: Option<&Base>, complete_bases: &[Base]) -> bool {
+    // `Missing` then only means that no base was selected. A listing would count the rejected ones as restorable.
     let are_all_rejected = selected.is_none() && !complete_bases.is_empty();
     verification == Verification::Missing && !are_all_rejected
 }

@@ -12,6 +12,10 @@
 //!
 //! No progress is stored: the next leader derives the remaining work from a listing.
 //!
+//! The caller is a leader. It starts expiry only after verifying the newest base and its log, and cancels it when the
+//! members stop agreeing on their backup settings. It derives `now` from the voters' clocks, because one fast clock
+//! would expire recent history.
+//!
 //! Invariants:
 //!
 //! - Older bases expire only after the cutoff was read successfully. They are the fallback if it is corrupt.
@@ -73,7 +77,8 @@ impl BaseExpiry {
                 Ok(ExpiryStep::Done)
             }
             Err(_corrupt_or_missing) => {
-                // Objects also appear to be missing while the backup volume is unmounted or replaced.
+                // Objects also appear to be missing while the backup volume is unmounted or replaced. `has_head` is
+                // then false too: the head's chunk is missing, corrupt or different.
                 if !archive.has_head(head)? {
                     return Ok(ExpiryStep::Done);
                 }
@@ -94,6 +99,7 @@ impl Archive {
         retention: Duration,
     ) -> Result<Expired, ArchiveError> {
         let Expirable { lineages, mut bases } = self.expirable(head)?;
+        // Without a cutoff, even the oldest base may be needed to restore a time within the retention period.
         let Some(position) = cutoff_position(&bases, now, retention) else {
             return Ok(Expired::Nothing);
         };
@@ -116,6 +122,8 @@ impl Archive {
     fn expirable(&self, head: &Head) -> Result<Expirable, ArchiveError> {
         let tips = self.tips(&self.lineages()?)?;
         let mut lineages = Vec::new();
+        // The candidates are this cluster's lineages up to the head's. `None` means that another writer has closed the
+        // head's lineage, or that a clone of this cluster has an open one and may need the same history.
         if let Some(candidates) = expirable_lineages(head.lineage, &tips)
             && self.has_head(head)?
         {
@@ -133,6 +141,7 @@ impl Archive {
     fn delete_before(&self, cutoff: &Base, head: &Head) -> Result<(), ArchiveError> {
         // Step 1 can take minutes. In that time the cutoff may have lost an object, or this leader its ownership.
         let bases = self.expirable(head)?.bases;
+        // `end` succeeds only if all of a base's objects are listed.
         let is_complete_cutoff = |base: &Base| base.name == cutoff.name && base.end().is_ok();
         let Some(position) = bases.iter().position(is_complete_cutoff) else {
             return Ok(());
@@ -153,7 +162,8 @@ impl Archive {
         );
         let cutoff_lineage = cutoff.name.lineage;
 
-        // Earlier lineages have no base left, so none of their chunks can be replayed.
+        // Earlier lineages have no base left, so none of their chunks can be replayed. The cutoff's lineage and later
+        // ones hold the retained history, and must not be deleted whole.
         for lineage in lineages.iter().filter(|lineage| **lineage < cutoff_lineage) {
             if let Expired::Chunks = self.delete_log(*lineage, 0..NUMBER_LIMIT)? {
                 return Ok(Expired::Chunks);
@@ -165,9 +175,12 @@ impl Archive {
     /// Deletes the chunks in `numbers` from the oldest directory that has any. The limit keeps each step short.
     fn delete_log(&self, lineage: Lineage, numbers: Range<u64>) -> Result<Expired, ArchiveError> {
         let directory_starts = self.log_directories(lineage)?;
+        // `start` is the lowest chunk number that a directory can hold. The filter only saves listings.
         for start in directory_starts.into_iter().filter(|start| *start < numbers.end) {
             let chunks = self.log_directory(lineage, start)?;
             let mut expired = chunks.range(numbers.clone()).map(|(_, chunk)| chunk);
+            // A directory can outlast its expired chunks: chunk 0 of the cutoff's lineage is kept. Stopping here would
+            // keep the later directories from ever expiring.
             let Some(newest) = expired.next_back() else {
                 continue;
             };
@@ -201,6 +214,7 @@ impl Archive {
     fn delete_and_confirm(&self, object: &Object) -> Result<(), ArchiveError> {
         self.bucket.delete(std::slice::from_ref(&object.name))?;
 
+        // `read` returns `None` for an object that does not exist.
         let is_gone = self.bucket.read(std::slice::from_ref(object))? == [None];
         if !is_gone {
             return Err(ArchiveError::Bucket(BucketError {

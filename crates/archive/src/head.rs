@@ -61,6 +61,7 @@ impl Head {
             as_of: chunk.as_of,
             highest_before: chunk.highest_before,
             closes_earlier: chunk.closes_earlier,
+            // Release 0.2.0 records no lease and writes nothing while idle, so there is no interval to wait for.
             inherited_lease: chunk.lease.unwrap_or_default(),
         }
     }
@@ -77,11 +78,13 @@ impl Head {
     pub(crate) fn is_continued_by(&self, chunk: &LogChunk) -> bool {
         // Replaying another cluster's entries would produce a state that never existed.
         let is_same_cluster = chunk.writer.cluster == self.cluster;
-        // A gap stops a restore. An overlap shows that the chunk belongs to another copy of the backup.
+        // A gap stops a restore. An overlap shows that the chunk belongs to another copy of the backup. `after` is the
+        // index before the chunk's first entry, and `bytes_before` is the size of all earlier entries.
         let is_contiguous = chunk.after == self.last && chunk.bytes_before == self.next.bytes;
 
-        // Clones share the cluster ID, and their indexes and sizes can coincide. The restore point's millisecond
-        // timestamp and the entry checksums distinguish them.
+        // Clones, which run on copies of the same data directories, share the cluster ID, and their indexes and sizes
+        // can coincide. Two values distinguish them: `start`, which repeats the previous chunk's last restore point
+        // with its millisecond timestamp, and the entry checksums, which extend back into earlier chunks.
         is_same_cluster
             && is_contiguous
             && chunk.start == self.reached
@@ -89,6 +92,8 @@ impl Head {
     }
 
     /// Whether both heads have the same next chunk number and agree on all that [`Self::is_continued_by`] compares.
+    /// Verification compares the end of the stored log with the leader's head in this way. If any of these fields
+    /// differs, the leader's next chunk would not continue that log, so the log must not be reported as restorable.
     pub(crate) fn is_same_end(&self, other: &Self) -> bool {
         self.cluster == other.cluster
             && self.next == other.next
@@ -98,6 +103,7 @@ impl Head {
     }
 
     fn is_derived_from(&self, chunk: &LogChunk) -> bool {
+        // Other entries under the same name belong to another history, which this leader must not extend or expire.
         let has_same_entries = chunk.last() == self.last && chunk.recent == self.recent;
         // Two new or idle clusters can have identical entries. Times are stored with millisecond precision.
         let has_same_time = millis_of(chunk.as_of) == millis_of(self.as_of);
@@ -112,6 +118,7 @@ impl Archive {
     /// This is not a lock: later chunks may exist, and the bucket may change after the call.
     pub(crate) fn has_head(&self, head: &Head) -> Result<bool, ArchiveError> {
         let name = head.lineage.log_object(head.last_chunk_number());
+        // The outer error, such as a failed request, proves nothing. The inner one means missing or corrupt.
         let stored = self.log_object(&Object::unlisted(name, ASSUMED_CHUNK_BYTES))?;
         Ok(stored.is_ok_and(|chunk| head.is_derived_from(&chunk)))
     }

@@ -10,6 +10,10 @@
 //! *log chunks* after it. A *restore point* is a log index with its revision and time. To *ship* entries is to upload
 //! them, and a write is *safe* once it can be restored.
 //!
+//! The *writer* of a lineage is a cluster's leader, and a *successor* is a writer that starts the next lineage. A
+//! *clone* is a second cluster that runs on copies of the first one's data directories. A *heartbeat* is a chunk
+//! without entries, which shows that an idle writer is running. *Expiry* is the deletion of old history.
+//!
 //! # Invariants
 //!
 //! - Objects are created and deleted, but never overwritten. Conditional creation is the only lock between writers.

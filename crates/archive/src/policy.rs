@@ -3,6 +3,10 @@
 //! A backup consists of *bases* (full backups) and numbered *log chunks* of committed entries. A restore loads one
 //! base and replays the chunks after it. An idle cluster writes *heartbeats*, which are chunks without entries.
 //!
+//! *Expiry* deletes history that is older than the retention period. It is [`Expiry::Paused`] while any member's backup
+//! settings (URL, retention, key or auto-restore) differ from the leader's, for a day after a member's settings become
+//! unknown, and while no majority is known to agree. Otherwise it is [`Expiry::Allowed`]. Witnesses do not count.
+//!
 //! Invariants:
 //!
 //! - The lease is longer than the heartbeat interval. Otherwise an idle cluster would appear to have stopped, and a
@@ -51,10 +55,13 @@ impl Policy {
     /// The time within which a running cluster writes its next log chunk. Each chunk records this value, and another
     /// cluster waits this long before it takes over the backup location.
     pub(crate) fn lease(&self) -> Duration {
+        // The allowance is capped, so that a short heartbeat interval also gives a short wait before a takeover.
         self.heartbeat_every + self.heartbeat_every.min(ELECTION_ALLOWANCE)
     }
 
-    /// Decides whether a new base should follow `base`, given that the uploaded log ends at `head`.
+    /// Decides whether a new base should follow `base`, given that the uploaded log ends at `head`. `head.last` and
+    /// `base.point.index` are the last entries in the log and in the base. `base.log` and `head.next` are the start and
+    /// end of the log to replay, each as a chunk number (`object`) and a byte offset.
     pub(crate) fn is_base_outdated(
         &self,
         base: BaseName,
@@ -63,7 +70,8 @@ impl Policy {
         expiry: Expiry,
         now: SystemTime,
     ) -> bool {
-        // Old history cannot expire until a newer base exists. Without new entries, that base would be a duplicate.
+        // Old history cannot expire until a newer base exists. Without new entries, that base would be a duplicate. The
+        // distance is absolute, so a base that a wrong clock dated far in the future is replaced too.
         let is_old = distance(now, base.point.time) >= self.base_every(expiry);
         let has_new_entries = head.last > base.point.index;
 
@@ -81,6 +89,7 @@ impl Policy {
     /// The age at which a base is outdated. A busy cluster keeps about this much history beyond the retention period.
     fn base_every(&self, expiry: Expiry) -> Duration {
         match expiry {
+            // With only daily bases, a retention period of an hour would keep up to a day of additional history.
             Expiry::Allowed => DAY.min(self.retention / 2),
             // The members may disagree because this member's retention period is too short by mistake. Using it would
             // fill the bucket with bases that cannot expire.

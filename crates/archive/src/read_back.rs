@@ -40,7 +40,8 @@ impl ReadBack {
         &self.base
     }
 
-    /// Reads the next object. Fails with [`ArchiveError::Damaged`] if it is corrupt or missing.
+    /// Reads the next object. Fails with [`ArchiveError::Damaged`] if it is corrupt or missing. Other errors, such as a
+    /// failed request or a wrong encryption key, say nothing about the object.
     pub(crate) fn step(&mut self, archive: &Archive) -> Result<ReadStep, ArchiveError> {
         if let Some(part) = self.base.parts().nth(self.parts_read) {
             archive
@@ -50,7 +51,8 @@ impl ReadBack {
             return Ok(ReadStep::More);
         }
 
-        // A restore also needs the metadata, but a base that is still being uploaded has none yet.
+        // A restore also needs the metadata, but a base that is still being uploaded has none yet. `base_end` reads the
+        // end object and fails if it is absent, so calling it then would fail every upload.
         if self.base.is_finished() {
             archive.base_end(&self.base)?;
         }

@@ -9,6 +9,9 @@
 //! |---- expired ----| cutoff   |----- retention period -----|
 //! ```
 //!
+//! The caller derives `now` from the voters' clocks, and expires nothing while the members disagree on the retention
+//! period. A listing does not reveal corruption, so it also reads the whole cutoff base before deleting older ones.
+//!
 //! Invariants:
 //!
 //! - The *cutoff* base and everything after it are kept, so the latest state never expires, however old it is.
@@ -35,11 +38,14 @@ pub(crate) fn expirable_lineages(own: Lineage, tips: &[Tip]) -> Option<Vec<Linea
     let mut lineages = Vec::new();
     for tip in tips.iter().rev() {
         // After a restore to an earlier time, the previous cluster's lineage has the only copy of the later writes.
+        // `is_of` holds if the tip is readable, and was written by this cluster or by a clone, which runs on copies of
+        // its data directories. A restored cluster counts as a different one.
         if !tip.is_of(&own_chunk.writer) {
             continue;
         }
 
-        // A leader whose lineage was closed no longer owns the backup location.
+        // A leader whose lineage was closed no longer owns the backup location. Its retention period must not delete
+        // history that its successor is keeping.
         let is_replaced = tip.lineage == own && !tip.is_open;
         // A clone of the cluster may be writing the other lineage. Both need the history from before the fork.
         let is_forked = tip.lineage != own && tip.is_open;
@@ -80,13 +86,16 @@ pub(crate) fn cutoff_position(bases: &[Base], now: SystemTime, retention: Durati
 
 /// Returns the numbers of the chunks in `lineage` that none of the `kept` bases needs.
 pub(crate) fn expired_chunks(lineage: Lineage, kept: &[Base]) -> Range<u64> {
-    // The oldest base is not enough: a later base refers to an earlier chunk if its writer's view was outdated.
+    // The oldest base is not enough: a later base refers to an earlier chunk if its writer's view was outdated. Each
+    // lineage numbers its chunks separately, so the bases of other lineages do not count.
     let bases = kept.iter().filter(|base| base.name.lineage == lineage);
+    // `log.object` is the first chunk that a restore from a base replays. Without a base, nothing expires.
     let first_needed = bases.map(|base| base.name.log.object).min().unwrap_or(0);
 
     // That chunk may not exist yet. The one before it is then the tip, which the leader needs to continue the log.
     let first_kept = first_needed.saturating_sub(1);
-    // Creating chunk 0 claims a lineage. If it were deleted, a delayed writer could claim the lineage again.
+    // Creating chunk 0 claims a lineage. If it were deleted, a delayed writer could claim the lineage again. `max` is
+    // only defensive: it keeps an empty range from being reversed.
     1..first_kept.max(1)
 }
 

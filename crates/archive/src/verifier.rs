@@ -4,6 +4,10 @@
 //! chunks* from there to the *head*, the last chunk that the leader knows. The verifier never modifies the bucket.
 //! Wrongly accepting an object would report lost writes as backed up. Wrongly rejecting one costs an additional base.
 //!
+//! In a base's name, `point.index` is its last entry and `log` is where a restore starts to replay: a chunk number
+//! (`object`) and the size of all earlier entries (`bytes`). `head.next` is the same kind of position for the end of
+//! the log, and `head.last` is the last uploaded entry.
+//!
 //! Invariants:
 //!
 //! - An object is read again whenever a listing shows a different size or version. The listing precedes the read, so
@@ -64,6 +68,7 @@ impl Verifier {
     /// Starts from a new base whose parts this member has listed and then read back.
     pub(crate) fn of_uploaded(base: &Base) -> Self {
         let mut pieces = base.pieces.clone();
+        // Only defensive: the caller passes just the parts. `verify` must still read the metadata object (`End`).
         pieces.retain(|piece, _| matches!(piece, Piece::Part(_)));
         Self {
             base: Some(base.name),
@@ -115,7 +120,8 @@ impl Verifier {
         }
     }
 
-    /// Reads the objects that are new or have changed. `log` is a listing that ends at `head`.
+    /// Reads the objects that are new or have changed. `log` is a listing that ends at `head`. The caller guarantees
+    /// that the listing of `base` lacks no piece, and that the base is not ahead of `head`.
     pub(crate) fn verify(
         &mut self,
         archive: &Archive,
@@ -154,6 +160,7 @@ impl Verifier {
         if has_gap {
             return Ok(Verification::Missing);
         }
+        // With unread heartbeats, the verified log ends before the head, so the comparison would reject a valid backup.
         if !skips_heartbeats && !self.reaches_head(base.name, head) {
             return Ok(Verification::Invalid);
         }
@@ -179,10 +186,12 @@ impl Verifier {
 
     /// Whether `chunk` continues the verified log, or the base if it is the first chunk.
     fn is_next_chunk(&self, base: BaseName, chunk: &LogChunk) -> bool {
+        // `is_continued_by` compares the cluster ID, index, offset, restore point and recent entry checksums.
         if let Some(end) = &self.end {
             return end.is_continued_by(chunk);
         }
-        // The first chunk may repeat entries that the base includes, because a restore skips those.
+        // The first chunk may repeat entries that the base includes, because a restore skips those. `after` is the
+        // index before its first entry.
         let leaves_no_gap = chunk.after <= base.point.index;
         // Another offset shows that the chunk and the base come from different copies of the backup.
         let has_expected_offset = chunk.bytes_before == base.log.bytes;
@@ -213,6 +222,7 @@ impl Verifier {
     ) -> Result<Verification, ArchiveError> {
         let mut downloaded = 0_u64;
         for (piece, object) in &base.pieces {
+            // Without this, every call would start over, and a base well above the download limit would never finish.
             if self.pieces.contains_key(piece) {
                 continue;
             }
@@ -265,6 +275,8 @@ impl Verifier {
             let Ok(chunk) = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))? else {
                 return Ok(Verification::Invalid);
             };
+            // A chunk that is only read again must not be recorded twice, or compared with the base as if it came
+            // first.
             let is_unverified = position == self.log.len();
             if is_unverified {
                 if !self.is_next_chunk(base, &chunk) {

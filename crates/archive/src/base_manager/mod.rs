@@ -4,6 +4,10 @@
 //! of the uploaded log. A *check* determines whether a restore from the newest base would reach the head. Uploads and
 //! expiry are *jobs* that advance in short steps, so that checks can run in between.
 //!
+//! The caller runs checks and jobs only on a leader, and passes them a `now` that is derived from the voters' clocks.
+//! It calls [`BaseManager::forget`] when the term changes, and [`BaseManager::set_expiry`] before every step. Intervals
+//! use [`distance`], an absolute difference, so a clock that is set back cannot suspend the work.
+//!
 //! Invariants:
 //!
 //! - At most one job exists, and only while there is a check result for its lineage.
@@ -37,6 +41,7 @@ pub(crate) struct BaseManager {
     policy: Policy,
     check: Option<Check>,
     verifier: Verifier,
+    /// `Paused` while another member's backup settings differ from this member's, or are not sufficiently known.
     expiry: Expiry,
     job: Option<Job>,
     /// When expiry last found nothing left to delete. Cleared when a base is finished.
@@ -121,6 +126,8 @@ impl BaseManager {
 
     /// Called while disk space is low. An upload pins its snapshot's files, so a slow bucket could fill the disk.
     pub(crate) fn abort_slow_upload(&mut self, now: SystemTime) {
+        // Only an upload that is over two minutes old and still reading its snapshot is aborted. Aborting all of them
+        // would leave a member that stays low on space without any new base.
         if let Some(Job::Upload(upload)) = &self.job
             && upload.pins_snapshot_too_long(now)
         {
@@ -152,6 +159,7 @@ impl BaseManager {
             self.forget();
         }
 
+        // This is called at every step, and each check costs several listings. A failed check keeps the last result.
         let previous = self.check.as_ref();
         if previous.is_none_or(|check| check.is_due(head, now, &self.policy)) {
             self.check = self
@@ -168,6 +176,7 @@ impl BaseManager {
 
     /// Performs one step of an upload or of expiry, with exponential backoff after errors.
     pub(crate) fn work(&mut self, head: &Head, now: SystemTime, snapshots: &mut Snapshots<'_>) -> Work {
+        // `check.base` is the base from which a restore would start, or `None` if no usable base exists.
         let has_base = self.check.as_ref().is_some_and(|check| check.base.is_some());
         if let Some(failure) = &mut self.failure {
             // New writes cannot be restored without a base, so retry soon, unless each retry repeats the whole upload.
@@ -218,6 +227,7 @@ impl BaseManager {
             return Ok(Work::Pause);
         };
         let due = self.due_work(check, head, now);
+        // Only one job runs at a time, so expiry that keeps failing would otherwise block the upload forever.
         if due == Due::Upload {
             self.cancel_expiry();
         }
@@ -255,6 +265,7 @@ impl BaseManager {
         let Some(base) = check.base else {
             return Due::Upload;
         };
+        // A base is outdated if it is old and has writes after it, or if the log after it is long. It is still usable.
         let is_outdated = self
             .policy
             .is_base_outdated(base.name, base.bytes, head, self.expiry, now);
@@ -274,12 +285,14 @@ impl BaseManager {
 
     /// Decides whether to start deleting expired history.
     fn may_expire(&self, check: &Check, head: &Head, now: SystemTime) -> bool {
-        // This cluster may be a clone that has taken over the original's lineage. A running original writes within
-        // one lease, notices the clone and starts a second lineage, which blocks expiry for both.
+        // This cluster may be a clone (running on copied data directories) that has taken over the original's lineage.
+        // A running original writes again within `inherited_lease`, notices the clone and starts a second lineage,
+        // which blocks expiry for both. `check.first` is when this leader began checking the lineage.
         let original_had_time = distance(now, check.first) >= head.inherited_lease * 2;
         // A mistyped retention period on one member must not delete history when that member becomes leader.
         let members_agree = self.expiry == Expiry::Allowed;
-        // Older history is the fallback if the newest base or its log turns out to be unusable.
+        // Older history is the fallback if the newest base or its log turns out to be unusable. `is_verifying` means
+        // that some of those objects have not been read yet.
         let is_check_complete = !check.is_verifying();
         // Each run lists every lineage, and requests are billed.
         let is_scheduled = self
@@ -290,7 +303,8 @@ impl BaseManager {
     }
 
     fn begin_base(&mut self, head: &Head, now: SystemTime) -> Result<Work, ArchiveError> {
-        // Neither delete from nor add to another cluster's backup that has replaced this one.
+        // Neither delete from nor add to another cluster's backup that has replaced this one. `has_head` reads the last
+        // known log object, and is false if it is missing, corrupt or different.
         if !self.archive.has_head(head)? {
             return Ok(Work::Pause);
         }
@@ -337,6 +351,7 @@ impl BaseManager {
                 self.job = Some(Job::Expire(job));
                 Ok(Work::More)
             }
+            // Some log objects were deleted. `expired_at` is unchanged, so the next step looks for more.
             Expired::Chunks => Ok(Work::More),
             Expired::Nothing => {
                 self.expired_at = Some(now);
@@ -352,7 +367,7 @@ impl BaseManager {
             // `expired_at` is unchanged, so expiry stays due and deletes the log of those bases next.
             ExpiryStep::Done => Ok(JobStatus::Done),
             ExpiryStep::DeletedCorruptCutoff => {
-                // The last check may rely on the deleted base.
+                // The oldest base that was to be kept proved corrupt and was deleted. The last check may rely on it.
                 self.forget();
                 Ok(JobStatus::Done)
             }
@@ -360,6 +375,7 @@ impl BaseManager {
     }
 
     fn cancel_expiry(&mut self) {
+        // An upload must survive: this runs at every step while expiry is paused or an upload is due.
         if matches!(self.job, Some(Job::Expire(_))) {
             self.job = None;
         }

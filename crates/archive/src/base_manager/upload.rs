@@ -114,7 +114,8 @@ impl Upload {
         distance(now, self.started_at) > SNAPSHOT_TIMEOUT
     }
 
-    /// Performs the next step. `head` is the current head, which advances during the upload.
+    /// Performs the next step. `head` is the current head, which advances during the upload. `head.last` is the index
+    /// of the last uploaded entry. The caller drops the upload if the lineage or term changes.
     pub(super) fn step(
         &mut self,
         archive: &Archive,
@@ -147,6 +148,8 @@ impl Upload {
                 }
             }
             Stage::Finishing { parts, end } => {
+                // Each call reads one part, and fails if it is corrupt. `AllIntact` means that none is left to read.
+                // Finishing earlier could commit a base that cannot be restored.
                 if parts.step(archive)? == ReadStep::AllIntact {
                     return finish_base(archive, parts.base(), end, head);
                 }
@@ -174,6 +177,8 @@ impl PartWriter {
             cluster: snapshot.cluster,
             kind: snapshot.kind,
             meta: snapshot.meta,
+            // A listed snapshot sends the records of segment files after its own chunks (unrelated to log chunks). A
+            // restore needs the count to tell where those records start.
             listed_chunks: snapshot.files.is_listed().then(|| snapshot.files.chunks()),
         };
 
@@ -211,6 +216,7 @@ impl PartWriter {
     fn next_part(&mut self, part_bytes: u64) -> Result<Vec<u8>, ArchiveError> {
         let mut part = Part::default();
         let mut bytes = 0;
+        // A part is built in memory, so without the limit the whole snapshot would be.
         while bytes < part_bytes
             && let Some(batch) = self.remaining.next()
         {
@@ -244,7 +250,8 @@ fn finish_base(
     // Another leader may have deleted the parts as an abandoned upload.
     list_uploaded_parts(archive, parts)?;
     confirm_replay_start(archive, parts.name)?;
-    // The bucket's contents may have been replaced with another cluster's backup.
+    // The bucket's contents may have been replaced with another cluster's backup. `has_head` reads the head's chunk,
+    // and is false if it is missing, corrupt or different.
     if !archive.has_head(head)? {
         return Err(ArchiveError::Stopped);
     }
@@ -269,6 +276,7 @@ fn finish_base(
 /// Fails if the chunk that was the head in step 1 is gone or ends elsewhere. If the end of the log was deleted and
 /// written again, the chunk number in the base's name refers to other entries.
 fn confirm_replay_start(archive: &Archive, base: BaseName) -> Result<(), ArchiveError> {
+    // `base.log.object` is the number of the first chunk to replay. It follows a head, so it is at least 1.
     let number = base.log.object - 1;
     let listing = archive.log(base.lineage, number..base.log.object)?;
     let listed = listing.get(&number).ok_or(ArchiveError::Stopped)?;
@@ -283,6 +291,8 @@ fn confirm_replay_start(archive: &Archive, base: BaseName) -> Result<(), Archive
 }
 
 fn ends_at_replay_start(chunk: &LogChunk, base: BaseName) -> bool {
+    // Both are the total size of the lineage's entries before the replay starts. If they differ, the log was rewritten,
+    // and verification would reject the finished base.
     let has_same_boundary = chunk.bytes_through() == base.log.bytes;
     // A restore skips this chunk, so it would miss any entry that the base does not include.
     let is_included_in_base = chunk.last() <= base.point.index;

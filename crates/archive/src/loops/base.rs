@@ -3,6 +3,9 @@
 //! The manager checks that the backup is restorable, uploads bases and deletes expired history. The *head* is the end
 //! of the uploaded log. The *tracker* is the state shared with the other backup loops and the health checks.
 //!
+//! The *cluster time* is derived from the voters' clocks. The loop that uploads the log publishes the term and the head
+//! in the tracker, which discards the head whenever the term changes or this member stops leading.
+//!
 //! Invariants:
 //!
 //! - The permission to delete expired history is refreshed before every step, so a member that reports a different
@@ -95,6 +98,7 @@ impl BaseLoop {
         let work = self.manager.work(&head, now, &mut |index| {
             self.base_id = self.base_id.wrapping_add(1);
             let snapshot = open_snapshot(member, EntryId::new(index, term), self.base_id)?;
+            // An idle member might otherwise never save a recent enough snapshot, and the upload would time out.
             if snapshot.is_none() {
                 save();
             }
@@ -103,11 +107,13 @@ impl BaseLoop {
         member.record(term, Task::Work(self.manager.last_check()), self.manager.error());
         match work {
             Work::More => Duration::ZERO,
+            // Nothing is due, or the job is waiting. Without a delay, the loop would spin.
             Work::Pause => TICK,
         }
     }
 
     fn observe_storage(&mut self, member: &Archiver) {
+        // The store of the state machine's segment files. `None` if it has none, in which case neither rule applies.
         let records = member.snapshots.records();
         // An upload pins its snapshot's files, so a slow bucket could fill the disk and stop writes.
         let is_low_on_space = records.as_ref().is_some_and(|records| records.is_scarce());
@@ -118,6 +124,7 @@ impl BaseLoop {
         // Uploads fail on corrupt records. By the time those are repaired, the backoff may have grown to minutes.
         let has_corrupt_records =
             records.is_some_and(|records| records.segments().usage().damaged_records > 0);
+        // Only the repair resets the backoff. Resetting it at every step would disable it for all other failures.
         if self.had_corrupt_records && !has_corrupt_records {
             self.manager.reset_backoff();
         }
@@ -133,6 +140,7 @@ fn open_snapshot(member: &Archiver, required: EntryId, id: u64) -> Result<Option
             continue;
         }
 
+        // If the cluster time has become unknown, abort the upload. The base's timestamp decides what expires.
         let time = member
             .time_at(candidate.started_at)
             .ok_or(ArchiveError::Stopped)?;
@@ -140,6 +148,7 @@ fn open_snapshot(member: &Archiver, required: EntryId, id: u64) -> Result<Option
             Ok(files) => files,
             // The snapshot is unfinished or deleted, or was saved without a copy of the application's database.
             Err(StorageError::NoSnapshot { .. } | StorageError::NoCopy { .. }) => continue,
+            // Skipping this snapshot too would hide a disk fault behind a timeout.
             Err(error) => return Err(ArchiveError::local(error)),
         };
         return Ok(Some(Snapshot {
@@ -161,7 +170,8 @@ fn open_snapshot(member: &Archiver, required: EntryId, id: u64) -> Result<Option
 fn can_become_base(snapshot: EntryId, required: EntryId) -> bool {
     // With an older snapshot, a restore would lack the entries in between.
     let reaches_log = snapshot.index >= required.index;
-    // In an earlier term this member may have been lagging, so the base would give an old state a recent timestamp.
+    // In an earlier term this member may have been lagging, so the base would give an old state a recent timestamp. A
+    // snapshot that ends with an entry of this term includes everything that earlier leaders committed.
     let was_current = snapshot.term >= required.term;
     reaches_log && was_current
 }

@@ -28,6 +28,7 @@ pub use self::ship::ShipLoop;
 /// When to attempt an operation next. Times are monotonic, so a clock adjustment cannot postpone an attempt.
 struct Schedule {
     due_at: Duration,
+    /// The delay after the next failure. It starts at [`TICK`], the interval of the health checks.
     backoff: Duration,
 }
 

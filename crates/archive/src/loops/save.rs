@@ -36,6 +36,7 @@ impl SaveLoop {
     /// Saves what has changed, and returns the delay before the next step. The first step of a new loop always saves,
     /// which a member uses at shutdown.
     pub fn step(&mut self, member: &Archiver) -> Duration {
+        // Saved with the timeline, so that a restart with another backup URL discards this progress.
         let url_checksum = Tracker::url_checksum(&member.setup.url);
         let disk = member.setup.disk.as_ref();
         let timeline = member.tracker.lock().timeline.save(url_checksum);
@@ -49,8 +50,10 @@ impl SaveLoop {
 
     /// Every member keeps a copy, because the member that ran the restore may lose its disk before the takeover.
     fn save_predecessor(&mut self, predecessor: Predecessor, disk: &dyn Disk) {
-        // A file without an end marks its member as the survivor of a recovery from quorum loss, so it is not copied.
+        // `end` is where the predecessor's backup ended at the time of the restore. A recovery from quorum loss records
+        // none. Such a file marks its member as the survivor of that recovery, so other members must not save a copy.
         let is_from_restore = predecessor.end.is_some();
+        // The predecessor never changes once it is known, so further writes would only cost disk syncs.
         if is_from_restore && !self.is_predecessor_saved {
             self.is_predecessor_saved = predecessor.write(disk).is_ok();
         }
@@ -58,7 +61,8 @@ impl SaveLoop {
 
     fn save_timeline(&mut self, timeline: Archived, disk: &dyn Disk) -> Duration {
         if let Some(saved) = &mut self.saved_timeline {
-            // This timestamp advances at every tick. Comparing it would make an idle member write continuously.
+            // `current` is when this member was last known to have applied all committed entries. It advances at every
+            // tick, so comparing it would make an idle member write continuously. An old value only costs precision.
             saved.current = timeline.current;
             if *saved == timeline {
                 return TICK;

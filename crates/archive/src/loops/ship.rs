@@ -4,6 +4,9 @@
 //! The *tracker* is the state shared with the other backup loops and the health checks. A *restore point* is a log
 //! index with its revision and time.
 //!
+//! The *cluster time* is derived from the voters' clocks. `status` may be outdated, but a deposed leader that still
+//! ships does no harm: committed entries are the same on all members, and an upload never overwrites an object.
+//!
 //! Invariants:
 //!
 //! - Only a leader that stores data ships. A follower only checks that it can access the backup.
@@ -61,9 +64,10 @@ impl ShipLoop {
         let mut tracker = member.tracker.lock();
         self.set_term(&mut tracker, may_ship.then_some(status.term));
 
+        // The restore point of the applied state.
         let present = member.present();
         let Some(term) = self.term else {
-            // An empty directory is normal before the first backup.
+            // An empty directory must not raise a warning before the first backup, or on a witness, which never writes.
             let expects_backup = stores_data && tracker.timeline.had_backup();
             drop(tracker);
             if expects_backup && self.schedule.is_due(now) {
@@ -75,17 +79,22 @@ impl ShipLoop {
         let Some(present) = present else {
             return TICK;
         };
-        // The tracker drops its head when a check finds that the bucket contradicts it.
+        // The tracker drops its head when a check finds that the bucket contradicts it. The shipper must then find the
+        // end of the log again, or it could append after a gap.
         if tracker.head().is_none() {
             self.shipper.forget();
         }
 
+        // `is_urgent` is set before this member stops or steps down, when a delay would leave its last writes behind.
         let is_due = self.schedule.is_due(now) || member.is_urgent.load(Ordering::Relaxed);
-        // A new leader's state may lack committed writes. If it were recorded as current, a restore to this time
-        // would silently omit them.
+        // A new leader's state may lack committed writes. If it were recorded as current, a restore to this time would
+        // silently omit them. `term_start_index` is the index of an entry of this term, so it follows all earlier
+        // committed entries.
         let has_caught_up = tracker
             .term_start_index(status)
             .is_some_and(|index| present.index >= index);
+        // `is_idle` means that everything is uploaded and no heartbeat (an empty chunk) is due. Testing it here is only
+        // an optimization, because the shipper tests it too.
         if !is_due || !has_caught_up || self.shipper.is_idle(present.index, now) {
             return TICK;
         }
@@ -112,6 +121,7 @@ impl ShipLoop {
     /// Publishes the term in which this member leads, and discards the state of its previous term or role.
     fn set_term(&mut self, tracker: &mut Tracker, term: Option<Term>) {
         tracker.lead(term);
+        // Other leaders may have extended the log since. Within a term, a reset would discard the head at every step.
         if self.term != term {
             self.term = term;
             self.shipper.lead();
@@ -127,9 +137,11 @@ impl ShipLoop {
         let mut delay = TICK;
         match outcome {
             Err(_) => self.schedule.back_off(member.uptime()),
+            // The backup is up to date, so collect further entries into one request.
             Ok(Shipment::All) => self.schedule = Schedule::at(source.now + SHIP_EVERY),
             // Drain a backlog at full speed. A step that lost its head made no progress, and retrying it could spin.
             Ok(Shipment::Partial) if head.is_some() => delay = Duration::ZERO,
+            // The head must be found again, or nothing was eligible. The next tick tries again.
             Ok(Shipment::Partial | Shipment::Nothing) => {}
         }
         member.record(term, Task::Ship(head), outcome.err());
@@ -153,7 +165,9 @@ fn follower_access_error(archive: &Archive) -> Option<ArchiveError> {
         return None;
     }
     match archive.lineages() {
+        // The caller knows that a backup has existed, so this is probably an empty mount point.
         Ok(lineages) if lineages.is_empty() => Some(ArchiveError::Setting(EMPTY_DIRECTORY.to_owned())),
+        // A lasting error needs an operator, so it would also stop this member's uploads after a failover.
         Err(error) if error.is_lasting() => Some(error),
         // A transient error on a follower does not affect the backup.
         Ok(_) | Err(_) => None,

@@ -6,6 +6,10 @@
 //!
 //! Without a head, a step reads the bucket and lets [`ownership`] choose a lineage. With a head, it appends one chunk.
 //!
+//! A *tip* is the end of a lineage's log as read from the bucket. A chunk's *lease* is the time within which its
+//! writer, if it is still running, adds another. The caller ships only on a leader that stores commands (not a
+//! witness), and only after it has applied the entries of earlier terms, so that its state is current.
+//!
 //! Invariants:
 //!
 //! - Only committed entries are shipped. They are identical on all members, so a deposed leader that is still shipping
@@ -148,6 +152,7 @@ impl Shipper {
     fn open(&mut self, source: &Source<'_>, goal: Point) -> Result<Option<Head>, ArchiveError> {
         let lineages = self.archive.lineages()?;
         // Writing beneath an empty mount point would put the backup on the member's own disk and report it as healthy.
+        // An empty location is normal before the first backup, and object storage has no mount points.
         let may_be_unmounted =
             lineages.is_empty() && source.had_backup && self.archive.bucket.is_file_system();
         if may_be_unmounted {
@@ -163,6 +168,7 @@ impl Shipper {
         let tips = self.archive.tips(&lineages)?;
 
         match self.ownership.decide(&tips, &bases, source)? {
+            // The lineage is open and ends with entries that are in the local log. `tip.last` is its last chunk number.
             Claim::Continue { tip, chunk } => {
                 // Release 0.2.0, which records no lease, tests the bucket only after it has written chunk 0.
                 let may_be_untested = tip.last == 0 && chunk.lease.is_none();
@@ -171,11 +177,14 @@ impl Shipper {
                 }
                 Ok(Some(Head::after(tip.lineage, tip.last, chunk)))
             }
+            // No lineage can be continued, but this cluster may start one. `closing` is the open lineage it replaces.
             Claim::Start { closing } => {
                 // Test first, so that an unsuitable bucket is not left with a closed lineage and no successor.
                 self.require_conditional_writes(source.writer)?;
 
                 let next = next_lineage(&lineages, &tips, &bases);
+                // `Exists` means that the lineage has grown since the decision, so its writer may be running. Starting
+                // the successor anyway could leave two open lineages, which makes a restore ambiguous.
                 if let Some(tip) = closing
                     && self.close(tip, next)? == Creation::Exists
                 {
@@ -251,9 +260,11 @@ impl Shipper {
 
     /// Writes the next chunk. Returns `None` if `head` is outdated or the entries after it have been compacted.
     fn append(&mut self, source: &Source<'_>, head: Head, goal: Point) -> Result<Option<Head>, ArchiveError> {
+        // `has_head` is false if the head's chunk is missing, corrupt or different.
         if self.must_confirm_head(&head, goal) && !self.archive.has_head(&head)? {
             return Ok(None);
         }
+        // Skipping compacted entries would leave a gap. Without a head, later steps start a new lineage instead.
         let Some(entries) = self.read_chunk_entries(source.log, head.last, goal.index)? else {
             return Ok(None);
         };
@@ -270,6 +281,7 @@ impl Shipper {
 
         Ok(match creation {
             Creation::Created => Some(Head {
+                // Expiry waits for the previous writer's lease, which may be longer than this member's.
                 inherited_lease: head.inherited_lease,
                 ..Head::after(head.lineage, head.next.object, &chunk)
             }),
@@ -283,6 +295,7 @@ impl Shipper {
         // In object storage, the read would double an idle cluster's requests. A stray heartbeat contains no entries,
         // so it cannot change a restored state.
         let is_heartbeat = goal.index <= head.last;
+        // Only the longest interval is meant to minimize billed requests. On a file system, the read is free.
         let is_infrequent = self.policy.heartbeat_every >= MAX_HEARTBEAT_INTERVAL;
         self.archive.bucket.is_file_system() || !(is_heartbeat && is_infrequent)
     }
@@ -313,6 +326,7 @@ impl Shipper {
     fn next_chunk(&self, head: &Head, entries: Vec<Entry>, source: &Source<'_>) -> LogChunk {
         let last = Index(head.last.0 + entries.len() as u64);
         let mut points = source.points.to_vec();
+        // Earlier points belong to earlier chunks. A later one would announce a state that the log does not reach.
         points.retain(|point| point.index > head.last && point.index <= last);
         // The first point at an index is the closest to the time of the write.
         points.dedup_by_key(|point| point.index);
@@ -357,6 +371,8 @@ fn next_lineage(lineages: &[Lineage], tips: &[Tip], bases: &[Base]) -> Lineage {
     };
     let has_log = tips.iter().any(|tip| tip.lineage == newest);
     let has_base = bases.iter().any(|base| base.name.lineage == newest);
+    // With a log, the number is taken. With only full backups left, reusing it would attach this cluster's log to the
+    // state of another history.
     if has_log || has_base {
         Lineage(newest.0 + 1)
     } else {
@@ -382,7 +398,9 @@ fn read_recent(log: &LogReader, last: Index) -> Result<Recent, ArchiveError> {
 fn read(log: &LogReader, from: Index, to: Index, bytes: u64) -> Result<Option<Vec<Entry>>, ArchiveError> {
     match log.entries(from, to, bytes) {
         Ok(entries) => Ok(Some(entries)),
+        // Retrying cannot bring back a compacted entry, so an error here would stop the backup permanently.
         Err(StorageError::Read(ReadError::Compacted { .. } | ReadError::NotFound { .. })) => Ok(None),
+        // A disk fault must not be mistaken for compaction, which abandons the lineage.
         Err(error) => Err(ArchiveError::local(error)),
     }
 }

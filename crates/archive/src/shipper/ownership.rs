@@ -5,6 +5,10 @@
 //! it was written by this cluster or by a *clone*, which runs on copies of the same data directories. Each chunk
 //! records a *lease*: the time within which a running writer adds the next chunk, even if it is idle.
 //!
+//! The *predecessor* is the cluster from which this one was restored, or recovered after quorum loss. A decision is not
+//! a lock: the caller acts on it by creating a chunk under an unused name, and decides again if that name is taken. It
+//! retries refusals and waits with backoff.
+//!
 //! The first matching row applies:
 //!
 //! | Situation | Decision |
@@ -103,6 +107,8 @@ impl Ownership {
 
     /// Records that this member holds `lineage`: it has matched or written the last chunk.
     pub(super) fn note_writing(&mut self, lineage: Lineage) {
+        // The conflict is gone, for example because the bucket was emptied and the number reused. Keeping the record
+        // would make this member refuse its own lineage after log compaction.
         if self.diverged == Some(lineage) {
             self.diverged = None;
         }
@@ -118,6 +124,8 @@ impl Ownership {
         source: &Source<'_>,
     ) -> Result<Claim<'a>, ArchiveError> {
         let mut related = Vec::new();
+        // `is_of` selects the related lineages: the tip is readable, and has this cluster's ID and one of its data
+        // directory IDs. Entries alone are not enough, because two new clusters can have identical logs.
         for tip in tips.iter().filter(|tip| tip.is_of(source.writer)) {
             let NumberedChunk { number, chunk } = tip.newest_readable.as_ref().map_err(Clone::clone)?;
             let comparison = self.compare(tip.lineage, chunk, source)?;
@@ -129,6 +137,7 @@ impl Ownership {
         }
 
         let replaced = self.lineage_to_replace(tips, &related, source)?;
+        // A closed lineage needs no second closing chunk.
         let closing = replaced.filter(|tip| tip.is_open);
         Ok(Claim::Start { closing })
     }
@@ -140,7 +149,8 @@ impl Ownership {
         chunk: &LogChunk,
         source: &Source<'_>,
     ) -> Result<Comparison, ArchiveError> {
-        // Entries that this member never had must not be mistaken for entries that it has compacted.
+        // Entries that this member never had must not be mistaken for entries that it has compacted. `stored` is the
+        // highest index that is committed and durable in the local log.
         if chunk.last() > source.stored {
             return Ok(Comparison::Lacking);
         }
@@ -150,6 +160,7 @@ impl Ownership {
         let recent = read_recent(source.log, chunk.last())?;
         let local = recent.sums();
         let archived = chunk.recent.sums();
+        // A chunk has no checksums if its writer had compacted those entries. The empty list would match every log.
         if !archived.is_empty() && local.starts_with(archived) {
             return Ok(Comparison::Equal);
         }
@@ -159,6 +170,7 @@ impl Ownership {
             .zip(archived)
             .any(|(local, archived)| local != archived);
         if has_conflict {
+            // An older conflict must not replace the record, because the newest related lineage decides.
             self.diverged = self.diverged.max(Some(lineage));
         }
         if has_conflict || self.diverged == Some(lineage) {
@@ -204,6 +216,7 @@ impl Ownership {
                 .ok_or(ArchiveError::OtherCluster(newest_chunk.writer.cluster.0))?,
         };
 
+        // A closed lineage has no writer to wait for. `object` is the newest readable chunk, which every open tip has.
         if tip.is_open
             && let Some(chunk) = tip.object()
         {
@@ -224,6 +237,8 @@ impl Ownership {
         // A deposed leader also lacks entries, and must not fork its own cluster's backup. But its committed entries
         // never conflict, and it soon steps down.
         let has_conflict = self.diverged == Some(lineage);
+        // A clone whose log is ahead shows no conflict either. Without the count, this cluster would have no backup
+        // until its own log reached the same index.
         let is_still_leader = *refusals > DEPOSED_LEADER_REFUSALS;
         if has_conflict || is_still_leader {
             Ok(())
@@ -237,6 +252,8 @@ impl Ownership {
         // The writer's lease applies, because its heartbeat interval may be longer than this member's.
         let lease = chunk.lease.unwrap_or(self.default_lease);
 
+        // A new chunk shows that the writer is running, and time spent watching another lineage proves nothing about
+        // this one. Both restart the wait.
         if let Some(timer) = &mut self.lease_timer
             && timer.lineage == tip.lineage
             && timer.last_chunk == tip.last
@@ -258,10 +275,12 @@ impl Ownership {
 
 /// Whether the newest readable chunk of a lineage is, as far as the bucket shows, the last one written to it.
 fn is_end_intact(tip: &Tip, number: u64, chunk: &LogChunk, bases: &[Base]) -> bool {
-    // A later, corrupt chunk occupies the next name and cannot be overwritten.
+    // A later, corrupt chunk occupies the next name and cannot be overwritten. `tip.last` is the number of the last
+    // listed chunk, whether or not it is readable.
     let is_last_listed = number == tip.last;
     // A base is finished only after the log has reached it, so a base beyond the end proves that chunks were lost.
-    // Rewritten chunks would have other boundaries than those that the base refers to.
+    // Rewritten chunks would have other boundaries than those that the base refers to. `is_beyond` ignores unfinished
+    // bases. Bases of other lineages refer to other logs.
     let has_lost_chunks = bases
         .iter()
         .any(|base| base.name.lineage == tip.lineage && base.is_beyond(chunk.last(), number + 1));
@@ -271,6 +290,7 @@ fn is_end_intact(tip: &Tip, number: u64, chunk: &LogChunk, bases: &[Base]) -> bo
 /// Returns the newest lineage of the cluster from which this one was restored, if this cluster may take it over.
 fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
     // Only the newest counts: an old lineage stays unchanged while its cluster writes to a newer one.
+    // `Tip::predecessor` identifies the tip's own writer, and is `None` if the tip is unreadable.
     let tip = tips.iter().find(|tip| {
         tip.predecessor()
             .is_some_and(|it| it.cluster == predecessor.cluster)
@@ -279,6 +299,7 @@ fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
     // A successor that crashed between closing this lineage and starting its own must not block the location forever.
     // Any other closed lineage already has a successor.
     let newest = tips[0].lineage;
+    // `closed_for` is the lineage that the closing writer was about to start. Above `newest`, it has no log yet.
     let is_takeover_interrupted = tip
         .object()?
         .closed_for
@@ -287,12 +308,14 @@ fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
         return None;
     }
 
-    // A recovery records no end, because an operator has declared the predecessor lost.
+    // `end` is the predecessor's lineage and last chunk number at the time of the restore. A recovery records no end,
+    // because an operator has declared the predecessor lost.
     let Some((restored_lineage, restored_chunk)) = predecessor.end else {
         return Some(tip);
     };
     // Any later chunk, except the closing one, shows that the predecessor was still running after the restore.
     let closing_chunks = u64::from(is_takeover_interrupted);
+    // So does another lineage, whose chunk numbers start again at zero.
     let is_unchanged =
         tip.lineage.0 == restored_lineage && tip.last <= restored_chunk.saturating_add(closing_chunks);
     is_unchanged.then_some(tip)

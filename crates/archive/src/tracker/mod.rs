@@ -113,6 +113,7 @@ impl Tracker {
 
     /// Sets the term in which this member leads, or `None` if it does not lead.
     pub(crate) fn lead(&mut self, term: Option<Term>) {
+        // This is called at every upload step. Resetting the state within a term would discard the head each time.
         if self.term() != term {
             self.leading = term.map(LeaderState::new);
         }
@@ -140,6 +141,8 @@ impl Tracker {
 
     /// The index after which this member should retain its log, so that it can continue the backup without a gap.
     pub(crate) fn needs_after(&self) -> Index {
+        // A member without a head knows only the safe index. `Shipper::needs_after` keeps a few more entries, by which
+        // a new leader recognizes the uploaded log as its own.
         let shipped = self.head().map_or(self.timeline.safe(), |head| head.last);
         Shipper::needs_after(shipped)
     }
@@ -151,7 +154,8 @@ impl Tracker {
             return false;
         };
         let is_keeping_up = self.timeline.lag(now) < WARN_AFTER && leading.ship_failure.is_none();
-        // An uploaded log is useful only with a base.
+        // An uploaded log is useful only with a base. If there is none yet, the leader is about to find or upload one,
+        // unless those tasks are failing.
         let expects_base = leading.check_failure.is_none() && leading.work_failure.is_none();
         is_keeping_up && (leading.has_base() || expects_base)
     }
@@ -169,20 +173,25 @@ impl Tracker {
             Some(ArchiveError::Vanished | ArchiveError::OtherCluster(_))
         );
         if is_backup_gone {
+            // Lowers the safe index to zero.
             self.timeline.note_limit(None);
         }
         leading.record(task, error, now);
 
+        // Without a check result, nothing shows that writes have become safe or were lost.
         let Some(check) = &leading.check else {
             return;
         };
         self.verified = check.verified;
+        // `covers` requires a verified base and log of the head's history, and a check that included the head or is
+        // under 20 seconds old. A check that is merely old or unfinished leaves the safe index unchanged.
         if let Some(head) = leading.head
             && check.covers(&head, now)
         {
             self.timeline.note_safe(head.last, now);
         } else if check.base.is_none() {
-            // Writes after the limit cannot be restored, even if they were safe before.
+            // No base is usable. `limit` is the last state known to be restorable, if any. Later writes are no longer
+            // safe, even if they were before.
             self.timeline.note_limit(check.limit);
             // A cluster that is still uploading its first base has lost nothing.
             self.gap_seen_at = self.timeline.had_backup().then_some(now);
@@ -226,6 +235,7 @@ impl Tracker {
         for (node, member) in &verdict.members {
             // Progress at another location does not apply to this one. Release 0.2.0 reports no URL, and is trusted.
             let has_other_url = member.backup.url_checksum.is_some_and(|url| url != own_url);
+            // `verdict.node` is this member. Its own earlier report could raise a safe index that it has just lowered.
             if *node == verdict.node || has_other_url {
                 continue;
             }
@@ -236,6 +246,8 @@ impl Tracker {
             // Only the leader checks the bucket. A follower may still report an index that is no longer safe.
             let is_leader = leader == Some(*node);
             if is_leader {
+                // `archived_index` is the peer's safe index, or zero without a recent report. `note_safe` never lowers
+                // the local one, so after a loss a follower relies on the lag that the leader reports.
                 self.timeline.note_safe(member.archived_index, now);
                 self.verified = member.backup.verified_digest.map(|digest| VerifiedBackup {
                     log_objects: member.backup.verified_objects,
@@ -278,6 +290,7 @@ impl LeaderState {
             Task::Check(check) => {
                 // A check ends with neither a result nor an error if the bucket contradicts the head.
                 let is_head_outdated = check.is_none() && error.is_none();
+                // Dropping it makes the shipper find the end of the log again, instead of appending after a gap.
                 if is_head_outdated {
                     self.head = None;
                 }

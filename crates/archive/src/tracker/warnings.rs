@@ -4,6 +4,9 @@
 //! cluster's history in the backup, and the *head* is the end of its uploaded log. The *verdict* is this member's view
 //! of cluster health, including the findings of its peers.
 //!
+//! [`LeaderState`] exists only on a leader. It holds the current failure of each of three tasks: *ship* uploads the
+//! log, *check* verifies that a restore would reach the head, and *work* uploads bases and deletes expired history.
+//!
 //! Invariants:
 //!
 //! - Backup problems are only warnings. A bucket outage must not make a working cluster appear unavailable.
@@ -53,6 +56,7 @@ impl Tracker {
         now: SystemTime,
     ) -> Warnings {
         let diagnosis = match &self.leading {
+            // Lag takes precedence, because it tells how much data is at risk. Its message includes any error.
             Some(leading) if is_overdue(verdict, lag) => Some(leading.diagnose_lag(lag, &self.url)),
             Some(leading) => leading.diagnose_failure(now),
             None => self.diagnose_follower(verdict, leader, lag),
@@ -85,6 +89,8 @@ impl Tracker {
         leader: Option<NodeId>,
         lag: Duration,
     ) -> Option<Diagnosis> {
+        // This follower's backup directory is empty or unreadable. That causes no lag until it becomes leader, and no
+        // other member can detect it.
         if let Some(error) = &self.access_error {
             return Some(Diagnosis {
                 problem: BackupProblem::NotVisible(error.clone()),
@@ -112,6 +118,8 @@ impl Tracker {
     }
 
     fn describe_gap(&self, now: SystemTime) -> Option<String> {
+        // `gap_seen_at` is when this member last found that a previously restorable backup had no usable base. A new
+        // base does not clear it, so without the limit the warning would last until a restart.
         if distance(now, self.gap_seen_at?) >= GAP_SHOWN_FOR {
             return None;
         }
@@ -125,6 +133,7 @@ impl Tracker {
     fn describe_shared_location(&self) -> Option<String> {
         let check = self.leading.as_ref()?.check.as_ref()?;
         let own = check.lineage.0;
+        // A rival is another open lineage: one that no successor has closed, so its cluster may still be writing.
         let other = check.rival()?.0;
         let url = &self.url;
         Some(format!(
@@ -139,6 +148,7 @@ impl LeaderState {
     fn diagnose_lag(&self, lag: Duration, url: &str) -> Diagnosis {
         let error = self.most_serious_failure().map(|failure| failure.error.clone());
         // The first check starts as soon as there is a head, and has no result while it is downloading.
+        // `Check::is_verifying` means that objects remain to be read. The branches below only choose the message.
         let is_verifying = self.head.is_some() && self.check.as_ref().is_none_or(Check::is_verifying);
 
         let explanation = if let Some(error) = &error {
@@ -160,7 +170,8 @@ impl LeaderState {
     /// unreachable bucket.
     fn diagnose_failure(&self, now: SystemTime) -> Option<Diagnosis> {
         let Failure { error, since } = self.most_serious_failure()?;
-        // Occasional request failures are normal for object storage, and must not trigger alerts.
+        // Occasional request failures are normal for object storage, and must not trigger alerts. `is_lasting` marks
+        // errors that need an operator, such as a wrong encryption key.
         let may_be_transient = !error.is_lasting() && distance(now, *since) < WARN_AFTER;
         if may_be_transient {
             return None;
