@@ -402,7 +402,11 @@ step_packages() {
 
 # The binary that ships (static, with LTO and PGO) passes the package, client, released-data and linearizability tests.
 step_dist() {
-    needs ip:iproute2 man:man-db systemd-analyze:systemd && needs_mdbook && needs_profdata || return
+    needs ip:iproute2 man:man-db systemd-analyze:systemd && needs_mdbook || return
+    if ! needs_profdata; then
+        run packages
+        return
+    fi
     check "the dist build" packaging/build dist || return
     check "the dist packages" timeout 600 tests/e2e/packages.sh "$target/packages"
 
@@ -575,8 +579,11 @@ step_switches() {
 step_kubernetes() {
     # Without S3, only the chart scenarios are skipped. The kubeadm migrations need etcd and etcdutl 3.5 on the path.
     needs_s3
-    step_build_releases && build_release || return
+    build_release || return
+    # Without the previous release, only the upgrade scenarios are skipped.
+    local previous=()
+    step_build_releases && previous=(--previous-quorate="$scratch/${releases[-1]}/quorate" --previous-commit="${releases[-1]}")
     # The ignored modules have their own steps.
-    scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile --previous-quorate="$scratch/${releases[-1]}/quorate" \
-        --previous-commit="${releases[-1]}" --ignore=tests/kubernetes/test_{chart_render,chart_short,switches}.py
+    scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile "${previous[@]}" \
+        --ignore=tests/kubernetes/test_{chart_render,chart_short,switches}.py
 }
