@@ -70,7 +70,8 @@ struct RivalSearch {
 }
 
 impl Check {
-    /// Whether the next check is due.
+    /// Whether the next check is due. `distance` is an absolute difference, so a check also ages if the clock is set
+    /// back.
     pub(crate) fn is_due(&self, head: &Head, now: SystemTime, policy: &Policy) -> bool {
         // No write becomes safe until verification is complete.
         let Some(checked_through) = self.checked_through else {
@@ -227,7 +228,7 @@ impl Archive {
             at: now,
             first: previous.map_or(now, |check| check.first),
             checked_through: (verification != Verification::Incomplete).then_some(head.last),
-            // Publish only a result that reaches the head, because the next leader skips the objects in it.
+            // Publish only a result that covers every uploaded entry, because the next leader skips the objects in it.
             verified: (verification == Verification::Restorable).then(|| verifier.summary(self)),
             rejected,
             requests_are_free: self.bucket.is_file_system(),

@@ -10,7 +10,8 @@
 //! Invariants:
 //!
 //! - Falling back to an older base never changes the target. It only replays more of the log.
-//! - Corruption that no base can bypass is an error. It never causes a fallback to an older lineage.
+//! - Corruption that no base can bypass is an error. It never causes a fallback to an older lineage. However, a base
+//!   that has lost its metadata object looks unfinished, and a lineage without a finished base is skipped.
 //! - Each attempt gets a new state machine and disk, so a failed attempt leaves nothing in the result.
 //! - Only the [`Workspace`] is written to. After a crash at any step, the restore can be run again.
 
@@ -83,7 +84,8 @@ pub struct Replayed<M: Machine> {
     pub skips_writes: bool,
     /// The cluster whose backup location the restored cluster may take over.
     pub predecessor: Option<Predecessor>,
-    /// The highest revision ever written to the backup. A restored server bumps its revision above this value.
+    /// The highest revision recorded in the newest readable log chunk of any lineage. A restored server bumps its
+    /// revision above this value.
     pub highest_revision: u64,
 }
 

@@ -43,8 +43,8 @@ pub struct Survey {
     pub losses: Vec<Loss>,
     /// The gaps between consecutive lineages. Any writes made during a gap were never backed up.
     pub gaps: Vec<Loss>,
-    /// The numbers of the lineages that have not been superseded. If there is more than one, restoring the latest
-    /// state requires selecting a lineage.
+    /// The numbers of the lineages that have not been superseded, excluding those with no readable chunk near the end
+    /// of their log. If there is more than one, restoring the latest state requires selecting a lineage.
     pub open: Vec<u64>,
     /// The number of objects in the backup.
     pub objects: u64,

@@ -56,7 +56,7 @@ impl Directory {
         self.move_out(|| self.create_durably(LEAVING))
     }
 
-    /// Deletes the files of a node that has never stored a log entry. The caller guarantees that; it is not checked
+    /// Deletes the files of a node whose log was empty when the caller decided to stop it. The log is not checked
     /// here.
     pub(crate) fn abandon(&self) -> Result<(), StorageError> {
         self.move_out(|| self.create_durably(ABANDONING))

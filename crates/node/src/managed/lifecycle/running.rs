@@ -10,7 +10,8 @@
 //! - The running node's data is only marked as unusable here, in memory. It is moved or deleted after the node has
 //!   stopped. A crash in between loses the mark, and the restarted node detects the reason again.
 //! - A node's files are marked for deletion only if its log is empty.
-//! - While a survivor may have replaced the cluster, no membership change is proposed and no old data is deleted.
+//! - A round that finds that a survivor may have replaced the cluster proposes no membership change and deletes no old
+//!   data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,7 +181,9 @@ impl Lifecycle {
     }
 
     /// Accepts the [examination](Actions::examination) back after the caller has run one step of it. An examination
-    /// checks whether the node's own data is intact, so a result that outlives the node is dropped.
+    /// checks whether the node's own data is intact, so the caller must drop it once that node has stopped. The guard
+    /// here does not distinguish nodes: a stale result would count for the next node, and could cause old data to be
+    /// deleted.
     pub fn on_examined(&mut self, examination: Examination) {
         if let State::Running(running) = &mut self.state {
             running.old_data.on_examined(examination);
@@ -244,7 +247,8 @@ impl Lifecycle {
         }
     }
 
-    /// Makes the next start delete the node's files. No write is lost, because the node has stored no entry.
+    /// Makes the next start delete the node's files. The log must be empty in `status`, which was read before the node
+    /// stops. The next start does not check the log again.
     fn mark_for_deletion(&mut self, status: &Status) {
         let node = status.id;
         let last = status.last;

@@ -16,7 +16,7 @@
 //! # Invariants
 //!
 //! - The ID of a superseded directory is not a voter in the committed configuration, so no quorum relies on its data.
-//! - The oldest and the newest directory are always kept, and so is the data of other clusters.
+//! - The oldest and the newest directory are never selected, and neither is the data of other clusters.
 //! - The selection is only in memory. If the process crashes before deleting it, the directories are deleted by the
 //!   next attempt, or with the rest of `set-aside` once the member has caught up.
 
