@@ -7,7 +7,8 @@
 //! Invariants:
 //!
 //! - Nothing expires while a member is known to have different settings, even if that member is unreachable.
-//! - Nothing expires for a day after a member's settings become unknown.
+//! - Nothing expires for a day after a member's settings become unknown, unless it agrees or is removed sooner. An
+//!   unreachable member keeps its last reported settings, and witnesses are ignored.
 //! - Nothing expires unless a majority of the members that store data is known to agree.
 //!
 //! This state is kept in memory. After a restart, all peers are unknown and the day starts again.

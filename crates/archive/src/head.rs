@@ -37,7 +37,8 @@ pub(crate) struct Head {
     pub(crate) as_of: SystemTime,
     /// The highest revision in earlier lineages. Every chunk repeats it, so that it survives their expiry.
     pub(crate) highest_before: u64,
-    /// Whether all earlier lineages count as closed, because release 0.2.0 wrote to this one.
+    /// Whether all earlier lineages count as closed (replaced by a successor), because release 0.2.0, which does not
+    /// mark the lineages that it replaces, wrote to this one.
     pub(crate) closes_earlier: bool,
     /// The lease of the chunk at which this leader started: the time within which that chunk's writer, if it is still
     /// running, writes again. Expiry waits twice as long, so that a clone of the cluster deletes nothing before the

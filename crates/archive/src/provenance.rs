@@ -58,7 +58,8 @@ impl Provenance {
             // the first writer would be too strict, because all members can be replaced over time. Consecutive writers
             // are always related: a member continues only a log whose last writer is related to it.
             Some(previous) => previous.is_related_to(writer),
-            // A base records no directory IDs, so the first chunk is accepted from any cluster with the same ID.
+            // A base records no directory IDs, so the first chunk is accepted from any cluster with the same ID. Even a
+            // foreign heartbeat then starts the chain, and the rightful cluster's entries are rejected.
             None => writer.cluster == self.cluster,
         }
     }

@@ -281,7 +281,8 @@ fn confirm_replay_start(archive: &Archive, base: BaseName) -> Result<(), Archive
     let listing = archive.log(base.lineage, number..base.log.object)?;
     let listed = listing.get(&number).ok_or(ArchiveError::Stopped)?;
 
-    // Corruption of this chunk is tolerated, because a restore from the base starts with the next one.
+    // Corruption of this chunk is tolerated, because a restore from the base starts with the next one. If it is still
+    // the head's chunk, `finish_base` rejects it through `has_head`.
     if let Ok(chunk) = archive.log_object(listed)?
         && !ends_at_replay_start(&chunk, base)
     {
@@ -327,8 +328,8 @@ fn write_piece(
     Ok(())
 }
 
-/// How long an upload may wait for a snapshot, or pin one while disk space is low. The limit is generous because
-/// exceeding it restarts the upload.
+/// How long an upload may wait for a snapshot, or pin one while disk space is low. Both count from its start.
+/// The limit is generous because exceeding it restarts the upload.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 const NO_SNAPSHOT: &str =
     "timed out waiting for the member to save a snapshot for a full backup: check the member's disk";

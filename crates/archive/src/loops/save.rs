@@ -73,7 +73,8 @@ impl SaveLoop {
             Ok(()) => Some(timeline),
             Err(_) => None,
         };
-        // The longer delay limits the disk syncs that compete with the Raft log.
+        // Waiting for the upload interval instead of the shorter health `TICK` limits the disk syncs that compete with
+        // the Raft log.
         SHIP_EVERY
     }
 }

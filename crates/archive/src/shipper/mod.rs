@@ -8,7 +8,8 @@
 //!
 //! A *tip* is the end of a lineage's log as read from the bucket. A chunk's *lease* is the time within which its
 //! writer, if it is still running, adds another. The caller ships only on a leader that stores commands (not a
-//! witness), and only after it has applied the entries of earlier terms, so that its state is current.
+//! witness), and only after it has applied the entries of earlier terms, so that its state is current. A lineage is
+//! *open* until it is *closed* in favor of a successor, after which no leader continues it.
 //!
 //! Invariants:
 //!

@@ -11,7 +11,8 @@
 //!
 //! - Backup problems are only warnings. A bucket outage must not make a working cluster appear unavailable.
 //! - A member reports at most one finding for each [`Cause`].
-//! - A leader reports its most serious error immediately if it needs an operator, and otherwise only if it persists.
+//! - A leader reports its most serious error immediately if it needs an operator, and otherwise only if it persists. A
+//!   lag warning includes that error in either case.
 //! - Excessive lag is reported even without an error, because a request may hang or the leader may have no backup URL.
 
 use std::time::{Duration, SystemTime};

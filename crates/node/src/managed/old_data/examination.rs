@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //!
-//! - The examination deletes nothing. If a read of the new data fails or stalls, the copy is not verified.
+//! - The examination deletes nothing. If a read stalls, or a needed record is unreadable, the copy is not verified.
 //! - Verification reads a snapshot, not the live segments. A repair is not durable until a snapshot includes it, so a
 //!   crash could bring the corruption back after the old data is gone.
 //! - The scan never advances past a corrupt record that is still needed.

@@ -50,7 +50,7 @@ impl Reconciler {
         if self.was_removed(status, &peers) {
             return Some(Action::GiveUp(GiveUpReason::Removed));
         }
-        // Only this member is partitioned from the leader. A recovery would cause split brain.
+        // A peer knows a leader, so this member may merely be partitioned. A recovery could cause split brain.
         if peers.iter().any(|peer| peer.has_leader) {
             return None;
         }
@@ -87,7 +87,8 @@ impl Reconciler {
     /// True if the newest committed configuration that a peer reports omits this node.
     fn was_removed(&self, status: &Status, peers: &[&Membership]) -> bool {
         // A lagging peer may not know yet that this node was added. Believing it would force a needless resync.
-        // `joined_at` covers a new node whose own log has no configuration yet.
+        // `joined_at` is a commit index at which a peer listed this node. It covers a new node whose own log has no
+        // configuration yet.
         let min_commit_index = status.configuration_index.max(self.joined_at);
         // The newest report decides, because older ones may predate the removal.
         let newest = peers
@@ -135,7 +136,8 @@ enum ReachableQuorum {
     /// The members that store data are a quorum, so the one with the most up-to-date log can win an election.
     FullMembers,
     /// The quorum depends on a witness, which votes but stores no data. If its log is ahead of the others, it votes
-    /// for none of them. The election therefore gets one more timeout before the cluster counts as halted.
+    /// for none of them. The election therefore gets another five election timeouts, and at least 5 seconds
+    /// (`has_lasted`), before the cluster counts as halted.
     NeedsWitness,
     /// Too few voters answered.
     Missing,
