@@ -9,7 +9,8 @@
 //!
 //! Invariants:
 //!
-//! - Only random text or random bytes encrypt. A title or a PEM header is public, and would protect nothing.
+//! - Only text or bytes that look random encrypt. A title or a PEM header is public, and would protect nothing. This is
+//!   a heuristic: non-Latin text in an encoding other than UTF-8 can pass as random bytes.
 //! - A member rejects a file in which a line above the first key may have been meant as a key. Skipping that line would
 //!   leave a retired key in use. This includes a key followed by a comment: earlier releases read such a line
 //!   differently, and could not decrypt what this release wrote with the same file.
@@ -77,7 +78,8 @@ impl Keys {
     /// Reads a key file for a restore: a text with one key on each line, or the bytes of one key, or both.
     ///
     /// # Errors
-    /// If there is no key, or one is too short to be safe.
+    /// If nothing is long enough to be a key, or a UTF-8 file has a short, non-blank line outside comments and PEM
+    /// blocks.
     pub fn parse(file: &[u8]) -> Result<Self, KeysError> {
         // Weak keys and mistakes are accepted, because a backup may already have been encrypted with them.
         Ok(KeyFile::parse(file)?.into_keys())

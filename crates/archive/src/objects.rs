@@ -13,7 +13,8 @@
 //! | [`Recent`] | Clones of one cluster, once their logs have diverged |
 //!
 //! This file only provides the comparisons. A leader continues a lineage only if its last writer is related and its
-//! `Recent` matches the local log. A restore rejects entries from an unrelated writer.
+//! `Recent` matches the local log. A restore rejects entries whose writer is unrelated to the previous one. A base
+//! records no directory IDs, so the first chunk after it is checked only by cluster ID.
 //!
 //! Invariants of the chunks that a cluster writes:
 //!

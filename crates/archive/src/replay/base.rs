@@ -48,6 +48,7 @@ pub(super) fn load_base<M: Machine>(
     let mut replay = Replay::of_snapshot(machine, snapshots.clone(), &empty).map_err(ArchiveError::local)?;
 
     download_snapshot(archive, base, &end, &snapshots, meter)?;
+    // Any failure here counts as local, even if the machine rejects the snapshot's contents, so no older base is tried.
     replay.restore(end.meta).map_err(ArchiveError::local)?;
 
     Ok(Replayed {

@@ -33,7 +33,9 @@ use crate::provenance::Provenance;
 pub(super) struct BackupInventory {
     /// Oldest first.
     pub(super) lineages: Vec<Inventory>,
-    /// The numbers of the lineages that have not been superseded.
+    /// The numbers of the *open* lineages, ascending: their tip is readable, and no successor, such as a restored
+    /// cluster, has closed them. The survey reports them, because two are competing histories that the operator must
+    /// choose between, and uses them to tell such a fork from a gap in one history.
     pub(super) open: Vec<u64>,
     /// The number of listed objects, including those that no restore needs.
     pub(super) objects: u64,
@@ -90,6 +92,7 @@ impl BackupInventory {
     /// Lists `lineages`, which must be in ascending order. Only their tips are downloaded.
     pub(super) fn list(archive: &Archive, lineages: &[Lineage]) -> Result<Self, ArchiveError> {
         let mut backup = Self::default();
+        // The tips are returned newest first. A lineage without a log has none.
         let tips = archive.tips(lineages)?;
         let open = tips.iter().rev().filter(|tip| tip.is_open);
         backup.open.extend(open.map(|tip| tip.lineage.0));
@@ -209,6 +212,7 @@ impl Inventory {
         for finished in &mut self.bases {
             let base = &finished.base;
             // A missing or corrupt object, or a key mismatch, is damage. A failed request aborts the verification.
+            // A key mismatch is reported under `label()`, the name of the base's metadata object.
             match or_unreadable(base.label(), download_base(archive, base, meter))? {
                 Ok(cluster) => {
                     base_clusters.insert(base.name.log.object, cluster);
@@ -260,7 +264,8 @@ impl Inventory {
         Ok(())
     }
 
-    /// Drops the bases that have expired since the first listing, and the damage that affected only them.
+    /// Drops the bases that have expired since the first listing, and the damage to their listed objects and to the
+    /// chunks that only they needed.
     fn forget_expired(&mut self, current_bases: &[Base]) {
         // Deleting a base first makes it unfinished, so its remaining parts do not count.
         let still_finished = current_bases.iter().filter(|base| base.is_finished());
@@ -275,6 +280,8 @@ impl Inventory {
             if let Some(number) = self.lineage.parse_log_object(&damage.object) {
                 return is_relevant_chunk(number, first_needed, self.log_end);
             }
+            // Other damage names an object of a base, and `pieces` has that base's objects from the first listing. A
+            // part that was already absent from that listing is therefore still reported after its base has expired.
             let mut expired_objects = expired.iter().flat_map(|finished| finished.base.pieces.values());
             !expired_objects.any(|object| object.name == damage.object)
         });

@@ -103,7 +103,8 @@ fn rewrite_if_pruned(directory: &OsDisk) {
     }
 }
 
-/// True if only the log marker was deleted. A script that wipes etcd stops the member first, or deletes more.
+/// True if only the log marker was deleted. A script that wipes etcd stops the member first, or deletes more. `GUARD`
+/// and other files in `member/snap` are not examined, but a rewrite leaves etcd's files for the next start to detect.
 fn is_log_marker_pruned(directory: &OsDisk) -> bool {
     // The directory must exist and be empty. A missing one suggests a wipe, and other files in it a restore.
     let log_files = directory.list(parent_of(Path::new(LOG_MARKER)));

@@ -120,7 +120,8 @@ impl Directory {
             let data = self.subdirectory(path);
             // Another cluster's data, such as that from before a recovery, may have writes that exist nowhere else.
             // So may disputed data, whose node saw a leader that lacked some of its committed entries.
-            // The node records that in its progress file. If that file cannot be read, the data counts as disputed.
+            // The node records that in its progress file. A read error counts as a dispute, a missing file does not,
+            // and a corrupt file does only if it still contains the word `disputed`.
             belongs_to_cluster(&data, cluster, members) && !ProgressFile::is_disputed_in(data.as_ref())
         });
         directories

@@ -9,6 +9,9 @@
 //! - An answer from the *survivor*: the member that a `recover` line in the members file selects to bootstrap a new
 //!   cluster after quorum loss.
 //!
+//! `Lifecycle::unusable` records, in memory only, why the current data must not be used: during a wait, either it is
+//! `Corrupt`, or its member ID was given up (`Outdated`).
+//!
 //! # Invariants
 //!
 //! - Data is set aside only if it was found unusable, and a committed configuration includes the new ID. Until then it
@@ -119,7 +122,8 @@ impl Lifecycle {
         answers: &Answers,
     ) -> Option<Next> {
         match self.recovery.stage(&self.name, cluster, wanted, answers) {
-            // No recovery is requested, the survivor still has the old cluster's data, or this member is the survivor.
+            // No refusal is in effect, and either no `recover` line applies, the survivor still has the old cluster's
+            // data, or this member is the survivor.
             RecoveryStage::NotStarted => Some(Next::Open),
             // The survivor may have bootstrapped a new cluster. Starting the node could give the old cluster a quorum
             // next to it.
@@ -210,6 +214,7 @@ impl Lifecycle {
             .expect("the assignment was taken from one of these answers");
         Ok(Assigned {
             joined_at,
+            // The partial copies from interrupted attempts to join, which are deleted once the node runs.
             superseded: superseded(&self.directory, assignment, answers),
         })
     }

@@ -114,6 +114,7 @@ impl Planner<'_> {
 
         // Keep the planned names and addresses. This still replaces a member that has lost its data.
         let members = &self.status.configuration;
+        // A voter without a recorded address is omitted, and so counts as unlisted.
         let as_listed_member = |node: &NodeId| {
             Some(WantedMember {
                 name: self.name_of(*node),
