@@ -192,7 +192,8 @@ impl Archiver {
     }
 
     /// Uploads entries without the usual batching delay until the guard is dropped. A member calls this before it
-    /// stops or steps down, so that its last writes reach the backup.
+    /// stops or steps down, so that its last writes reach the backup. Guards are not counted, so dropping any one of
+    /// them restores the delay.
     pub fn start_flush(&self) -> FlushGuard<'_> {
         self.is_urgent.store(true, Ordering::Relaxed);
         FlushGuard {

@@ -2,7 +2,8 @@
 //!
 //! A *lineage* is one cluster history without gaps, stored as *bases* (full backups) and numbered *log chunks*. The
 //! *head* is the last chunk that this leader knows. The *cutoff* is the newest complete base that is older than the
-//! retention period. Every restore within that period can start from the cutoff or from a later base.
+//! retention period. Every restore within that period can start from the cutoff or from a later base. A lineage is
+//! *open* until a successor *closes* it. A *clone* is a cluster that runs on copies of this one's data directories.
 //!
 //! | Step | State after a crash during the step |
 //! |---|---|

@@ -14,10 +14,11 @@
 //!
 //! - Points are added in increasing index order.
 //! - A point is precise only if the member was *current* (had applied all committed entries) shortly before it.
-//! - The oldest point is kept until it is safe, so neither a long outage nor a restart resets the lag.
+//! - The oldest point is kept until it is safe, so a long outage does not reset the lag. Neither does a restart, once
+//!   that point has been saved.
 //! - Memory is bounded. Discarding a point that is not safe makes the next one vague.
 //!
-//! The timeline is saved periodically. A crash loses the points since the last save, which costs only precision: the
+//! The timeline is saved periodically. A crash loses the points since the last save, which is safe for restores: the
 //! first point after a restart is vague back to the saved `current_at`.
 
 use std::collections::VecDeque;
@@ -37,7 +38,7 @@ pub(crate) struct Timeline {
     was_current: bool,
     /// The last time at which the member was current, in milliseconds since 1970.
     current_at: u64,
-    /// The highest index that is known to be safe. It decreases if the backup loses objects.
+    /// The highest index that is known to be safe. On a leader, it decreases if the backup loses objects.
     safe: Index,
     /// The highest index that was ever safe. The points up to it are forgotten.
     highest_safe: Index,

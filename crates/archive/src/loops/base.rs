@@ -12,7 +12,8 @@
 //!   retention period also stops an expiry job that has already started.
 //! - The bucket is accessed only if this member leads, has a head and knows the cluster time when the step starts.
 //! - Checks and expiry never fall back to the local clock if the cluster time becomes unknown during a step.
-//! - No job or check result is carried over into another term, because other leaders may have changed the bucket.
+//! - No job or check result is carried over into another term, because other leaders may have changed the bucket. Only
+//!   `tracker.verified` is inherited, so that objects that an earlier leader verified are not downloaded again.
 //! - The tracker is unlocked during I/O, so a hanging bucket cannot block the health checks.
 
 use std::time::Duration;
@@ -82,6 +83,7 @@ impl BaseLoop {
         };
         let term = term.expect("only a leader has a head");
 
+        // Without the backoff, a failing check would query the bucket again at every step.
         if self.check_retry.is_due(member.uptime()) {
             let outcome = self.manager.check(&head, now, inherited);
             match outcome {
@@ -115,7 +117,8 @@ impl BaseLoop {
     fn observe_storage(&mut self, member: &Archiver) {
         // The store of the state machine's segment files. `None` if it has none, in which case neither rule applies.
         let records = member.snapshots.records();
-        // An upload pins its snapshot's files, so a slow bucket could fill the disk and stop writes.
+        // An upload pins its snapshot's files, so a slow bucket could fill the disk and stop writes. With enough free
+        // space, a slow upload must continue, or a large state might never get a base.
         let is_low_on_space = records.as_ref().is_some_and(|records| records.is_scarce());
         if is_low_on_space {
             self.manager.abort_slow_upload(member.now());

@@ -28,6 +28,7 @@ use crate::names::{Lineage, NUMBER_LIMIT};
 impl LogChunk {
     pub(crate) fn encode(&self) -> Vec<u8> {
         // Indexes are not stored, so the decoder would silently renumber entries that do not follow `after`.
+        // `self.last()` is `after` plus the number of entries. An idle cluster writes chunks without entries.
         if let Some(last) = self.entries.last() {
             assert_eq!(
                 last.id.index,

@@ -78,6 +78,7 @@ pub(super) fn apply_log<M: Machine>(
         }
 
         meter.count(listed)?;
+        // A failed request ends the restore. A missing, corrupt or undecryptable chunk becomes an inner error.
         let read = or_unreadable(&listed.name, reading.next_as(LogChunk::decode))?;
         // A chunk from another cluster's backup can have a valid checksum and matching indexes. `admit` returns an
         // error for it, or `None` if it is a heartbeat.
@@ -120,6 +121,7 @@ pub(super) fn apply_log<M: Machine>(
     }
 
     // This includes corruption at the very end of the log. Ignoring it would present an older state as the latest.
+    // `key_error` reports an encryption key mismatch as such, because the chunk may be intact.
     if let Some(damage) = unresolved_damage {
         let reached = replay.state.point;
         return Err(damage

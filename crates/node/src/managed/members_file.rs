@@ -4,7 +4,8 @@
 //!
 //! # Invariants
 //!
-//! - A [`Wanted`] is always valid: names and addresses are unique, and at least one member stores data.
+//! - A [`Wanted`] is always valid: names and addresses are unique, and at least one member stores data. Host names are
+//!   not resolved, so two addresses can still lead to the same process.
 //! - One invalid entry rejects the whole file. Skipping the entry would look like a request to remove that member.
 //! - Members are sorted and addresses are normalized, so files that differ only in formatting have the same checksum.
 //!   Different spellings of one IPv6 address, such as `[::1]` and `[0::1]`, are not normalized and count as different.

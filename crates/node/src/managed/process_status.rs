@@ -105,9 +105,10 @@ pub struct Membership {
     /// True if it knows a leader.
     pub has_leader: bool,
     /// True if its own members file lists it. The leader waits for this to be false before it removes a running
-    /// voter that is no longer listed.
+    /// voter that is no longer listed, unless that voter is unreachable.
     pub is_wanted: bool,
-    /// The checksum of its members file. Release 0.2.0 does not report it.
+    /// The checksum of its members file. Release 0.2.0 does not report it. The leader counts `None` as a different
+    /// file.
     pub list_checksum: Option<u32>,
     /// The last entry on its disk. Release 0.2.0 does not report it, so it reads as 0.
     pub durable_index: Index,

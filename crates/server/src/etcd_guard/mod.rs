@@ -17,7 +17,8 @@
 //!
 //! [`check`] refuses to start a member if `member` does not match `GUARD`. Once the data directory is locked,
 //! [`MarkerKeeper`] writes a new token, and does so again at shutdown, so that older copies of `member` stop
-//! matching. A restore calls [`write_markers`], so that its result is protected before the first start.
+//! matching. A restore calls [`write_markers`], so that its result is protected before the first start. If a script
+//! changed `member` during the run, the rewrite at shutdown is skipped, so that the next start detects it.
 //!
 //! # Invariants
 //!

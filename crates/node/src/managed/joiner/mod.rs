@@ -184,7 +184,7 @@ impl Joiner {
         None
     }
 
-    /// Checks all preconditions of a bootstrap. Their order only determines which reason is reported.
+    /// Checks all preconditions of a bootstrap. Their order determines which `Wait` the caller acts on.
     fn check_may_bootstrap(&self, wanted: &Wanted, answers: &Answers, survey: &Survey) -> Result<(), Wait> {
         self.check_own_entry(wanted, answers)?;
         self.check_no_leader(wanted, answers)?;
