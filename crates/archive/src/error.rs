@@ -5,7 +5,7 @@
 //! | Failure | What it says about the object | Converted to [`Damage`] by |
 //! |---|---|---|
 //! | It is missing, corrupt or inconsistent | Its data is lost | [`or_damage`] and [`or_unreadable`] |
-//! | It does not match the encryption keys | Another key file can read it | [`or_unreadable`] only |
+//! | It does not match the encryption keys | Other keys, or none, may read it | [`or_unreadable`] only |
 //! | Anything else, such as a failed request | Nothing | Neither |
 //!
 //! A caller that receives `Damage` continues without that object, for example with an older full backup. Treating a

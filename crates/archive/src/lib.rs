@@ -27,8 +27,9 @@
 //! - Expiry keeps the newest base from before the retention period and everything after it, so the whole period stays
 //!   restorable. It never deletes another cluster's lineage, which may hold the only copy of that cluster's writes.
 //! - Each object's checksum covers its name, which detects misplaced objects. No object's contents can cause a panic.
-//! - A restore produces the requested state or an error, with one exception. If the newest lineage has no base, a
-//!   restore of the latest state may use an older lineage, which [`Replayed::skips_writes`] reports.
+//! - A restore produces the requested state or an error, with two exceptions. If the newest lineage has no base, a
+//!   restore of the latest state may use an older lineage, which [`Replayed::skips_writes`] reports. An open lineage
+//!   last written by release 0.2.0 has no heartbeats, so a restore by time assumes that no write followed its end.
 //!
 //! # Reading order
 //!

@@ -9,7 +9,7 @@
 //! - [`Tip::last`] counts corrupt chunks too, because their names are taken and they may have held writes.
 //! - Only a missing or corrupt chunk is skipped. A failed request never makes an older chunk look like the tip.
 //! - A lineage whose tip is unreadable is not open and belongs to no known cluster, so it is neither continued nor
-//!   expired.
+//!   expired. *Unreadable* means that the backward search found no readable chunk, not just that the last is corrupt.
 
 use quorate_node::storage::predecessor::Predecessor;
 
@@ -154,8 +154,8 @@ impl Tip {
         })
     }
 
-    /// The highest revision recorded in these lineages. A restored cluster starts above it, so that clients do not see
-    /// a revision reused for different data.
+    /// The highest revision recorded in the readable tips. A restored cluster starts above it, so that clients do not
+    /// see a revision reused for different data.
     pub(crate) fn highest_revision(tips: &[Self]) -> u64 {
         let chunks = tips.iter().filter_map(Self::object);
         // `reached()` is this lineage's last restore point. `highest_before` is the highest revision of earlier

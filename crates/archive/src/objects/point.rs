@@ -5,7 +5,8 @@
 //! Invariants:
 //!
 //! - A point's time is an upper bound for its writes, and so is rounded up. Rounding down could make a restore include
-//!   a write from just after its target.
+//!   a write from just after its target. `Point::new` first truncates to microseconds, so the bound can be too early
+//!   by less than one microsecond, which is far below the error of the members' clocks.
 //! - Times are whole milliseconds, as stored in the backup, so a point is equal to itself after being read back.
 //! - Times are clamped to the years 1970 to 9999. A wrong clock or a forged object cannot cause a panic in time
 //!   arithmetic or formatting.
@@ -33,8 +34,8 @@ pub struct Point {
 }
 
 impl Point {
-    /// Creates a restore point. `since_1970` is the time since the Unix epoch, and is rounded up to whole
-    /// milliseconds.
+    /// Creates a restore point. `since_1970` is the time since the Unix epoch, and is truncated to whole
+    /// microseconds and then rounded up to whole milliseconds.
     #[must_use]
     pub fn new(index: Index, revision: u64, since_1970: Duration) -> Self {
         let millis = u64::try_from(since_1970.as_micros().div_ceil(1000));

@@ -6,7 +6,8 @@
 //! - It contains no write made after the target. [`Moment::includes`] checks this without any tolerance, because the
 //!   operator may be restoring to just before a destructive write.
 //! - It contains every write made more than [`PRECISION`] before the target. [`Moment::is_well_after`] detects when the
-//!   backup cannot prove this.
+//!   backup cannot prove this. The exception is an open (not superseded) history last written by release 0.2.0, which
+//!   uploads nothing while idle: its final state is assumed to be current at any later time.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

@@ -127,7 +127,8 @@ impl PendingSpan {
         // A base that starts at a later chunk, or has later entries, may get past the chunk that ended this span.
         let starts_within_log = base.name.log.object <= self.next_chunk;
         let is_state_covered = base.name.point.index <= self.span.last.index;
-        // `end` fails if a part is missing. Such a base must be reported instead of counted.
+        // `end` fails if a part is missing. Such a base must be reported instead of counted. It checks only the
+        // listing, so `list` counts a contained base even if its metadata is corrupt.
         starts_within_log && is_state_covered && base.end().is_ok()
     }
 
@@ -306,7 +307,7 @@ fn first_readable(
             Ok(chunk) => {
                 // Another cluster's heartbeat describes that cluster's log, so its index and time could hide lost
                 // writes. `verify` has already removed those with a stricter check. `list` can compare only the cluster
-                // ID.
+                // ID. It accepts another cluster's chunk that has entries, which `verify` and a restore reject.
                 let is_verified = inventory.extents.contains_key(&number);
                 let is_foreign_heartbeat = chunk.entries.is_empty() && chunk.writer.cluster != cluster;
                 if is_verified || !is_foreign_heartbeat {

@@ -65,7 +65,8 @@ impl Wanted {
     /// differences from the file are ignored so that they do not block an unrelated change.
     ///
     /// # Errors
-    /// Fails if the leader would revert any part of the change.
+    /// Fails with a `ListConflict` if the change contradicts the file. Removing a learner that is not being promoted
+    /// always passes, even if it has a listed address.
     pub fn check_change(&self, members: &Configuration, target: &Target) -> Result<(), ListConflict> {
         // A `Target` is the membership at which a change ends. `present` includes the effect of any pending change, so
         // a removal that is already in progress is not attributed to this one.

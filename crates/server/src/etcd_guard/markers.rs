@@ -109,7 +109,8 @@ fn has_foreign_files(directory: &OsDisk) -> bool {
     has_foreign_sibling(directory, LOG_MARKER, ".wal") || has_foreign_sibling(directory, DATABASE_MARKER, "")
 }
 
-/// True if the directory of `marker` has another file whose name ends with `suffix`, or belongs to another user.
+/// True if the directory of `marker` has another file whose name ends with `suffix`, or if listing it is denied
+/// although the identity file is readable.
 fn has_foreign_sibling(directory: &OsDisk, marker: &str, suffix: &str) -> bool {
     let marker = Path::new(marker);
     match directory.list(parent_of(marker)) {

@@ -6,6 +6,7 @@
 //! 1. The joiner derives a cluster ID from all candidate IDs, and reports in its status that it has *agreed* to it.
 //! 2. When all listed members report that cluster ID, the joiner starts its node. If the cluster is to be restored
 //!    from a backup, only one member restores it, and the others join that member.
+//!    The caller also starts the node if a peer already runs the agreed cluster, which proves that all members agreed.
 //!
 //! One step would not be enough. Answers can be stale, and one address can lead to two processes, so joiners can see
 //! different sets of IDs and would bootstrap different clusters.

@@ -27,7 +27,7 @@ use crate::managed::{State, WantedMember, is_active};
 use crate::roster::address_of;
 
 impl Planner<'_> {
-    /// Returns the ID that should vote for `listed`, or `None` if no member or eligible process has its address.
+    /// Returns the ID that should vote for `listed`, or `None` if none of the four rules below finds one.
     pub(super) fn choose_voter(&self, listed: &WantedMember) -> Option<NodeId> {
         let members = &self.status.configuration;
         let (voters, learners): (Vec<_>, Vec<_>) =
@@ -69,7 +69,8 @@ impl Planner<'_> {
     }
 
     /// True for the leader, and for a member that has responded to it in this term. Each term starts in probe mode
-    /// with a match index of zero, and only a response advances either.
+    /// with a match index of zero, and only a response advances either. A member that has only rejected entries
+    /// does not count.
     fn has_responded(&self, node: NodeId) -> bool {
         let progress = self.status.progress.get(&node);
         node == self.status.id
