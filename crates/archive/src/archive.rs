@@ -10,7 +10,7 @@
 //!
 //! - Contents are returned only after their checksum has been verified.
 //! - Listings contain only names of the backup format, so unrelated files are never restored or expired.
-//! - A location is reported as empty only if every listing succeeded.
+//! - A location is reported as empty only if every listing succeeded. An empty mount point also counts as empty.
 //! - Nothing is cached. Other members may create or delete objects between any two calls.
 
 mod base;
@@ -53,7 +53,7 @@ impl Archive {
         Self { bucket, keys }
     }
 
-    /// Returns `true` if no cluster has written to this backup location.
+    /// Returns `true` if this backup location holds no log chunk and no object of a base.
     ///
     /// # Errors
     /// Returns an error if the backup location cannot be read.

@@ -12,7 +12,7 @@
 //!
 //! Invariants:
 //!
-//! - If several lineages match the target, the operator must choose.
+//! - If several lineages match the target, the operator must choose. The caller then passes only that lineage.
 //! - A match only selects a lineage to try. The replay still has to prove that it reaches the target.
 //! - An absence of log entries does not prove an absence of writes, because uploads may have been failing.
 
@@ -136,7 +136,7 @@ impl History<'_> {
         }
 
         // The tip must come from the cluster whose chunks were replayed. Another cluster's heartbeat shows only that
-        // the other cluster was idle.
+        // the other cluster was idle. `continues_chain` cannot tell a clone from the original.
         let is_own_tip = self
             .newest_readable_chunk()
             .is_some_and(|end| provenance.continues_chain(&end.writer));

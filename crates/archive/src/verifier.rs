@@ -16,7 +16,8 @@
 //!   enough: a copy of the backup that was continued elsewhere has valid chunks with the same names and other entries.
 //! - A new leader skips the objects that the previous leader verified only if a digest shows that they are unchanged.
 //!
-//! Corruption that changes neither size nor version is left to `Archive::verify`, which reads everything.
+//! Corruption that changes neither size nor version is left to `Archive::verify`, which reads everything. In object
+//! storage, trailing *heartbeats* (chunks without entries) may be only listed until the next write.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,7 @@ pub(crate) enum Verification {
     Restorable,
     /// The call has reached its download limit. The next call continues.
     Incomplete,
-    /// A log chunk is missing, and the objects before it are intact.
+    /// A log chunk is missing, and the objects before it are intact, except that heartbeats may be unread.
     Missing,
     /// An object is corrupt, cannot be decrypted, or was replaced by one that does not fit.
     Invalid,

@@ -68,6 +68,7 @@ impl ShipLoop {
         let present = member.present();
         let Some(term) = self.term else {
             // An empty directory must not raise a warning before the first backup, or on a witness, which never writes.
+            // `had_backup` is true once any write has been restorable.
             let expects_backup = stores_data && tracker.timeline.had_backup();
             drop(tracker);
             if expects_backup && self.schedule.is_due(now) {
@@ -86,6 +87,7 @@ impl ShipLoop {
         }
 
         // `is_urgent` is set before this member stops or steps down, when a delay would leave its last writes behind.
+        // It also overrides the backoff after a failure.
         let is_due = self.schedule.is_due(now) || member.is_urgent.load(Ordering::Relaxed);
         // A new leader's state may lack committed writes. If it were recorded as current, a restore to this time would
         // silently omit them. `term_start_index` is the index of an entry of this term, so it follows all earlier
@@ -178,7 +180,7 @@ fn follower_access_error(archive: &Archive) -> Option<ArchiveError> {
 /// recognizes its cluster's chunks by a data directory ID that both identities contain.
 fn writer_identity(setup: &Setup, status: &Status) -> Writer {
     let mut directories = vec![setup.identity.incarnation];
-    // If the peers cannot be read, fewer chunks are recognized, but never those of another cluster.
+    // If the peers cannot be read, fewer chunks are recognized, but never those of an unrelated cluster.
     if let Ok(peers) = KnownPeers::open(Arc::clone(&setup.disk), "") {
         // A former member may have written the last chunk. Former members sort last, so the limit drops them first.
         let mut nodes = peers.nodes();

@@ -7,9 +7,9 @@
 //!
 //! The *predecessor* is the cluster from which this one was restored, or recovered after quorum loss. A decision is not
 //! a lock: the caller acts on it by creating a chunk under an unused name, and decides again if that name is taken. It
-//! retries refusals and waits with backoff.
+//! retries refusals and waits with backoff, except while it flushes its log before it stops or steps down.
 //!
-//! The first matching row applies:
+//! The first matching row applies, but no new lineage starts while the newest tip is unreadable:
 //!
 //! | Situation | Decision |
 //! |---|---|
@@ -321,5 +321,6 @@ fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
     is_unchanged.then_some(tip)
 }
 
-/// With retry backoff, this many attempts take about 15 seconds, by which time a deposed leader has stepped down.
+/// With retry backoff, this many attempts take about 15 seconds, by which time a deposed leader has stepped down. A
+/// flush skips the backoff while it lasts.
 const DEPOSED_LEADER_REFUSALS: u32 = 7;

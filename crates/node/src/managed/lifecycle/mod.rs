@@ -254,7 +254,8 @@ impl Lifecycle {
     }
 
     /// Handles corruption that prevented a node from starting. Returns true if the caller should call [`Self::start`]
-    /// again, and false if it should report the error.
+    /// again, and false if it should report the error. `damage` is assumed to come from the current directory: a mount
+    /// between the failed start and this call does not cancel it.
     pub fn on_damage(&mut self, damage: &Damage, wanted: &Wanted) -> bool {
         // With a wrong path, another program's files look like corrupt data. They must not be moved or deleted.
         if !self.directory.belongs_to_quorate() {

@@ -96,7 +96,8 @@ impl OldData {
         actions.findings.extend(self.warning(status));
     }
 
-    /// Accepts the examination back after one step.
+    /// Accepts the examination back after one step. The caller must drop one that began under an earlier node, because
+    /// its result describes other data.
     pub(super) fn on_examined(&mut self, examination: Examination) {
         if examination.lacked_space() {
             self.steps_without_space = self.steps_without_space.saturating_add(1);

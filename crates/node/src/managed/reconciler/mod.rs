@@ -12,8 +12,8 @@
 //! # Invariants
 //!
 //! - Only a leader changes the membership, and only from answers that it has requested itself.
-//! - No other member acts until it has been without a leader for the whole timeout.
-//! - A healthy cluster that matches its members file polls nothing.
+//! - No other member returns an `Action` until it has been without a leader for the whole timeout.
+//! - The reconciler polls nothing in a healthy cluster that matches its members file.
 //! - All timers are in memory. A restart resets them, which can only delay an action.
 
 mod findings;
