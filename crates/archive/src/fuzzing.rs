@@ -1,4 +1,4 @@
-//! The fuzz target for everything that this crate parses: object names, key files and object contents.
+//! The fuzz target for the parsers of object names, key files and object contents.
 //!
 //! A `Lineage` is the numbered directory of one cluster history. It holds `LogChunk`s (committed entries) and full
 //! backups, each stored under a `BaseName` as `Part`s (snapshot data) and a `BaseEnd` (metadata). A parser that rejects
@@ -7,7 +7,8 @@
 //! These inputs come from a bucket or an operator. The target checks two invariants:
 //!
 //! - No input causes a panic. Otherwise one bad object could crash each member in turn as it becomes the leader.
-//! - Whatever is accepted survives a round trip through its encoder, so that readers and writers agree on its meaning.
+//! - An accepted object name, `LogChunk` or `BaseEnd` survives a round trip through its encoder, so that readers and
+//!   writers agree on its meaning. Directory names, key files and `Part`s are checked only for panics.
 
 use bytes::Bytes;
 use prost::Message as _;

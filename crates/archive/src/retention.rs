@@ -14,7 +14,8 @@
 //!
 //! Invariants:
 //!
-//! - The *cutoff* base and everything after it are kept, so the latest state never expires, however old it is.
+//! - The *cutoff* base and everything after it never expire, so the latest state is kept, however old it is.
+//!   Abandoned uploads and a cutoff that proves corrupt cannot be restored, and are deleted separately.
 //! - A base that is dated within the retention period never expires.
 //! - Lineages of other clusters never expire.
 //!

@@ -270,6 +270,7 @@ impl BaseManager {
             .policy
             .is_base_outdated(base.name, base.bytes, head, self.expiry, now);
 
+        // `failure` may come from either kind of job.
         if is_outdated && self.failure.is_some() {
             // A bucket that rejects deletions must still receive new bases.
             Due::Upload
@@ -288,6 +289,7 @@ impl BaseManager {
         // This cluster may be a clone (running on copied data directories) that has taken over the original's lineage.
         // A running original writes again within `inherited_lease`, notices the clone and starts a second lineage,
         // which blocks expiry for both. `check.first` is when this leader began checking the lineage.
+        // `inherited_lease` is the lease in the log object from which this leader continued, or zero if it has none.
         let original_had_time = distance(now, check.first) >= head.inherited_lease * 2;
         // A mistyped retention period on one member must not delete history when that member becomes leader.
         let members_agree = self.expiry == Expiry::Allowed;
@@ -309,6 +311,7 @@ impl BaseManager {
             return Ok(Work::Pause);
         }
 
+        // `abandoned_uploads` omits the two newest unfinished bases, which leaders of other terms may still finish.
         // Restores ignore unfinished bases, so a crash during this cleanup only leaves some of it for the next upload.
         let bases = self.archive.bases(head.lineage)?;
         for base in abandoned_uploads(&bases) {
@@ -333,6 +336,7 @@ impl BaseManager {
             UploadStep::Done { base, verifier } => {
                 self.verifier = *verifier;
                 let check = self.check.as_mut().expect("jobs run only after a check");
+                // Makes a check due, and blocks expiry until the log after the new base has been verified.
                 check.note_base(base);
                 self.expired_at = None;
                 Ok(JobStatus::Done)

@@ -43,6 +43,7 @@ impl Schedule {
         }
     }
 
+    /// `now` is the member's uptime. An attempt stays due until the caller replaces the schedule or backs off.
     fn is_due(&self, now: Duration) -> bool {
         now >= self.due_at
     }
@@ -54,8 +55,8 @@ impl Schedule {
     }
 }
 
-/// The upload interval. Batching saves billed requests, and the lag stays below 5 seconds even with a health tick, an
-/// election and the upload added.
+/// The upload interval. Batching saves billed requests, and this value leaves 3 seconds of the 5-second lag target for
+/// a health tick, an election and the upload.
 const SHIP_EVERY: Duration = Duration::from_secs(2);
 /// Short, so that the backup resumes within seconds after an outage.
 const MAX_BACKOFF: Duration = Duration::from_secs(4);

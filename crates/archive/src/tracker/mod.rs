@@ -119,7 +119,7 @@ impl Tracker {
         }
     }
 
-    /// An index above everything that earlier leaders committed, which the commit index is not early in a term.
+    /// An index above everything that earlier leaders committed. Early in a term, the commit index may be lower.
     /// Returns `None` until the local log has an entry of the current term.
     pub(crate) fn term_start_index(&mut self, status: &Status) -> Option<Index> {
         // The index is fixed once per term. Under load, the applied index might never reach the moving end of the log.
@@ -241,6 +241,7 @@ impl Tracker {
             }
 
             // A member that joined after the restore needs the predecessor if it becomes leader before the takeover.
+            // A known value is kept, so that a peer which reports none cannot erase it.
             self.predecessor = self.predecessor.or(member.backup.predecessor);
 
             // Only the leader checks the bucket. A follower may still report an index that is no longer safe.

@@ -4,6 +4,9 @@
 //! requests the [`ProcessStatus`] at their addresses and decides from the [`Answers`]. After permanent quorum loss, an
 //! operator adds a `recover` line to the file. It selects the *survivor*, whose data bootstraps a new cluster.
 //!
+//! A *node* is the Raft instance that a process runs under one member ID. An `Assignment` gives a process the cluster
+//! ID and the Raft configuration with which to start a node.
+//!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `lifecycle` | The entry point. Decides which data a node starts with, and when the node stops. |

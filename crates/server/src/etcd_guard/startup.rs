@@ -12,8 +12,8 @@
 //! # Invariants
 //!
 //! - The check changes no file, so a refusal loses nothing and is repeated until the operator acts.
-//! - A file without a valid token is never a token mismatch. `GUARD` is empty while the markers are rewritten, so
-//!   otherwise a crash or a flipped bit would keep a healthy member down.
+//! - A file without a valid token is never a token mismatch. Otherwise a flipped bit, or a crash while `GUARD` is
+//!   emptied for a rewrite of the markers, would keep a healthy member down.
 //! - A directory with neither `member` nor `GUARD` passes. Removing both is how an operator overrides a refusal.
 
 use std::path::Path;
@@ -81,7 +81,8 @@ enum Tampering {
 
 /// Returns the reason to refuse the directory, if there is one. The first matching rule applies.
 ///
-/// `was_recreated` tells whether file creation times show that `member` was recreated while `GUARD` was not.
+/// `was_recreated` tells whether file creation times show that `member` was recreated while `GUARD` was not. It
+/// compares them with the times recorded in `GUARD`, and is false if any time is unavailable.
 fn detect_tampering(state: DirectoryState, was_recreated: impl FnOnce() -> bool) -> Option<Tampering> {
     use MarkerState::{ForeignFiles, Missing, NoToken, Token};
 

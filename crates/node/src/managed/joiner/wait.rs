@@ -26,13 +26,14 @@ pub enum Wait {
     ForLeader,
     /// The peers form this cluster, but the local data belongs to another. Joining would set that data aside.
     Foreign(ClusterId),
-    /// These members are running, so a cluster exists, but it has no leader that could add this process.
+    /// These members run a Raft node, so a cluster exists, but none reports a leader that could add this process.
     ForQuorum(Vec<String>),
     /// These members did not answer. One of them may have the last copy of the data.
     ForAnswers(Vec<String>),
-    /// These members have corrupt or outdated data, and no member is running. An empty cluster would hide the loss.
+    /// These members have corrupt or outdated data, and no member runs a Raft node. Bootstrapping would hide the loss.
     Lost(Vec<String>),
-    /// No member has data, but the settings of these members indicate a cluster. Its volumes may not be mounted.
+    /// No member has data, but these members are configured to join a cluster, or see a backup that this process does
+    /// not. That cluster's volumes may not be mounted.
     Declared(Vec<String>),
     /// No member has data, and the backup location is unreadable for this reason. It may contain a backup.
     ForBackup(String),

@@ -11,7 +11,7 @@
 //! # Invariants
 //!
 //! - Nothing here changes any state, but operators act on the text. A `recover` line can lose writes, so it is not
-//!   suggested by a witness, or while a listed member has the data of another cluster.
+//!   suggested by a witness, or while a listed member answers with another cluster's data (see `foreign_member`).
 //! - Each cause has at most one finding.
 
 use std::collections::BTreeMap;
@@ -166,6 +166,7 @@ impl Reconciler {
         }
         // The leader waits one timeout before a removal. Allow a second one, or ordinary edits would cause warnings.
         // `changed_after` is when the previous file was last seen, and `has_lasted` adds the second timeout.
+        // `self.timeout` is five election timeouts, and at least 5 seconds.
         let change_due_at = self.file_version.map(|file| file.changed_after + self.timeout);
         if !self.has_lasted(change_due_at, now) {
             return None;
