@@ -450,19 +450,19 @@ async fn start_replica(
 }
 
 /// True if the member is about to join a cluster with an empty directory.
-fn joins(config: &ServerConfig, start: &StartIdentity) -> bool {
-    start.start == quorate::Start::Join && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
+fn joins(config: &ServerConfig, resolved: &StartIdentity) -> bool {
+    resolved.start == quorate::Start::Join && matches!(quorate::storage::owner(&config.data_dir), Ok(None))
 }
 
 fn replica_config(
     config: &ServerConfig,
-    start: &StartIdentity,
+    resolved: &StartIdentity,
     listeners: Vec<std::net::TcpListener>,
     metrics: &Arc<Metrics>,
     announced: &Arc<Announcements>,
 ) -> quorate::Config {
-    let mut replica = group_config(config, &start.identity);
-    replica.start = start.start;
+    let mut replica = group_config(config, &resolved.identity);
+    replica.start = resolved.start;
     replica.listeners = listeners.into_iter().map(Arc::new).collect();
     replica.tick = (config.heartbeat_interval / HEARTBEAT_TICKS).max(Duration::from_millis(1));
     replica.heartbeat_ticks = HEARTBEAT_TICKS;
@@ -479,7 +479,7 @@ fn replica_config(
     replica.max_peer_connections_per_address = config.limits.max_peer_connections_per_address;
     replica.max_pending_peer_connections = config.limits.max_pending_peer_connections;
     replica.request_timeout = config.request_timeout();
-    let observer = ReplicaObserver::new(&config.name, &start.identity, metrics, announced);
+    let observer = ReplicaObserver::new(&config.name, &resolved.identity, metrics, announced);
     replica.observer = Some(Arc::new(observer));
     replica
 }

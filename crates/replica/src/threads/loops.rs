@@ -150,7 +150,7 @@ impl<M: Machine> ApplyLoop<M> {
     /// Reports progress. The core needs it only for its bounds, so small progress does not wake the main loop.
     fn report(&mut self, applied: super::requests::Request<M>) {
         if self.unreported < QUIET_BYTES {
-            self.queues.inbox.complete_quietly(applied)
+            self.queues.inbox.complete_quietly(applied);
         } else {
             self.unreported = 0;
             self.queues.inbox.complete(applied);

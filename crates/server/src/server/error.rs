@@ -29,7 +29,7 @@ pub enum StartError {
     /// The certificates cannot be used.
     #[error("TLS: {0}")]
     Tls(#[from] quorate_tls::TlsError),
-    /// None of the members in `--initial-cluster` configured the new member its identity.
+    /// None of the members in `--initial-cluster` told the new member its identity.
     #[error(
         "failed to join the cluster listed in --initial-cluster (the data directory is empty and \
          --initial-cluster-state is \"existing\"): {0}"
