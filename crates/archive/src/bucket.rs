@@ -42,6 +42,7 @@ pub trait Bucket: Send + Sync {
 
     /// Returns `true` for a file system. There, an empty root may be the mount point of a volume that is not mounted,
     /// so it does not prove that no backup exists.
+    /// Only a member that remembers a backup can act on this. The check before a bootstrap does not.
     fn is_file_system(&self) -> bool;
 
     /// Creates a top-level directory. On a file system, [`Self::create`] fails if that directory is missing. Otherwise,

@@ -182,6 +182,7 @@ impl Archive {
             let mut expired = chunks.range(numbers.clone()).map(|(_, chunk)| chunk);
             // A directory can outlast its expired chunks: chunk 0 of the cutoff's lineage is kept. Stopping here would
             // keep the later directories from ever expiring.
+            // Creating chunk 0 claims a lineage, so deleting it would let a delayed writer claim the lineage again.
             let Some(newest) = expired.next_back() else {
                 continue;
             };
