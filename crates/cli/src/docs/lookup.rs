@@ -77,7 +77,7 @@ fn text(page: &Page, section: &str) -> Option<&'static str> {
 /// The target of `link` relative to `docs/internals`, if the link leads into that directory.
 fn developer_page(link: &str) -> Option<&str> {
     // The embedded corner cases are in that directory, so their links omit its name.
-    if link.starts_with("adr/") || link.starts_with("formats/") {
+    if link.starts_with("adr/") || link.starts_with("design/") || link.starts_with("formats/") {
         return Some(link);
     }
     link.split_once("internals/").map(|(_, path)| path)
