@@ -76,6 +76,8 @@ pub(super) struct Extent {
     pub(super) last: Index,
     /// The last restore point up to `last`.
     pub(super) reached: Point,
+    /// The cluster that wrote the chunk, if the chunk has no entries.
+    heartbeat_of: Option<ClusterId>,
 }
 
 /// The state at the newest readable chunk.
@@ -180,6 +182,15 @@ impl Inventory {
         self.listed_numbers.remove(&number);
         self.log_end = self.listed_numbers.last().map_or(0, |last| last + 1);
         self.tip = self.tip.filter(|tip| tip.number != number);
+    }
+
+    /// True if every chunk from `first` on is a verified heartbeat of a cluster other than `cluster`. An unreadable
+    /// chunk has no extent and does not qualify, because it may have contained writes.
+    pub(super) fn has_only_foreign_heartbeats_from(&self, first: u64, cluster: ClusterId) -> bool {
+        self.listed_numbers.range(first..).all(|number| {
+            let writer = self.extents.get(number).and_then(|extent| extent.heartbeat_of);
+            writer.is_some_and(|writer| writer != cluster)
+        })
     }
 
     /// Downloads every object, and records those that a restore could not use.
@@ -294,6 +305,7 @@ impl Extent {
             after: chunk.after,
             last: chunk.last(),
             reached: chunk.reached(),
+            heartbeat_of: chunk.entries.is_empty().then_some(chunk.writer.cluster),
         }
     }
 }

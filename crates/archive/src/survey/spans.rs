@@ -259,6 +259,12 @@ fn follow_log(
         reach.next_chunk = next.number;
     }
 
+    // If one backup was copied over another, the lineage has bases of both clusters, and verification keeps heartbeats
+    // of both. A restore from this base ignores those of the other cluster, so not reaching them is no loss.
+    if inventory.has_only_foreign_heartbeats_from(reach.next_chunk, cluster) {
+        reach.next_chunk = reach.next_chunk.max(inventory.log_end);
+    }
+
     // An idle cluster's base can follow its last heartbeat, yet have the time of an older snapshot. The heartbeat then
     // gives the later time. A tip of another cluster or at another index describes a different state, and would extend
     // the span over times whose writes it lacks.
