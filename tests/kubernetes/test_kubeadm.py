@@ -142,6 +142,8 @@ def test_live_migration_with_rollback(node: ControlPlane, etcd_version: str) -> 
     node.assert_serves("quorate", node.quorate_version)
     node.follow(stop_api, save, *code_blocks(GUIDE, "Migrating back to etcd"), start_api)
     node.assert_serves("etcd-again", etcd_version)
+    # Both procedures keep etcd's old data under this name.
+    node.follow("rm -r /var/lib/etcd.old")
 
     _, save, start_pods, use_relay, cut_over, roll_back, end, stop_etcd, move_member = code_blocks(GUIDE, "Live migration")
     node.follow(save, start_pods, use_relay)
