@@ -11,6 +11,8 @@
 #[doc(inline)]
 pub use crate::application::supervisor::{Context, EncodedState, HasCommands, Publishes};
 #[doc(inline)]
-pub use crate::application::{DecodeResponseError, Repeatable, StateMachine, Typed};
+pub use crate::application::{DecodeResponseError, MigrationError, Repeatable, StateMachine, Typed};
 #[doc(inline)]
-pub use crate::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError, TooNew};
+pub use crate::contract::{
+    ApplyError, Cancellation, EncodeError, Machine, QueryTask, RestoreError, SnapshotError, TooNew,
+};

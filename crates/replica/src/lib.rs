@@ -146,7 +146,10 @@ pub use leading::FencingToken;
 #[doc(inline)]
 pub use local::LocalNetwork;
 #[doc(inline)]
-pub use machine::{Context, Publishes, ReplicaOf, ReplicaWithSessions, StateMachine, Typed};
+pub use machine::{
+    Cancellation, Context, MigrationError, Publishes, QueryTask, ReplicaOf, ReplicaWithSessions,
+    StateMachine, Typed,
+};
 pub use overview::{MemberOverview, Overview};
 pub use quorate_node::application::large::{LargeStateMachine, Stored, Values};
 pub use quorate_raft::NodeId;

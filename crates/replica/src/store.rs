@@ -1,14 +1,14 @@
 //! Support for keeping the replicated state in an embedded database, such as SQLite or redb.
 //!
 //! Add a field that implements [`Store`] to your [`StateMachine`](crate::StateMachine), mark the field with
-//! `#[serde(skip)]`, and return it from `embedded_store`. The crate's `examples/notes` directory contains
-//! SQLite and redb implementations that you can copy. See the
+//! `#[serde(skip)]`, and return it from `embedded_store`. For SQLite, use the `quorate-sqlite` crate. This crate's
+//! `redb_store` example shows how to implement the trait for another database. See the
 //! [embedded store guide](https://github.com/quorate/quorate/blob/main/docs/4-library/stores.md) for details.
 
 use std::path::Path;
 use std::{fs, io};
 
-pub use quorate_node::contract::{Checkpoint, Durability, Row, Store};
+pub use quorate_node::contract::{Checkpoint, CommandEnd, CommandStart, Durability, Image, Row, Store};
 pub(crate) use quorate_node::embedded_store::FOLDER;
 use quorate_wal::{copy_folder, inherit_owner};
 use tempfile::TempDir;

@@ -313,8 +313,8 @@ impl<S: LargeStateMachine> Application for OnDisk<S> {
         &self.state
     }
 
-    fn set_state(&mut self, state: S) {
-        self.state = state;
+    fn replace_state(&mut self, state: S) -> S {
+        std::mem::replace(&mut self.state, state)
     }
 
     fn introduced_in(command: &S::Command) -> u32 {

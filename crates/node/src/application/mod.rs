@@ -20,5 +20,5 @@ mod typed;
 
 pub use describe::describe;
 pub use repeatable::{DecodeResponseError, Repeatable};
-pub use state_machine::StateMachine;
+pub use state_machine::{MigrationError, StateMachine};
 pub use typed::Typed;

@@ -4,7 +4,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::supervisor::{Context, HasCommands};
-use crate::contract::Store;
+use crate::contract::{QueryTask, Store};
+
+/// The reason why a migration failed. The `?` operator converts any error type, or a string, into it.
+pub type MigrationError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A deterministic state machine that is replicated across the members of a cluster.
 ///
@@ -73,14 +76,32 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
     }
 
     /// Runs a read-only query. Queries run on the thread that applies commands, so a slow query delays commands. A
-    /// panic fails only the query that caused it.
-    fn query(&self, query: Self::Query) -> Self::Answer;
+    /// panic fails only the query that caused it. You must implement either this method or [`Self::start_query`];
+    /// otherwise the build fails.
+    fn query(&self, _query: Self::Query) -> Self::Answer {
+        query_is_missing::<Self>()
+    }
+
+    /// Like [`Self::query`], but may return work that computes the answer in the background, without delaying commands.
+    /// The work cannot borrow the state: give it a database handle, or an `Arc` of the data that it needs.
+    fn start_query(&self, query: Self::Query) -> QueryTask<Self::Answer> {
+        QueryTask::Ready(StateMachine::query(self, query))
+    }
 
     /// Migrates the state from the previous version to [`Context::version`]. The migration must be deterministic.
     ///
     /// This method is called once per version, at the same log entry on all members. It is not called for the version
     /// with which a cluster is bootstrapped, except to initialize an empty [embedded store](Self::embedded_store).
     fn migrate(&mut self, _context: &mut Context<'_, Self>) {}
+
+    /// Like [`Self::migrate`], but can fail.
+    ///
+    /// # Errors
+    /// After an error, the state and the version stay as they were.
+    fn try_migrate(&mut self, context: &mut Context<'_, Self>) -> Result<(), MigrationError> {
+        StateMachine::migrate(self, context);
+        Ok(())
+    }
 
     /// Returns the first version that supports `command`. Proposing the command fails with
     /// [`TooNew`](crate::contract::TooNew) until that version is in effect.
@@ -111,6 +132,17 @@ pub(crate) fn never_called<S>() -> ! {
         assert!(
             size_of::<S>() == usize::MAX,
             "a state machine must implement `apply` or `apply_with`"
+        )
+    };
+    unreachable!("this function is in no program")
+}
+
+/// The counterpart of [`never_called`] for queries.
+fn query_is_missing<S>() -> ! {
+    const {
+        assert!(
+            size_of::<S>() == usize::MAX,
+            "a state machine must implement `query` or `start_query`"
         )
     };
     unreachable!("this function is in no program")

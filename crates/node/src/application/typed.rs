@@ -11,7 +11,9 @@ use crate::application::supervisor::{
     Application, Effects, EncodedState, Publishes, Supervisor, encode_command,
 };
 use crate::application::{DecodeResponseError, Repeatable, StateMachine};
-use crate::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError, Store, Supervise};
+use crate::contract::{
+    ApplyError, EncodeError, Machine, QueryTask, RestoreError, SnapshotError, Store, Supervise,
+};
 
 /// An adapter that implements [`Machine`] for a [`StateMachine`]. Commands, responses and the state are encoded as
 /// MessagePack with named fields.
@@ -60,7 +62,11 @@ impl<S: StateMachine> Machine for Typed<S> {
     }
 
     fn query(&mut self, query: S::Query) -> S::Answer {
-        self.state().query(query)
+        self.start_query(query).run()
+    }
+
+    fn start_query(&mut self, query: S::Query) -> QueryTask<S::Answer> {
+        self.state().start_query(query)
     }
 
     fn begin_snapshot(&mut self) -> EncodedState {
@@ -143,11 +149,11 @@ impl<S: StateMachine> Application for InMemory<S> {
         self.0.embedded_store()
     }
 
-    fn set_state(&mut self, mut state: S) {
+    fn replace_state(&mut self, mut state: S) -> S {
         if let Some((open, new)) = self.0.embedded_store().zip(state.embedded_store()) {
             open.swap_with(new);
         }
-        self.0 = state;
+        std::mem::replace(&mut self.0, state)
     }
 
     fn introduced_in(command: &S::Command) -> u32 {
@@ -159,8 +165,9 @@ impl<S: StateMachine> Application for InMemory<S> {
     }
 
     fn migrate(&mut self, effects: &mut Effects) -> io::Result<()> {
-        self.0.migrate(&mut effects.context());
-        Ok(())
+        self.0
+            .try_migrate(&mut effects.context())
+            .map_err(io::Error::other)
     }
 }
 

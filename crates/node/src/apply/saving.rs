@@ -103,6 +103,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 if let Some(check) = self.machine.supervisor().and_then(|own| own.take_read_back()) {
                     return Some(SaveStep::ReadBack(check));
                 }
+                if let View::Copying(copying) = &mut self.view
+                    && let Some(check) = copying.take_verification()
+                {
+                    return Some(SaveStep::ReadBack(check));
+                }
                 return Some(match self.snapshot_chunk(chunk_bytes) {
                     Ok(Some(chunk)) => SaveStep::Chunk(chunk),
                     Ok(None) => SaveStep::Finish,

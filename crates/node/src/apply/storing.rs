@@ -106,11 +106,12 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
 
     /// Call it after each entry, before its response is sent.
     pub(super) fn finish_entry(&mut self) -> Result<(), ApplyFailure> {
-        let written = self.with_store(|storing, machine| {
-            embedded_store::of(machine).check()?;
-            Ok(storing.uncommitted)
+        let is_commit_due = self.with_store(|storing, machine| {
+            let store = embedded_store::of(machine);
+            store.check()?;
+            Ok(storing.uncommitted >= TRANSACTION_BYTES || store.wants_commit())
         });
-        if written.is_some_and(|bytes| bytes >= TRANSACTION_BYTES) {
+        if is_commit_due == Some(true) {
             self.commit_store(Durability::Unsynced);
         }
         self.check_store()
@@ -170,7 +171,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         storing.since_commit += passed;
         // Wait an extra microsecond per byte of the mark, so that these commits write at most 1 MB/s of marks.
         let is_due = storing.since_commit >= COMMIT_EVERY + Duration::from_micros(storing.mark_bytes);
-        if is_due && storing.uncommitted > 0 {
+        let has_work = storing.uncommitted > 0 || embedded_store::of(&mut self.machine).needs_maintenance();
+        if is_due && has_work {
             self.commit_store(Durability::Unsynced);
         }
         self.hash_rows();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_raft::{EntryId, Event, Index};
 use quorate_segments::Segments;
 
-use super::{Store, Supervise};
+use super::{QueryTask, Store, Supervise};
 
 /// The low-level state machine trait, for implementations that provide their own command encoding and snapshots.
 ///
@@ -57,6 +57,12 @@ pub trait Machine: Send + 'static {
 
     /// Runs a read-only query against the state.
     fn query(&mut self, query: Self::Query) -> Self::Answer;
+
+    /// Like [`Self::query`], but may return work that computes the answer in the background. A running node calls only
+    /// this method. A wrapping machine must forward it.
+    fn start_query(&mut self, query: Self::Query) -> QueryTask<Self::Answer> {
+        QueryTask::Ready(self.query(query))
+    }
 
     /// Called for each event from the Raft core, except events that only advance the commit index.
     fn observe(&mut self, _event: &Event) {}

@@ -8,12 +8,14 @@
 
 mod framing;
 mod machine;
+mod query;
 mod store;
 mod supervision;
 
 pub use framing::without_stamp;
 pub use machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
-pub use store::{Checkpoint, Durability, Row, Store, Swap};
+pub use query::{Cancellation, QueryTask};
+pub use store::{Checkpoint, CommandEnd, CommandStart, Durability, Image, Row, Store, Swap};
 pub use supervision::{
     Difference, Effect, Pause, Program, ReadBack, Supervise, Tick, TooNew, begin_checked_snapshot,
 };

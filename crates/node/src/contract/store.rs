@@ -5,9 +5,13 @@
 use std::any::Any;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 /// An embedded transactional store, such as SQLite or redb, that holds a state machine's data. All methods are called
 /// from a single thread, and any error stops the node.
+///
+/// The methods with default implementations are optional. Implement [`Self::transaction_number`] and
+/// [`Self::rollback`] if the database allows it, because a failed migration cannot be undone without them.
 pub trait Store: Swap + Send {
     /// Opens the store in the given directory, creating an empty store if none exists, and begins a transaction.
     fn open(&mut self, folder: &Path) -> io::Result<()>;
@@ -20,11 +24,14 @@ pub trait Store: Swap + Send {
     fn commit(&mut self, mark: &[u8], durability: Durability) -> io::Result<()>;
 
     /// Returns an error if a command encountered a local failure that might not occur on other members, such as a
-    /// full disk. Called after each command, before its response is sent.
+    /// full disk. Called after each command, before its response is sent. A store that supports [`Self::rollback`]
+    /// must keep returning the error.
     fn check(&mut self) -> io::Result<()>;
 
     /// Returns all rows as of the last commit, excluding the `mark` metadata, in an order that [`Self::insert`]
     /// accepts. The rows are read while later transactions commit, and must not reflect those transactions.
+    ///
+    /// If the store provides an [image](Self::image), the rows are used only to compare members.
     fn checkpoint(&mut self) -> io::Result<Checkpoint>;
 
     /// Deletes all rows before a checkpoint is installed. The checkpoint's rows are then inserted in several
@@ -33,6 +40,110 @@ pub trait Store: Swap + Send {
 
     /// Inserts the next row of the checkpoint that is being installed.
     fn insert(&mut self, row: Row) -> io::Result<()>;
+
+    /// Returns a number that changes with every commit, or `None` if the store does not support [`Self::rollback`].
+    fn transaction_number(&self) -> Option<u64> {
+        None
+    }
+
+    /// Discards all writes since the last commit, and begins the transaction again with the same number. The node then
+    /// executes the commands that must be kept a second time.
+    fn rollback(&mut self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Called before each command, timer and migration step.
+    fn begin_command(&mut self, _start: CommandStart) {}
+
+    /// Called after each command, timer and migration step.
+    fn end_command(&mut self) -> CommandEnd {
+        CommandEnd::Completed
+    }
+
+    /// Returns true if the store should be committed after the current log entry, for example because executing the
+    /// transaction's commands again after a rollback would be expensive.
+    fn wants_commit(&self) -> bool {
+        false
+    }
+
+    /// Returns true if the store has maintenance work that it does during commits. The node then keeps committing at
+    /// its usual interval, even without commands.
+    fn needs_maintenance(&self) -> bool {
+        false
+    }
+
+    /// Returns a physical copy of the store as of the last commit, which snapshots and backups then contain instead of
+    /// rows. Like a checkpoint, the image is read while later transactions commit.
+    fn image(&mut self) -> io::Result<Option<Image>> {
+        Ok(None)
+    }
+
+    /// Replaces the store's contents with the bytes of an [`Image`], commits `mark` durably, and begins a transaction.
+    /// After a crash, the store must have its old contents, the new contents, or neither rows nor a mark.
+    fn install_image(&mut self, _image: &mut dyn io::Read, _mark: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Called instead of [`Self::open`] when the store's contents become the initial state of a cluster, before they
+    /// are read. `scratch` is an empty directory that is deleted after the import. An error rejects the import.
+    fn prepare_import(&mut self, _scratch: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns true if a new cluster must find out whether one of its initial members has imported data before it
+    /// starts with an empty store.
+    fn waits_for_import(&self) -> bool {
+        false
+    }
+
+    /// Identifies how [`Self::checkpoint`] selects and encodes rows. Members compare their rows only if their formats
+    /// are equal, so that a rolling upgrade to another format is not mistaken for divergence.
+    fn row_format(&self) -> u32 {
+        0
+    }
+
+    /// Returns the name and version of the database engine, such as "SQLite 3.55.0". The cluster's health reports
+    /// members whose engines differ.
+    fn engine_version(&self) -> Option<String> {
+        None
+    }
+}
+
+/// The inputs of a command that a store may use in place of a clock and a random number generator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CommandStart {
+    /// The time of the log entry, since the Unix epoch.
+    pub time: Duration,
+    /// The command's random seed.
+    pub seed: u64,
+    /// Set when a command that ended with [`CommandEnd::RolledBack`] is executed again. The store must execute only
+    /// this many writes, and fail the others without executing them.
+    pub write_limit: Option<u64>,
+}
+
+/// The state of a store's transaction after a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandEnd {
+    /// The transaction is still open, whether or not the command's writes succeeded.
+    Completed,
+    /// A write made the database roll back the whole transaction, as it does on every member. The node calls
+    /// [`Store::rollback`], and executes the transaction's commands again up to that write.
+    RolledBack {
+        /// The number of this command's writes before the one that caused the rollback.
+        earlier_writes: u64,
+    },
+}
+
+/// A physical copy of a store, such as the pages of a database file.
+#[derive(derive_more::Debug)]
+#[debug("Image")]
+pub struct Image {
+    /// The contents, in pieces of any size.
+    pub pieces: Box<dyn Iterator<Item = io::Result<Vec<u8>>> + Send>,
+    /// Fails if the contents are corrupt, in which case the copy is discarded. It is called after the last piece has
+    /// been read, and may block without delaying commands.
+    pub verify: Box<dyn FnOnce() -> io::Result<()> + Send>,
 }
 
 /// The durability guarantee that a commit must provide.

@@ -1,14 +1,17 @@
-//! Writes and installs the snapshots of a machine with a store. A snapshot either has a copy of all rows, or only
+//! Writes and installs the snapshots of a machine with a store. A snapshot either has a copy of the store, or only
 //! records that the store has synced.
 //!
 //! ```text
 //! without a copy   "QUORSYN\x01"
-//! with a copy      "QUORCPY\x01" | the machine's snapshot | for each row: its table | its bytes
+//! with rows        "QUORCPY\x01" | the machine's snapshot | for each row: its table | its bytes
+//! with an image    "QUORIMG\x01" | the machine's snapshot | the image
 //! ```
 //!
-//! Each part after the first begins with its length in 8 bytes. Chunks end anywhere.
+//! Each part except the first and the image begins with its length in 8 bytes. Chunks end anywhere.
 
 use std::io;
+use std::iter::{self, Peekable};
+use std::sync::mpsc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::EntryId;
@@ -16,14 +19,19 @@ use sync_wrapper::SyncWrapper;
 
 use super::mark::{Mark, memory_of};
 use super::{FOLDER, TRANSACTION_BYTES};
-use crate::contract::{Checkpoint, Durability, Machine, RestoreError, Row};
+use crate::contract::{Durability, Machine, ReadBack, RestoreError, Row, Store};
 use crate::tuning::CHUNK_BYTES;
 
 /// The chunks of a snapshot that are still to be read.
 pub struct Copying {
     encoded: BytesMut,
-    rows: SyncWrapper<std::iter::Fuse<Checkpoint>>,
+    pieces: SyncWrapper<Peekable<Pieces>>,
+    /// The verification of an image, which must pass before the iterator ends.
+    verify: Option<SyncWrapper<Verify>>,
 }
+
+type Pieces = Box<dyn Iterator<Item = io::Result<Vec<u8>>> + Send>;
+type Verify = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
 impl Copying {
     /// Begins a copy of a machine whose store has no uncommitted writes.
@@ -31,19 +39,47 @@ impl Copying {
     /// # Errors
     /// If the machine cannot be encoded, or its store cannot be read.
     pub fn of<M: Machine>(machine: &mut M) -> io::Result<Self> {
-        let rows = SyncWrapper::new(super::of(machine).checkpoint()?.fuse());
-        let mut encoded = WITH_COPY.into();
-        put_part(&mut encoded, &memory_of(machine)?);
-        Ok(Self { encoded, rows })
+        let store = super::of(machine);
+        let mut copying = match store.image()? {
+            Some(image) => Self {
+                verify: Some(SyncWrapper::new(image.verify)),
+                ..Self::new(WITH_IMAGE, image.pieces)
+            },
+            None => Self::new(WITH_ROWS, store.checkpoint()?.map(|row| row.map(encode_row))),
+        };
+        put_part(&mut copying.encoded, &memory_of(machine)?);
+        Ok(copying)
     }
 
     /// A snapshot that only says that the store has synced.
     pub(crate) fn sync_marker() -> Self {
-        let rows: Checkpoint = Box::new(std::iter::empty());
+        Self::new(WITHOUT_COPY, iter::empty())
+    }
+
+    fn new(start: &[u8], pieces: impl Iterator<Item = io::Result<Vec<u8>>> + Send + 'static) -> Self {
+        let pieces: Pieces = Box::new(pieces.fuse());
         Self {
-            encoded: WITHOUT_COPY.into(),
-            rows: SyncWrapper::new(rows.fuse()),
+            encoded: start.into(),
+            pieces: SyncWrapper::new(pieces.peekable()),
+            verify: None,
         }
+    }
+
+    /// Once all of an image has been read, returns its verification so that another thread can run it. The caller must
+    /// run it before the next call of `next`, which reports its error. Otherwise `next` runs the verification itself.
+    pub(crate) fn take_verification(&mut self) -> Option<ReadBack> {
+        let pieces = self.pieces.get_mut();
+        let verify = self.verify.take_if(|_| pieces.peek().is_none())?.into_inner();
+        let (sender, receiver) = mpsc::channel();
+        let errors: Pieces = Box::new(iter::from_fn(move || receiver.try_recv().ok()));
+        *pieces = errors.peekable();
+        Some(ReadBack(Box::new(move || {
+            if let Err(error) = verify() {
+                // The receiver is gone only if the snapshot was already abandoned.
+                let _ = sender.send(Err(error));
+            }
+            true
+        })))
     }
 }
 
@@ -52,24 +88,30 @@ impl Iterator for Copying {
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.encoded.len() < CHUNK_BYTES
-            && let Some(row) = self.rows.get_mut().next()
+            && let Some(piece) = self.pieces.get_mut().next()
         {
-            let row = match row {
-                Ok(row) => row,
+            match piece {
+                Ok(piece) => self.encoded.extend_from_slice(&piece),
                 Err(error) => return Some(Err(error)),
-            };
-            put_part(&mut self.encoded, row.table.as_bytes());
-            put_part(&mut self.encoded, &row.bytes);
+            }
         }
         let length = self.encoded.len().min(CHUNK_BYTES);
         if length == 0 {
-            return None;
+            let verify = self.verify.take()?.into_inner();
+            return verify().err().map(Err);
         }
         Some(Ok(self.encoded.split_to(length).freeze()))
     }
 }
 
-fn put_part(out: &mut BytesMut, part: &[u8]) {
+fn encode_row(row: Row) -> Vec<u8> {
+    let mut encoded = Vec::with_capacity(row.table.len() + row.bytes.len() + 16);
+    put_part(&mut encoded, row.table.as_bytes());
+    put_part(&mut encoded, &row.bytes);
+    encoded
+}
+
+fn put_part(out: &mut impl BufMut, part: &[u8]) {
     out.put_u64_le(part.len() as u64);
     out.put_slice(part);
 }
@@ -85,8 +127,9 @@ pub(super) fn take<M: Machine>(
         chunks,
         buffer: BytesMut::new(),
     };
-    match &reader.take(WITH_COPY.len())?[..] {
-        WITH_COPY => {}
+    let kind = reader.take(WITH_ROWS.len())?;
+    match &kind[..] {
+        WITH_ROWS | WITH_IMAGE => {}
         WITHOUT_COPY => Err(io::Error::other(format!(
             "the embedded store in `{FOLDER}` is missing or outdated: it ends at entry {}, but was \
              previously synced up to entry {}. Replace that directory with this member's up-to-date \
@@ -105,9 +148,29 @@ pub(super) fn take<M: Machine>(
     machine.restore(&mut [Ok(memory.clone())].into_iter())?;
 
     let store = super::of(machine);
-    let mut uncommitted = 0;
-    let mut mark = Mark {
+    let mark = Mark {
         owner: old.owner,
+        applied: id,
+        logged: id.index,
+        memory,
+    };
+    if kind == WITH_ROWS {
+        return Ok(install_rows(store, &mut reader, &mark)?);
+    }
+    store.install_image(&mut reader, &mark.encode()).map_err(|error| {
+        if error.kind() == io::ErrorKind::Unsupported {
+            RestoreError::Invalid(UNSUPPORTED_IMAGE.to_owned())
+        } else {
+            RestoreError::Read(error)
+        }
+    })
+}
+
+/// Inserts the rows in several transactions. Only the last mark names an entry, so a crash repeats the installation.
+fn install_rows(store: &mut dyn Store, reader: &mut Reader<'_>, mark: &Mark) -> io::Result<()> {
+    let mut uncommitted = 0;
+    let unfinished = Mark {
+        owner: mark.owner,
         ..Mark::default()
     };
     store.clear()?;
@@ -117,15 +180,11 @@ pub(super) fn take<M: Machine>(
         uncommitted += bytes.len() as u64;
         store.insert(Row { table, bytes })?;
         if uncommitted >= TRANSACTION_BYTES {
-            store.commit(&mark.encode(), Durability::Unsynced)?;
+            store.commit(&unfinished.encode(), Durability::Unsynced)?;
             uncommitted = 0;
         }
     }
-
-    mark.applied = id;
-    mark.logged = id.index;
-    mark.memory = memory;
-    Ok(store.commit(&mark.encode(), Durability::Synced)?)
+    store.commit(&mark.encode(), Durability::Synced)
 }
 
 /// The chunks that are left, and the bytes that were read ahead. Memory grows only with bytes that exist.
@@ -158,5 +217,18 @@ impl Reader<'_> {
     }
 }
 
+impl io::Read for Reader<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.has(1)?;
+        let length = out.len().min(self.buffer.len());
+        self.buffer.copy_to_slice(&mut out[..length]);
+        Ok(length)
+    }
+}
+
+const UNSUPPORTED_IMAGE: &str = "it contains a database image that this member's embedded store cannot install; \
+                                 upgrade this member to the application version that created the snapshot";
+
 pub(crate) const WITHOUT_COPY: &[u8] = b"QUORSYN\x01";
-const WITH_COPY: &[u8] = b"QUORCPY\x01";
+const WITH_IMAGE: &[u8] = b"QUORIMG\x01";
+const WITH_ROWS: &[u8] = b"QUORCPY\x01";

@@ -35,7 +35,9 @@ pub use table::{Refusal, SessionLimits, Table, TimeToLive, Usage};
 
 use crate::application::Repeatable;
 use crate::application::supervisor::Publishes;
-use crate::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError, Store, Supervise};
+use crate::contract::{
+    ApplyError, EncodeError, Machine, QueryTask, RestoreError, SnapshotError, Store, Supervise,
+};
 use stored::{Chunks, TableView};
 use table::{Admission, Kept};
 
@@ -227,6 +229,10 @@ impl<M: Repeatable> Machine for Sessions<M> {
 
     fn query(&mut self, query: M::Query) -> M::Answer {
         self.machine.query(query)
+    }
+
+    fn start_query(&mut self, query: M::Query) -> QueryTask<M::Answer> {
+        self.machine.start_query(query)
     }
 
     fn observe(&mut self, event: &Event) {

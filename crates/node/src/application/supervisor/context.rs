@@ -1,5 +1,6 @@
 //! What `apply` may know and do beside changing the state.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::timers::Timers;
 use crate::application::encoding::fields::Fields;
 use crate::application::encoding::{self, Summary, hash_bytes, mix};
 use crate::clock::micros;
-use crate::contract::EncodeError;
+use crate::contract::{CommandStart, EncodeError, Program};
 
 /// Provides the index, version, timestamp and random seed of the log entry being applied. These values are identical
 /// on all members. Also use the context to set timers and publish changes.
@@ -54,9 +55,88 @@ pub(crate) struct Effects {
     pub(super) notices: Arc<Notices>,
     /// Hashes of the responses, timers and changes since the last check. `None` if unknown or not compared.
     pub(super) outputs: Option<Fields>,
+    pub(super) cancel_results: CancelResults,
+}
+
+/// Records or replays the results of [`Context::cancel_timer`], the only input of a call that depends on the timers.
+#[derive(Debug)]
+pub(super) enum CancelResults {
+    Ignored,
+    Recording(CallInputs),
+    Replaying(VecDeque<bool>),
+}
+
+/// Everything that one call of the application has learned from its [`Context`].
+#[derive(Debug)]
+pub(super) struct CallInputs {
+    id: EntryId,
+    version: u32,
+    time: u64,
+    earlier_calls: u64,
+    cancel_results: VecDeque<bool>,
 }
 
 impl Effects {
+    pub(super) fn new(program: Program) -> Self {
+        Self {
+            id: EntryId::ZERO,
+            version: 0,
+            time: 0,
+            calls: 0,
+            timers: Timers::default(),
+            notices: Arc::new(Notices::new(program)),
+            outputs: None,
+            cancel_results: CancelResults::Ignored,
+        }
+    }
+
+    /// Creates effects that give a call its original inputs, and that are not connected to the member.
+    pub(super) fn for_redo(inputs: &CallInputs, program: Program) -> Self {
+        Self {
+            id: inputs.id,
+            version: inputs.version,
+            time: inputs.time,
+            calls: inputs.earlier_calls,
+            cancel_results: CancelResults::Replaying(inputs.cancel_results.clone()),
+            ..Self::new(program)
+        }
+    }
+
+    /// Starts to record the inputs of the next call, and returns those that the store needs.
+    pub(super) fn begin_recording(&mut self) -> CommandStart {
+        self.cancel_results = CancelResults::Recording(CallInputs {
+            id: self.id,
+            version: self.version,
+            time: self.time,
+            earlier_calls: self.calls,
+            cancel_results: VecDeque::new(),
+        });
+        self.command_start()
+    }
+
+    pub(super) fn end_recording(&mut self) -> CallInputs {
+        let recording = std::mem::replace(&mut self.cancel_results, CancelResults::Ignored);
+        let CancelResults::Recording(inputs) = recording else {
+            unreachable!("`begin_recording` precedes `end_recording`")
+        };
+        inputs
+    }
+
+    /// The time and seed that the context of the next call will have.
+    pub(super) fn command_start(&self) -> CommandStart {
+        CommandStart {
+            time: Duration::from_micros(self.time),
+            seed: self.seed_of(self.calls + 1),
+            write_limit: None,
+        }
+    }
+
+    fn seed_of(&self, call: u64) -> u64 {
+        [self.id.index.0, self.id.term.0, self.time, call]
+            .into_iter()
+            .fold(0, mix)
+    }
+
     /// Adds an output of which only the hash of its bytes is known. Other programs may encode it differently.
     pub(crate) fn note_output(&mut self, name: &'static str, hash: u64) {
         if let Some(outputs) = &mut self.outputs {
@@ -110,13 +190,18 @@ impl<S> Context<'_, S> {
     /// Returns a pseudorandom seed for this command. The seed is predictable, so do not use it to generate secrets.
     #[must_use]
     pub fn seed(&self) -> u64 {
-        let Effects { id, time, calls, .. } = &*self.effects;
-        [id.index.0, id.term.0, *time, *calls].into_iter().fold(0, mix)
+        self.effects.seed_of(self.effects.calls)
     }
 
     /// Cancels the timer `name`. Returns false if no such timer exists.
     pub fn cancel_timer(&mut self, name: &str) -> bool {
-        self.effects.timers.remove(name).is_some()
+        let existed = self.effects.timers.remove(name).is_some();
+        match &mut self.effects.cancel_results {
+            CancelResults::Ignored => {}
+            CancelResults::Recording(inputs) => inputs.cancel_results.push_back(existed),
+            CancelResults::Replaying(results) => return results.pop_front().unwrap_or(existed),
+        }
+        existed
     }
 
     /// Encodes a value, and adds it to the outputs. No command may stop the members, so a failure is only reported.

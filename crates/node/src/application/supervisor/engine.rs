@@ -2,6 +2,7 @@
 
 mod error;
 mod hashing;
+mod redo;
 mod snapshots;
 
 use std::any::Any;
@@ -16,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::error::{EntryError, VersionError};
+use self::redo::{Journal, Work};
 use super::REPEAT_AFTER;
 use super::comparison::{Comparison, Memory};
 use super::context::Effects;
@@ -23,7 +25,6 @@ use super::entries::{Own, Shift, Upgrade};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::state_digest::RowsDigest;
-use super::timers::Timers;
 use super::turns::{Availability, Turns};
 use crate::application::encoding::fields::Fields;
 use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_bytes, hash_unordered};
@@ -46,7 +47,8 @@ pub(crate) trait Application {
     const COMPARES_STATES: bool;
 
     fn state(&self) -> &Self::State;
-    fn set_state(&mut self, state: Self::State);
+    /// Returns the previous state. An open store moves into the new one.
+    fn replace_state(&mut self, state: Self::State) -> Self::State;
     fn embedded_store(&mut self) -> Option<&mut dyn Store> {
         None
     }
@@ -61,6 +63,7 @@ pub(crate) struct Supervisor<A> {
     pub(crate) has_store: bool,
     /// Its version is zero before the first command.
     effects: Effects,
+    journal: Journal,
     /// The program in effect and its shapes, once the log has recorded them.
     recorded: Option<Recorded>,
     comparison: Comparison,
@@ -127,14 +130,10 @@ impl<A: Application> Supervisor<A> {
             has_store: application.embedded_store().is_some(),
             application,
             effects: Effects {
-                id: EntryId::ZERO,
-                version: 0,
-                time: 0,
-                calls: 0,
-                timers: Timers::default(),
-                notices: Arc::new(Notices::new(program)),
                 outputs: A::COMPARES_STATES.then(Fields::default),
+                ..Effects::new(program)
             },
+            journal: Journal::default(),
             recorded: None,
             comparison: Comparison::new(Memory::default()),
             compares: A::COMPARES_STATES,
@@ -166,9 +165,10 @@ impl<A: Application> Supervisor<A> {
         }
         self.advance(stamp.time)?;
         self.comparison.note_change();
-        self.application
-            .apply(command, &mut self.effects)
-            .map_err(EntryError::Application)
+        self.call(Work::Command(bytes), |application, effects| {
+            application.apply(command, effects)
+        })
+        .map_err(EntryError::Application)
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<(A::Command, Stamp), DecodeError> {
@@ -209,13 +209,14 @@ impl<A: Application> Supervisor<A> {
         }
         self.comparison.note_change();
         for name in self.effects.timers.due(now) {
-            if let Some(command) = self.effects.timers.take_if_due(&name, now) {
-                let command = match encoding::decode_whole(&command) {
+            if let Some(bytes) = self.effects.timers.take_if_due(&name, now) {
+                let command = match encoding::decode_whole(&bytes) {
                     Ok(command) => command,
                     Err(cause) => return Err(EntryError::TimerCommand { name, cause }),
                 };
                 let culprit = || format!("the command for timer {name:?}");
-                blaming(culprit, || self.application.apply(command, &mut self.effects))
+                let apply = |application: &mut A, effects: &mut Effects| application.apply(command, effects);
+                blaming(culprit, || self.call(Work::Command(&bytes), apply))
                     .map_err(EntryError::Application)?;
             }
         }
@@ -283,8 +284,7 @@ impl<A: Application> Supervisor<A> {
         for version in (self.effects.version..last).map(|before| before + 1) {
             self.effects.version = version;
             let culprit = || format!("`migrate` to version {version}");
-            blaming(culprit, || self.application.migrate(&mut self.effects))
-                .map_err(EntryError::Application)?;
+            blaming(culprit, || self.call(Work::Migration, A::migrate)).map_err(EntryError::Application)?;
         }
         self.set_version(last)
     }
@@ -536,7 +536,11 @@ impl<A: Application> Supervise for Supervisor<A> {
     }
 
     fn begin_row_hash(&mut self, mark_bytes: u64) {
-        self.row_hash = Some(RowsDigest::new(mark_bytes));
+        let format = self
+            .application
+            .embedded_store()
+            .map_or(0, |store| store.row_format());
+        self.row_hash = Some(RowsDigest::new(mark_bytes, format));
     }
 
     fn hash_rows(&mut self, rows: &mut Checkpoint) -> io::Result<bool> {

@@ -33,6 +33,8 @@ pub(super) struct StateDigest {
 /// The hash of each table of a store. The order of the rows does not count.
 #[derive(Debug)]
 pub(super) struct RowsDigest {
+    /// The store's row format. It is part of the layout and of each table's ID, so different formats are not compared.
+    format: u64,
     tables: Fields,
     sum: u64,
     work: u64,
@@ -41,8 +43,9 @@ pub(super) struct RowsDigest {
 impl RowsDigest {
     /// A comparison commits the in-memory state to the store twice, as a mark of `mark_bytes`. That counts as work, so
     /// that large marks make comparisons rare.
-    pub(super) fn new(mark_bytes: u64) -> Self {
+    pub(super) fn new(mark_bytes: u64, format: u32) -> Self {
         Self {
+            format: format.into(),
             tables: Fields::default(),
             sum: 0,
             work: mark_bytes / 5,
@@ -57,7 +60,7 @@ impl RowsDigest {
                 return Ok(true);
             };
             let hash = mix(hash_bytes(row.table.as_bytes()), hash_bytes(&row.bytes));
-            self.tables.add_hash(&row.table, 0, 0, hash);
+            self.tables.add_hash(&row.table, 2 * self.format, 0, hash);
             self.sum = self.sum.wrapping_add(hash);
             self.work += WORK_OF_A_ROW + row.bytes.len() as u64 / 32;
         }
@@ -68,12 +71,17 @@ impl RowsDigest {
 impl StateDigest {
     pub(super) fn with_rows(mut self, mut rows: RowsDigest) -> Self {
         // It also covers a table that is empty on one member.
-        rows.tables
-            .add_hash("(the rows of all tables together)", 1, 0, rows.sum);
+        rows.tables.add_hash(
+            "(the rows of all tables together)",
+            2 * rows.format + 1,
+            0,
+            rows.sum,
+        );
         let tables = rows.tables.finish().into_iter();
         self.fields.extend(tables.filter(|it| !it.name.is_empty()));
         self.fields.sort_by_key(|field| field.id);
         self.digest.content = mix(self.digest.content, rows.sum);
+        self.layout ^= rows.format;
         self.rows_work = rows.work;
         self
     }

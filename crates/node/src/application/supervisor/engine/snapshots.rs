@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 
 use super::error::InvalidSnapshot;
+use super::redo::Journal;
 use super::{Application, Supervisor};
 use crate::application::encoding::fields::{self, Field};
 use crate::application::encoding::{self, ByteLists, Summary};
@@ -24,11 +25,7 @@ use crate::contract::{ReadBack, RestoreError, SnapshotError};
 impl<A: Application> Supervisor<A> {
     pub(crate) fn begin_snapshot(&mut self) -> EncodedState {
         let state = self.application.state();
-        let encoded = if self.state.is_complete() {
-            encoding::write(state, ByteLists::Binary)
-        } else {
-            encoding::write(state, ByteLists::Numbers)
-        };
+        let encoded = encoding::write(state, self.byte_lists());
         let summary = Summary::by_field(state);
         self.comparison.is_large = summary.digest.work > QUICK_WORK;
         // What another program has put into its own fields may be dropped, or no rollback would be possible.
@@ -56,6 +53,15 @@ impl<A: Application> Supervisor<A> {
             }
         };
         EncodedState(encoded.map(|(bytes, _)| bytes))
+    }
+
+    /// The encoding of byte lists that this state's type is known to read back.
+    pub(super) fn byte_lists(&self) -> ByteLists {
+        if self.state.is_complete() {
+            ByteLists::Binary
+        } else {
+            ByteLists::Numbers
+        }
     }
 
     pub(crate) fn end_snapshot(&mut self) {
@@ -95,7 +101,8 @@ impl<A: Application> Supervisor<A> {
             None => unrecorded(),
         };
         let (state, record) = restored?;
-        self.application.set_state(state);
+        self.application.replace_state(state);
+        self.journal = Journal::default();
         self.take_record(record).map_err(RestoreError::from)
     }
 

@@ -1,0 +1,184 @@
+//! Calls the application, and repairs its embedded store when the store's open transaction is rolled back.
+//!
+//! One transaction spans many commands, whose responses have already been sent. A rollback discards them all, so the
+//! supervisor keeps a journal of its calls since the last commit, and executes them again (*redo*).
+//!
+//! - Redo runs on a temporary copy of the in-memory state, with a temporary context. Only the store is affected:
+//!   responses, timers and published changes are discarded.
+//! - Calls are deterministic and get the same inputs, so they write the same data again.
+//! - Members commit at different entries, and therefore redo different calls. All of them end with the same contents.
+//! - The journal is bounded like the transaction, and is not persisted: a restart replays the Raft log instead.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::{Application, Supervisor};
+use crate::application::encoding;
+use crate::application::supervisor::context::{CallInputs, Effects};
+use crate::contract::{CommandEnd, CommandStart, Store};
+
+/// The calls of the application in the store's open transaction.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    /// The transaction to which `steps` belong. `None` if the store cannot roll back, in which case nothing is recorded.
+    transaction: Option<u64>,
+    steps: Vec<Step>,
+}
+
+/// The application code that a call runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Work<'a> {
+    /// An encoded command, from a log entry or a timer.
+    Command(&'a [u8]),
+    Migration,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// The encoded in-memory state from which the following calls start.
+    State(Vec<u8>),
+    Call(Call),
+}
+
+#[derive(Debug)]
+struct Call {
+    /// `None` for a migration.
+    command: Option<Vec<u8>>,
+    inputs: CallInputs,
+    /// Set if this call caused a rollback, which redo must not cause again.
+    write_limit: Option<u64>,
+}
+
+/// A position in the journal, which is valid until the store's next commit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UndoPoint(usize);
+
+impl<A: Application> Supervisor<A> {
+    /// Runs `code`, which must do the `work` that is named. This is the only way in which an entry changes the store.
+    #[inline]
+    pub(super) fn call<T>(
+        &mut self,
+        work: Work<'_>,
+        code: impl FnOnce(&mut A, &mut Effects) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if !self.has_store {
+            return code(&mut self.application, &mut self.effects);
+        }
+        let is_journaled = self.undo_point()?.is_some();
+        let start = self.effects.begin_recording();
+        self.store().begin_command(start);
+        let result = code(&mut self.application, &mut self.effects);
+        let end = self.store().end_command();
+        let inputs = self.effects.end_recording();
+        if !is_journaled {
+            return result;
+        }
+
+        let write_limit = match end {
+            CommandEnd::Completed => None,
+            CommandEnd::RolledBack { earlier_writes } => Some(earlier_writes),
+        };
+        let command = match work {
+            Work::Command(bytes) => Some(bytes.to_vec()),
+            Work::Migration => None,
+        };
+        self.journal.steps.push(Step::Call(Call {
+            command,
+            inputs,
+            write_limit,
+        }));
+        if write_limit.is_some() {
+            // Redo cuts this call short, so it cannot reproduce the call's effect on the in-memory state.
+            self.journal_state()?;
+            self.undo_store_to(UndoPoint(self.journal.steps.len()))?;
+        }
+        result
+    }
+
+    /// Returns the current position in the journal, or `None` if there is no store that can roll back.
+    pub(super) fn undo_point(&mut self) -> io::Result<Option<UndoPoint>> {
+        let transaction = self
+            .application
+            .embedded_store()
+            .and_then(|store| store.transaction_number());
+        if transaction.is_none() {
+            return Ok(None);
+        }
+        if transaction != self.journal.transaction {
+            self.journal.transaction = transaction;
+            self.journal.steps.clear();
+            self.journal_state()?;
+        }
+        Ok(Some(UndoPoint(self.journal.steps.len())))
+    }
+
+    /// Returns the store to its contents at `point`. The in-memory state is not changed.
+    pub(super) fn undo_store_to(&mut self, point: UndoPoint) -> io::Result<()> {
+        if self.store().check().is_err() {
+            // The applier checks the store after this entry, and stops the member before it responds.
+            return Ok(());
+        }
+        let mut steps = std::mem::take(&mut self.journal.steps);
+        steps.truncate(point.0);
+        self.store().rollback()?;
+
+        let mut real_state = None;
+        for step in &steps {
+            match step {
+                Step::State(bytes) => {
+                    let state = encoding::decode(bytes).map_err(io::Error::other)?;
+                    let replaced = self.application.replace_state(state);
+                    real_state.get_or_insert(replaced);
+                }
+                Step::Call(call) => self.redo(call)?,
+            }
+        }
+        let real_state = real_state.expect("a journal starts with a state");
+        self.application.replace_state(real_state);
+        self.journal.steps = steps;
+        Ok(())
+    }
+
+    fn redo(&mut self, call: &Call) -> io::Result<()> {
+        if call.write_limit == Some(0) {
+            return Ok(());
+        }
+        let decoded = call.command.as_ref().map(|bytes| self.decode(bytes));
+        let decoded = decoded.transpose().map_err(io::Error::other)?;
+        let mut effects = Effects::for_redo(&call.inputs, self.program());
+        let start = CommandStart {
+            write_limit: call.write_limit,
+            ..effects.command_start()
+        };
+        self.store().begin_command(start);
+        let run = || match decoded {
+            Some((command, _stamp)) => self.application.apply(command, &mut effects).map(drop),
+            None => self.application.migrate(&mut effects).map(drop),
+        };
+        if call.write_limit.is_some() {
+            // At the limit, the application gets another error than it did originally, and may react in any way. Its
+            // writes are complete by then, and the temporary state is replaced by the next step.
+            let _ = catch_unwind(AssertUnwindSafe(run));
+        } else {
+            run()?;
+        }
+        match self.store().end_command() {
+            CommandEnd::Completed => Ok(()),
+            CommandEnd::RolledBack { .. } => Err(io::Error::other(
+                "a command behaved differently when it was executed again; `apply` must be deterministic",
+            )),
+        }
+    }
+
+    fn journal_state(&mut self) -> io::Result<()> {
+        let state = encoding::write(self.application.state(), self.byte_lists()).map_err(io::Error::other)?;
+        self.journal.steps.push(Step::State(state));
+        Ok(())
+    }
+
+    fn store(&mut self) -> &mut dyn Store {
+        self.application
+            .embedded_store()
+            .expect("a machine has a store always or never")
+    }
+}
