@@ -1,0 +1,195 @@
+//! Streams the pages of a database as of one commit, while later transactions commit.
+//!
+//! ```text
+//! "SQLPAGE\x01" | length (u64, little-endian) | an ordinary SQLite database file
+//! ```
+//!
+//! SQLite's backup API would need a temporary copy of the database. Instead, each page is read where SQLite would read
+//! it: from its newest frame in the WAL, or else from the database file (<https://sqlite.org/fileformat2.html>). An open
+//! read transaction keeps both stable:
+//!
+//! - A checkpoint does not copy frames that are newer than the transaction, so it only overwrites pages that are read
+//!   from the WAL anyway.
+//! - The WAL is reused only if the transaction needs none of it, in which case the database file has every page.
+//!   SQLite changes the WAL's header before it overwrites a frame, so the header is checked after each read.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::iter;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, mpsc};
+
+use rusqlite::Connection;
+
+use crate::checkpointer::Scan;
+use crate::connector::pragma_count;
+use crate::error::{StorageError, is_storage_error};
+use crate::native::{self, MAX_PAGE_BYTES};
+
+/// Returns the pieces of an image. `wal_frames` is the length of the WAL at the commit that `scan` sees.
+pub(crate) fn read(
+    scan: Scan,
+    wal: &Path,
+    wal_frames: u64,
+) -> Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>, StorageError> {
+    let page_bytes = pragma_count(&scan.db, "page_size")?;
+    let length = page_bytes * pragma_count(&scan.db, "page_count")?;
+    let wal = WalPages::index(File::open(wal)?, wal_frames, page_bytes)?;
+
+    let header = [MAGIC, length.to_le_bytes()].concat();
+    let pieces = (0..length).step_by(MAX_PAGE_BYTES).map(move |offset| {
+        let mut piece = vec![0; piece_length(length - offset, MAX_PAGE_BYTES)];
+        read_piece(&scan, &wal, offset, &mut piece)?;
+        Ok(piece)
+    });
+    Ok(iter::once(Ok(header)).chain(pieces))
+}
+
+fn read_piece(scan: &Scan, wal: &WalPages, offset: u64, piece: &mut [u8]) -> Result<(), StorageError> {
+    native::read_database_file(&scan.db, offset, piece)?;
+    let page_bytes = piece_length(wal.page_bytes, MAX_PAGE_BYTES);
+    let first_page = offset / wal.page_bytes + 1;
+    for (number, page) in (first_page..).zip(piece.chunks_mut(page_bytes)) {
+        wal.overwrite(number, page)?;
+    }
+    Ok(())
+}
+
+/// The locations of the pages in the WAL.
+struct WalPages {
+    file: File,
+    header: [u8; WAL_HEADER_BYTES],
+    page_bytes: u64,
+    /// The file offset of the newest version of each page, by page number.
+    offsets: BTreeMap<u64, u64>,
+}
+
+impl WalPages {
+    /// Must run on the writer's thread, so that the WAL does not change.
+    fn index(file: File, frames: u64, page_bytes: u64) -> io::Result<Self> {
+        let mut header = [0; WAL_HEADER_BYTES];
+        if frames > 0 {
+            file.read_exact_at(&mut header, 0)?;
+        }
+        let mut offsets = BTreeMap::new();
+        for frame in 0..frames {
+            let offset = WAL_HEADER_BYTES as u64 + frame * (FRAME_HEADER_BYTES + page_bytes);
+            let mut number = [0; 4];
+            file.read_exact_at(&mut number, offset)?;
+            offsets.insert(u32::from_be_bytes(number).into(), offset + FRAME_HEADER_BYTES);
+        }
+        Ok(Self {
+            file,
+            header,
+            page_bytes,
+            offsets,
+        })
+    }
+
+    /// Replaces a page from the database file with its version in the WAL, if there is one.
+    fn overwrite(&self, number: u64, page: &mut [u8]) -> io::Result<()> {
+        let Some(&offset) = self.offsets.get(&number) else {
+            return Ok(());
+        };
+        let mut newer = vec![0; page.len()];
+        let result = self.file.read_exact_at(&mut newer, offset);
+        let mut header = [0; WAL_HEADER_BYTES];
+        self.file.read_exact_at(&mut header, 0)?;
+        // A reused WAL may also have been truncated, so the read's error counts only if the header is unchanged.
+        if header == self.header {
+            result?;
+            page.copy_from_slice(&newer);
+        }
+        Ok(())
+    }
+}
+
+/// Starts checking the database's structure on a separate thread, because pages are copied without being parsed.
+///
+/// The returned function waits for the result, and dropping it cancels the check. A failure is also stored in
+/// `failure`, which stops the member.
+pub(crate) fn verify(
+    mut scan: Scan,
+    failure: Arc<OnceLock<String>>,
+) -> Result<impl FnOnce() -> io::Result<()> + use<>, StorageError> {
+    let interest = Arc::new(());
+    let watcher = Arc::downgrade(&interest);
+    scan.db
+        .progress_handler(10_000, Some(move || watcher.strong_count() == 0))?;
+
+    let (sender, receiver) = mpsc::channel();
+    std::thread::Builder::new()
+        .name("sqlite-verify".to_owned())
+        .spawn(move || {
+            let result = check_structure(&scan.db);
+            drop(scan);
+            if let Err(error) = &result {
+                failure.get_or_init(|| error.to_string());
+            }
+            let _ = sender.send(result);
+        })?;
+    Ok(move || {
+        let _interest = interest;
+        Ok(receiver.recv().map_err(io::Error::other)??)
+    })
+}
+
+/// Fails if a b-tree or the list of free pages is corrupt.
+///
+/// `quick_check` reports those first, with a fixed prefix. Its other findings can be caused by data that every member
+/// has, such as a full-text index that does not match its content table.
+pub(crate) fn check_structure(db: &Connection) -> Result<(), StorageError> {
+    match db.query_row("PRAGMA main.quick_check(1)", [], |row| row.get::<_, String>(0)) {
+        Ok(report) => match report.strip_prefix("*** in database main ***") {
+            Some(problem) => Err(StorageError::Corrupt(problem.trim().to_owned())),
+            None => Ok(()),
+        },
+        Err(error) if is_storage_error(&error) => Err(error.into()),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Reads the header of an image, and returns the length of its database.
+pub(crate) fn read_length(image: &mut dyn Read) -> Result<u64, StorageError> {
+    let mut magic = [0; 8];
+    let mut length = [0; 8];
+    image.read_exact(&mut magic)?;
+    image.read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    if magic != MAGIC || length < MIN_PAGE_BYTES {
+        return Err(StorageError::InvalidSnapshot);
+    }
+    Ok(length)
+}
+
+/// Writes the rest of an image, which must have `length` bytes, to a new file.
+pub(crate) fn write(image: &mut dyn Read, length: u64, path: &Path) -> Result<(), StorageError> {
+    let mut file = File::create_new(path)?;
+    let mut buffer = vec![0; WRITE_BYTES];
+    for offset in (0..length).step_by(WRITE_BYTES) {
+        if offset > 0 && offset.is_multiple_of(SYNC_BYTES) {
+            file.sync_data()?;
+        }
+        let piece = &mut buffer[..piece_length(length - offset, WRITE_BYTES)];
+        image.read_exact(piece)?;
+        file.write_all(piece)?;
+    }
+    if image.read(&mut buffer)? != 0 {
+        return Err(StorageError::InvalidSnapshot);
+    }
+    Ok(file.sync_data()?)
+}
+
+fn piece_length(remaining: u64, limit: usize) -> usize {
+    usize::try_from(remaining).map_or(limit, |remaining| remaining.min(limit))
+}
+
+const MAGIC: [u8; 8] = *b"SQLPAGE\x01";
+const MIN_PAGE_BYTES: u64 = 512;
+const WAL_HEADER_BYTES: usize = 32;
+const FRAME_HEADER_BYTES: u64 = 24;
+const WRITE_BYTES: usize = 1 << 20;
+/// A single sync of a large file would stall the Raft log on the same disk.
+const SYNC_BYTES: u64 = 32 << 20;

@@ -1,0 +1,135 @@
+//! Copies an existing database for `Setup::bootstrap`, and checks that it can be replicated.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::connector::Connector;
+use crate::error::{Rejection, StorageError};
+use crate::files::Files;
+use crate::schema::{self, Table, TableKind, quoted};
+use crate::writer::{Access, Writer};
+use crate::{image, mark, vacuum};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImportError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("the database has no tables; check the path, or start the cluster without an import")]
+    Empty,
+    #[error("`{object}` cannot be replicated: {reason}")]
+    Rejected { object: String, reason: String },
+    #[error("{0}; register it in `Sqlite::on_connect`")]
+    Unregistered(String),
+}
+
+impl From<rusqlite::Error> for ImportError {
+    fn from(error: rusqlite::Error) -> Self {
+        if is_unregistered(&error) {
+            Self::Unregistered(error.to_string())
+        } else {
+            Self::Storage(error.into())
+        }
+    }
+}
+
+/// Copies `source`, including the commits in its WAL, without modifying it.
+pub(crate) fn copy(source: &Path, files: &Files, connector: &Connector) -> Result<(), ImportError> {
+    // The operating system explains a wrong path better than SQLite does.
+    source.metadata().map_err(StorageError::Io)?;
+    let db = connector.read_only(source)?;
+    if schema::tables(&db)?.is_empty() {
+        return Err(ImportError::Empty);
+    }
+    // A member's own database can be imported, but an application's table of this name would be overwritten.
+    if db
+        .prepare("SELECT 1 FROM pragma_table_info(?) WHERE name != 'mark'")?
+        .exists([mark::TABLE])?
+    {
+        return Err(rejected(mark::TABLE, Rejection::ReservedName(mark::TABLE)));
+    }
+    image::check_structure(&db)?;
+    Ok(vacuum::copy_compacted(&db, &files.database())?)
+}
+
+/// Checks the copy for anything that would make ordinary commands fail or diverge.
+pub(crate) fn validate(writer: &Writer) -> Result<(), ImportError> {
+    let db = writer.connection();
+    // Views are exempt, because queries may be nondeterministic.
+    let mut select = db.prepare("SELECT name, sql FROM sqlite_schema WHERE type IN ('table', 'trigger')")?;
+    let mut definitions = select.query([])?;
+    while let Some(row) = definitions.next()? {
+        let name: String = row.get(0)?;
+        let sql = row.get_ref(1)?.as_bytes().map_err(rusqlite::Error::from)?;
+        writer
+            .check_definition(&String::from_utf8_lossy(sql))
+            .map_err(|reason| rejected(&name, reason))?;
+    }
+
+    for table in schema::tables(db)? {
+        if has_largest_rowid(db, &table)? {
+            return Err(rejected(&table.name, Rejection::LargestRowid(table.name.clone())));
+        }
+        check_statements(writer, &table)?;
+    }
+    Ok(())
+}
+
+fn has_largest_rowid(db: &Connection, table: &Table) -> rusqlite::Result<bool> {
+    if !table.has_rowid || matches!(table.kind, TableKind::View | TableKind::Virtual) {
+        return Ok(false);
+    }
+    db.prepare(&format!(
+        "SELECT 1 FROM {} WHERE _rowid_ = ?",
+        quoted(&table.name)
+    ))?
+    .exists([i64::MAX])
+}
+
+/// Prepares each kind of write, which makes SQLite compile the table's defaults, constraints, indexes and triggers.
+fn check_statements(writer: &Writer, table: &Table) -> Result<(), ImportError> {
+    let name = quoted(&table.name);
+    let mut statements = vec![
+        format!("INSERT INTO {name} DEFAULT VALUES"),
+        format!("DELETE FROM {name}"),
+    ];
+    for column in table.columns(writer.connection()).unwrap_or_default() {
+        statements.push(format!("UPDATE {name} SET {column} = NULL"));
+    }
+    for sql in statements {
+        match writer.run(Access::Read, |db| db.prepare(&sql).map(drop)) {
+            Err(error) if is_unregistered(&error) => {
+                return Err(rejected(&table.name, ImportError::from(error)));
+            }
+            Err(error)
+                if error.sqlite_error_code()
+                    == Some(rusqlite::ErrorCode::AuthorizationForStatementDenied) =>
+            {
+                return Err(rejected(&table.name, error));
+            }
+            // Other errors, such as that a view cannot be modified, also occur in the original database.
+            Err(_) | Ok(()) => {}
+        }
+    }
+    Ok(())
+}
+
+/// SQLite has no result code for a missing extension.
+fn is_unregistered(error: &rusqlite::Error) -> bool {
+    let message = error.to_string();
+    let phrases = [
+        "no such function",
+        "unknown function",
+        "no such collation",
+        "no such module",
+        "no such tokenizer",
+    ];
+    phrases.iter().any(|phrase| message.contains(phrase))
+}
+
+fn rejected(object: &str, reason: impl ToString) -> ImportError {
+    ImportError::Rejected {
+        object: object.to_owned(),
+        reason: reason.to_string(),
+    }
+}

@@ -1,0 +1,64 @@
+//! Two callbacks that SQLite offers only for the whole process. Outside a [`Scope`], neither changes any result.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr;
+use std::sync::Once;
+
+use rusqlite::ffi;
+
+use crate::error::{Rejection, is_storage_failure};
+use crate::scope::Scope;
+
+/// Routes SQLite's error log to the current scope and to `tracing`. This reveals corruption and failed allocations
+/// even if the application ignores the error.
+///
+/// The call is cheap, and is repeated before each write in case the application has installed its own log.
+pub(crate) fn install_error_log() {
+    unsafe extern "C" fn on_error(_: *mut c_void, code: c_int, message: *const c_char) {
+        // SAFETY: SQLite passes a C string that is valid during the call.
+        let message = unsafe { CStr::from_ptr(message) }.to_string_lossy();
+        tracing::trace!(code, "{message}");
+        Scope::current(|scope| {
+            scope.reject_if_rolled_back();
+            if is_storage_failure(code) {
+                record_storage_failure(scope, code);
+            }
+        });
+    }
+
+    let callback: unsafe extern "C" fn(_, _, _) = on_error;
+    // SAFETY: since SQLite 3.42, this option may be set at any time. The arguments have the documented types.
+    unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_LOG, callback, ptr::null_mut::<c_void>()) };
+}
+
+/// Records only the result code, because SQLite's log message can contain the text of a statement.
+pub(super) fn record_storage_failure(scope: &mut Scope, code: c_int) {
+    scope
+        .storage_failure
+        .get_or_insert_with(|| ffi::Error::new(code).to_string());
+}
+
+/// Makes time zone conversions fail inside a scope. A modifier can come from a parameter or a column, so it cannot be
+/// found in the SQL text.
+///
+/// The only hook for this is in SQLite's testing interface, so the writer checks that it works when it starts.
+pub(crate) fn install_time_zone_guard() {
+    /// Returns zero on success.
+    unsafe extern "C" fn to_local_time(time: *const c_void, result: *mut c_void) -> c_int {
+        if Scope::current(|scope| scope.reject(Rejection::TimeZone)).is_some() {
+            return 1;
+        }
+        // SAFETY: SQLite passes the arguments that it would pass to this function itself.
+        unsafe { libc::localtime_r(time.cast(), result.cast()) }
+            .is_null()
+            .into()
+    }
+
+    const USE_CALLBACK: c_int = 2;
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let callback: unsafe extern "C" fn(_, _) -> _ = to_local_time;
+        // SAFETY: the arguments have the types that this operation reads.
+        unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, USE_CALLBACK, callback) };
+    });
+}

@@ -1,0 +1,138 @@
+//! Decides which statements a command may prepare.
+//!
+//! SQLite does not call the authorizer again for a cached statement, and members have different caches. A verdict must
+//! therefore depend only on the statement, or else set `needs_reset`, which empties the cache after the write.
+
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+use crate::error::Rejection;
+use crate::mark;
+use crate::schema::is_inspection_pragma;
+use crate::scope::{ForeignKeys, Scope};
+
+/// Allows everything outside a scope, where only this crate's own statements run.
+pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
+    let verdict = Scope::current(|scope| {
+        if scope.reject_if_rolled_back() {
+            return Authorization::Deny;
+        }
+        check(context, scope).unwrap_or_else(|rejection| {
+            scope.reject(rejection);
+            Authorization::Deny
+        })
+    });
+    verdict.unwrap_or(Authorization::Allow)
+}
+
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "all other actions change the schema"
+)]
+fn check(context: AuthContext<'_>, scope: &mut Scope) -> Result<Authorization, Rejection> {
+    match context.action {
+        AuthAction::Select | AuthAction::Function { .. } | AuthAction::Recursive => {}
+        AuthAction::Transaction { .. } => return Err(Rejection::Transaction),
+        // rusqlite reports an ATTACH as unknown if its file name is an expression.
+        AuthAction::Attach { .. }
+        | AuthAction::Unknown {
+            code: rusqlite::ffi::SQLITE_ATTACH,
+            ..
+        } => return Err(Rejection::Attach),
+        AuthAction::Savepoint { savepoint_name, .. } => check_name(savepoint_name)?,
+        AuthAction::Pragma {
+            pragma_name,
+            pragma_value,
+        } => {
+            let name = pragma_name.to_ascii_lowercase();
+            // FTS5 runs `PRAGMA 'main'.data_version` internally, to validate its cache.
+            let is_from_fts5 = name == "data_version" && context.database_name.is_some();
+            if !is_from_fts5 {
+                check_pragma(name, pragma_value, scope)?;
+            }
+        }
+        AuthAction::Read { table_name, .. } => check_name(table_name)?,
+        AuthAction::Insert { table_name }
+        | AuthAction::Update { table_name, .. }
+        | AuthAction::Delete { table_name } => {
+            check_name(table_name)?;
+            scope.needs_reset |= table_name.starts_with("sqlite_stat");
+        }
+        // Whether the mark exists yet can differ between members.
+        AuthAction::Analyze {
+            table_name: mark::TABLE,
+        } => return Ok(Authorization::Ignore),
+        action => {
+            scope.needs_reset = true;
+            check_schema_change(action, scope)?;
+        }
+    }
+    Ok(Authorization::Allow)
+}
+
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "the other changes cannot involve a reserved name"
+)]
+fn check_schema_change(action: AuthAction<'_>, scope: &mut Scope) -> Result<(), Rejection> {
+    match action {
+        AuthAction::CreateTable { table_name } => {
+            scope.created.push(table_name.to_owned());
+            check_name(table_name)
+        }
+        AuthAction::CreateTrigger {
+            trigger_name,
+            table_name,
+        } => {
+            scope.created.push(trigger_name.to_owned());
+            check_name(table_name)
+        }
+        AuthAction::CreateIndex { table_name, .. }
+        | AuthAction::AlterTable { table_name, .. }
+        | AuthAction::DropTable { table_name } => check_name(table_name),
+        AuthAction::CreateVtable { module_name, .. } => check_name(module_name),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the name of a table, a virtual table module or a savepoint.
+fn check_name(name: &str) -> Result<(), Rejection> {
+    for reserved in [mark::TABLE, super::SAVEPOINT] {
+        if name.eq_ignore_ascii_case(reserved) {
+            return Err(Rejection::ReservedName(reserved));
+        }
+    }
+    if name.eq_ignore_ascii_case("dbstat") {
+        return Err(Rejection::FileLayout);
+    }
+    Ok(())
+}
+
+fn check_pragma(name: String, value: Option<&str>, scope: &mut Scope) -> Result<(), Rejection> {
+    match (name.as_str(), value) {
+        // These are stored in the database header, and so are replicated.
+        ("user_version" | "application_id", _) | ("page_size" | "encoding", None) => Ok(()),
+        ("defer_foreign_keys", _) | ("foreign_keys", None) => {
+            scope.needs_reset = true;
+            Ok(())
+        }
+        // SQLite would silently ignore this. A following DROP TABLE would then cascade, and delete rows.
+        ("foreign_keys", Some(value)) => {
+            scope.needs_reset = true;
+            let is_on = ["1", "on", "true", "yes"]
+                .iter()
+                .any(|on| value.eq_ignore_ascii_case(on));
+            let is_satisfied = match scope.foreign_keys {
+                ForeignKeys::Enforced => is_on,
+                ForeignKeys::Disabled => !is_on,
+                ForeignKeys::Suspended => true,
+            };
+            if is_satisfied {
+                Ok(())
+            } else {
+                Err(Rejection::ForeignKeysPragma)
+            }
+        }
+        _ if is_inspection_pragma(&name) => Ok(()),
+        _ => Err(Rejection::Pragma(name)),
+    }
+}
