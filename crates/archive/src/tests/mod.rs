@@ -1,6 +1,7 @@
 //! Checks that restores and surveys agree about a log with corrupt, foreign or replaced chunks.
 
 pub(crate) mod fixture;
+mod golden;
 
 use std::time::Duration;
 

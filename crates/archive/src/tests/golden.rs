@@ -1,11 +1,9 @@
 //! Restores checked-in backups in format version 1, to prove that existing backups stay readable.
 //!
 //! A round-trip test would still pass if the encoder and decoder changed together. These backups must therefore never
-//! be regenerated. Each directory in `golden/` is a backup, and the text file beside it has the expected restorable
-//! range and states. A state includes a running hash of all commands, so a skipped, repeated or reordered command fails
-//! the test.
-
-#![expect(clippy::unwrap_used, reason = "a failure ends the test")]
+//! be regenerated. Each directory in the crate's `tests/golden/` is a backup, and the text file beside it has the
+//! expected restorable range and states. A state includes a running hash of all commands, so a skipped, repeated or
+//! reordered command fails the test.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -13,14 +11,13 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use bytes::{Buf, Bytes};
-use quorate_archive::{
-    Archive, ArchiveError, Bucket, BucketError, Creation, Keys, Listing, Moment, Object, Workspace,
-};
 use quorate_node::Machine;
 use quorate_node::machine::{ApplyError, EncodeError, RestoreError, SnapshotError};
 use quorate_raft::{EntryId, Index};
 use quorate_segments::{Options, Position, Segments};
 use quorate_wal::{Disk, MemDisk};
+
+use crate::{Archive, ArchiveError, Bucket, BucketError, Creation, Keys, Listing, Moment, Object, Workspace};
 
 #[test]
 fn unencrypted_version_1_backup_is_restored() {
