@@ -1,11 +1,11 @@
-//! An in-memory copy of the checked-in backup `plain-v1`, which a test can modify.
+//! In-memory copies of the checked-in backups.
 //!
-//! The backup has one lineage, with log chunks 0 to 3 and full backups at revisions 8 and 23. Chunk 3 holds the only
-//! copy of revisions 24 to 30.
+//! [`TestBackup`] is a copy of `plain-v1` that a test can modify. It has one lineage, with log chunks 0 to 3 and full
+//! backups at revisions 8 and 23. Chunk 3 holds the only copy of revisions 24 to 30.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -31,16 +31,7 @@ pub(crate) struct TestBackup {
 
 impl TestBackup {
     pub(crate) fn load() -> Self {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/plain-v1");
-        let bucket = Arc::new(MemoryBucket::default());
-        for directory in [LINEAGE.bases(), LINEAGE.log_directory(0)] {
-            for entry in fs::read_dir(root.join(&directory)).unwrap() {
-                let entry = entry.unwrap();
-                let name = format!("{directory}/{}", entry.file_name().to_str().unwrap());
-                let bytes = fs::read(entry.path()).unwrap();
-                bucket.objects.lock().insert(name, bytes.into());
-            }
-        }
+        let bucket = Arc::new(MemoryBucket::load(&golden_path("plain-v1")));
         Self {
             archive: Archive::new(bucket.clone(), Keys::default()),
             bucket,
@@ -85,14 +76,39 @@ impl TestBackup {
     }
 }
 
+/// The directory of a checked-in backup.
+pub(super) fn golden_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/golden")
+        .join(name)
+}
+
 type Objects = BTreeMap<String, Bytes>;
 type ReadHook = Box<dyn FnMut(&str, &mut Objects) + Send>;
 
-/// A bucket that the code under test may only read.
+/// A bucket that panics on writes, because verifying or restoring must never modify a backup.
 #[derive(Default)]
-struct MemoryBucket {
+pub(super) struct MemoryBucket {
     objects: Mutex<Objects>,
     after_read: Mutex<Option<ReadHook>>,
+}
+
+impl MemoryBucket {
+    /// Copies all files below `root`.
+    pub(super) fn load(root: &Path) -> Self {
+        let bucket = Self::default();
+        let mut pending = vec![root.to_owned()];
+        while let Some(path) = pending.pop() {
+            if path.is_dir() {
+                pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            } else {
+                let name = path.strip_prefix(root).unwrap().to_str().unwrap();
+                let bytes = fs::read(&path).unwrap();
+                bucket.objects.lock().insert(name.to_owned(), bytes.into());
+            }
+        }
+        bucket
+    }
 }
 
 impl Bucket for MemoryBucket {

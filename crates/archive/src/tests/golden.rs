@@ -6,7 +6,6 @@
 //! reordered command fails the test.
 
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -17,7 +16,8 @@ use quorate_raft::{EntryId, Index};
 use quorate_segments::{Options, Position, Segments};
 use quorate_wal::{Disk, MemDisk};
 
-use crate::{Archive, ArchiveError, Bucket, BucketError, Creation, Keys, Listing, Moment, Object, Workspace};
+use super::fixture::{MemoryBucket, golden_path};
+use crate::{Archive, ArchiveError, Keys, Moment, Workspace};
 
 #[test]
 fn unencrypted_version_1_backup_is_restored() {
@@ -36,10 +36,8 @@ fn encrypted_version_1_backup_with_segments_is_restored() {
 
 /// Verifies and restores a backup, and compares the results with its text file.
 fn check(name: &str, segments: Option<Options>, keys: &Keys, with_another_key: ArchiveError) {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
-        .join(name);
-    let open = |keys| Archive::new(Arc::new(ReadOnlyDirectory(root.clone())), keys);
+    let root = golden_path(name);
+    let open = |keys| Archive::new(Arc::new(MemoryBucket::load(&root)), keys);
     assert_eq!(open(key("another")).list(), Err(with_another_key));
 
     let archive = open(keys.clone());
@@ -162,49 +160,5 @@ impl Machine for HashMachine {
 
     fn archived_revision(&self, applied: Index) -> u64 {
         self.segments.map_or(applied.0, |_| self.state.raised)
-    }
-}
-
-/// A bucket that panics on writes, because verifying or restoring must never modify a backup.
-struct ReadOnlyDirectory(PathBuf);
-
-impl Bucket for ReadOnlyDirectory {
-    fn read(&self, objects: &[Object]) -> Result<Vec<Option<Bytes>>, BucketError> {
-        Ok(Vec::from_iter(
-            objects
-                .iter()
-                .map(|it| fs::read(self.0.join(&it.name)).ok().map(Bytes::from)),
-        ))
-    }
-
-    fn list(&self, directory: &str) -> Result<Listing, BucketError> {
-        let mut listing = Listing::default();
-        for entry in fs::read_dir(self.0.join(directory)).unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.strip_prefix(&self.0).unwrap().to_str().unwrap().to_owned();
-            let bytes = path.metadata().unwrap().len();
-            if path.is_dir() {
-                listing.folders.push(name);
-            } else {
-                listing.objects.push(Object::unlisted(name, bytes));
-            }
-        }
-        Ok(listing)
-    }
-
-    fn is_file_system(&self) -> bool {
-        true
-    }
-
-    fn create(&self, name: &str, _: Bytes) -> Result<Creation, BucketError> {
-        unreachable!("a restore creates {name}")
-    }
-
-    fn create_folder(&self, name: &str) -> Result<(), BucketError> {
-        unreachable!("a restore creates {name}")
-    }
-
-    fn delete(&self, names: &[String]) -> Result<(), BucketError> {
-        unreachable!("a restore deletes {names:?}")
     }
 }
