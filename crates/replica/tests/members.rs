@@ -132,6 +132,25 @@ async fn a_member_follows_a_leader_that_joined_while_it_was_down() {
     assert_eq!(voters(&cluster, 3).await, [1, 2, 3, 4]);
 }
 
+/// A server has such settings if it restarts during its join, while no peer answers its inquiry.
+#[tokio::test(flavor = "multi_thread")]
+async fn joiner_catches_up_although_its_settings_lack_the_id_of_the_leader() {
+    let mut cluster = Cluster::start_of(2, 1, |config| config);
+    cluster.write(1, 1).await;
+    let learner = info(&cluster, 2);
+    cluster.node(1).add_learner(NodeId(2), learner).await.unwrap();
+
+    let mut config = cluster.config(2).join();
+    config.peers = [(NodeId(9), cluster.address(1))].into();
+    cluster.start_from(config);
+
+    let values = eventually("node 2 has caught up", || async {
+        cluster.node(2).read(()).await.ok()
+    })
+    .await;
+    assert!(values.contains(&1));
+}
+
 /// The leader has the state in memory: it need not be read from the file.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_is_brought_the_state_though_the_file_of_the_snapshot_is_damaged() {

@@ -8,11 +8,18 @@
 //! | never used | `--members-file` | drawn at random: see `managed` |
 //! | used | either | the directory |
 //!
-//! So the flags for the cluster, the token and the advertised peer URLs matter only at the first start, as
+//! A member that was added later asks the cluster again at each start until it has stored a configuration that includes
+//! it. Before that, its directory records neither its peers' ids nor whether it is a witness.
+//!
+//! Otherwise the flags for the cluster, the token and the advertised peer URLs matter only at the first start, as
 //! with etcd. After that a member starts even if its address, name or token in the flags has changed.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use quorate::managed::Assignment;
-use quorate::{Introduced, MemberContext, MemberKind, PeerCredentials, Recognition, Start};
+use quorate::storage::{OfflineDirectory, OsDisk, Snapshots};
+use quorate::{Introduced, MemberContext, MemberKind, NodeId, Payload, PeerCredentials, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;
@@ -33,6 +40,12 @@ pub(crate) fn start_identity(
     peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
     let owner = quorate::storage::owner(&config.data_dir).map_err(quorate::StartError::from)?;
+    if let Some(owner) = owner
+        && let Some(introduced) = resume_join(config, &told, owner, peer_tls)
+    {
+        return Ok(joining(introduced, config));
+    }
+
     match (owner, config.initial_cluster_state) {
         // The directory decides, because the flags may have changed since the first start.
         (Some(owner), ClusterState::New | ClusterState::Existing) => Ok(StartIdentity {
@@ -74,6 +87,49 @@ pub(crate) fn start_identity(
             Ok(joining(introduced, config))
         }
     }
+}
+
+/// Repeats the inquiry of a member that stopped before it stored a configuration that includes it.
+///
+/// Each peer is asked at most once, and a failure never prevents the start. The transport then looks up the leader's
+/// address when the leader connects.
+fn resume_join(
+    config: &ServerConfig,
+    told: &Identity,
+    owner: quorate::storage::Identity,
+    peer_tls: &PeerCredentials,
+) -> Option<Introduced> {
+    let peers = others(config);
+    // An initial member must take its configuration from the flags, because it may be needed for the first election.
+    let is_initial_member = told.members.contains_key(&owner.node.0);
+    if peers.is_empty() || is_initial_member || has_stored_membership(&config.data_dir, owner.node) {
+        return None;
+    }
+
+    let address = config.initial_advertise_peer_urls.first()?.authority();
+    let introduced = peer_tls.inquire(&peers, &address).ok()?;
+    // The address may have been assigned to another member since, or the flags may name another cluster.
+    let is_same_member = introduced.cluster == owner.cluster && introduced.node == owner.node;
+    is_same_member.then_some(introduced)
+}
+
+/// True if a stored configuration includes `node`. Such a member starts without waiting for peers. Errors are ignored
+/// here, because opening the storage reports them.
+fn has_stored_membership(data_dir: &Path, node: NodeId) -> bool {
+    let Ok(disk) = OsDisk::open(data_dir) else {
+        return false;
+    };
+    // Checked first to avoid reading the WAL.
+    let snapshot = Snapshots::of(Arc::new(disk)).newest().ok().flatten();
+    if snapshot.is_some_and(|snapshot| snapshot.configuration.is_member(node)) {
+        return true;
+    }
+
+    let Ok(directory) = OfflineDirectory::open(data_dir) else {
+        return false;
+    };
+    let mut entries = directory.remaining_entries();
+    entries.any(|entry| matches!(&entry.payload, Payload::Configuration(members) if members.is_member(node)))
 }
 
 /// The identity that a running cluster has for this member, if it has added it and waits for its first start.

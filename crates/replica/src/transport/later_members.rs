@@ -3,6 +3,9 @@
 //! A node that is behind may not know its leader as a member, and would refuse it forever. So when an unknown node
 //! connects, it asks the addresses that it knows for their configurations. The [`Roster`] admits the members in the
 //! answers until this node's own configuration names both itself and its leader.
+//!
+//! A joining node without a configuration admits every node of its cluster, but can reply only to those in its
+//! settings. It asks in the same way for the addresses of the others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +43,10 @@ pub(super) async fn run(shared: Arc<TransportContext>, roster: watch::Sender<Arc
     loop {
         let is_called = tokio::select! {
             () = signs.stranger.notified() => true,
-            () = tokio::time::sleep(PAUSE), if has_later => false,
+            // An admitted peer stays connected and causes no further notification, so a timer drives the retries.
+            () = tokio::time::sleep(PAUSE), if has_later || lacks_reply_address(&shared) => {
+                lacks_reply_address(&shared)
+            }
         };
         let later = match (signs.may_be_behind.load(Ordering::Relaxed), is_called) {
             (true, true) => ask(&shared).await,
@@ -51,6 +57,18 @@ pub(super) async fn run(shared: Arc<TransportContext>, roster: watch::Sender<Arc
         has_later = roster.borrow().has_later();
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// True if this node has no configuration, and has admitted a peer whose address it does not know. If that peer is the
+/// leader, it gets no reply, and so never sends the configuration.
+pub(super) fn lacks_reply_address(shared: &TransportContext) -> bool {
+    let roster = shared.roster();
+    // A managed joiner gets its peers from its assignment, and starts over with a new one after a restart.
+    if shared.is_managed || !roster.configuration().is_unknown() {
+        return false;
+    }
+    let admitted = shared.admission().known.nodes();
+    admitted.iter().any(|peer| !roster.contacts().contains_key(peer))
 }
 
 /// The members according to each peer that answers.

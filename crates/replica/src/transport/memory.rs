@@ -197,6 +197,9 @@ impl TransportContext {
                 Err(Objection::OldCopy(proof)) => return Err(old_copy(&self.describe(peer), proof)),
             }
         };
+        if super::later_members::lacks_reply_address(self) {
+            self.later_members.note_stranger();
+        }
         self.lost_directories.lock().remove(&peer);
         start.inspect(|start| self.links.note_start(peer, *start));
         save_later(&self.start_checks);

@@ -343,6 +343,28 @@ async fn a_witness_that_joins_gets_ready_and_publishes_nothing() {
     );
 }
 
+/// Only a second inquiry tells it that it is a witness. A full member would ignore the entries without commands.
+#[tokio::test(flavor = "multi_thread")]
+async fn witness_that_stopped_after_storing_its_identity_completes_its_join() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.client(0).put("a", "1").await;
+    let joining = cluster.room("m3");
+    let request = with_metadata(add(&[&peer_url(&joining)]), "quorate-kind", "witness");
+    cluster.client(0).cluster.member_add(request).await.unwrap();
+
+    // A file in place of this directory fails the first start right after the identity is stored.
+    let obstacle = joining.data_dir.join("snapshots");
+    std::fs::create_dir_all(&joining.data_dir).unwrap();
+    std::fs::write(&obstacle, "").unwrap();
+    let error = crate::harness::refusal_of(joining.clone()).await;
+    assert!(joining.data_dir.join("IDENTITY").exists(), "{error}");
+    std::fs::remove_file(&obstacle).unwrap();
+
+    let joined = cluster.join(joining).await;
+    let ready = tokio::time::timeout(crate::harness::TIMEOUT, cluster.server(joined).ready());
+    ready.await.expect("the witness catches up");
+}
+
 /// This is what `kubeadm join` does. It asks until the promotion succeeds.
 #[tokio::test]
 async fn the_first_promotion_of_a_learner_that_has_promoted_itself_succeeds() {
