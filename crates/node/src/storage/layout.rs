@@ -111,12 +111,13 @@ pub(crate) fn names_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<Stri
     }
 }
 
-const SMALL_FILES: [&str; 7] = [
+const SMALL_FILES: [&str; 8] = [
     archived::FILE,
     identity::FILE,
     kind::FILE,
     peers::FILE,
     predecessor::FILE,
+    progress::DISPUTE_MARKER,
     progress::FILE,
     starts::FILE,
 ];

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! ARCHIVED       how far the continuous backup has come, and the times of the later entries
+//! DISPUTED       an empty file that exists while the log has committed entries that a leader lacked
 //! IDENTITY       the owner of the directory, written once
 //! MACHINE        the kind of machine whose data this is, unless that is a raw one
 //! PEERS          the directory that each peer was first seen with

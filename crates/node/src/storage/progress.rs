@@ -17,15 +17,20 @@
 //! - Everything in it was durable in the log before. So an old file may fail to notice a loss, but never reports
 //!   one that did not happen.
 //! - Without the file, as in a directory of an earlier release, no loss is noticed.
+//! - While it records an unresolved dispute, the empty file `DISPUTED` exists too. That *marker* has no contents that
+//!   could be corrupted, so it keeps the dispute known if this file becomes unreadable or is lost.
 
 use std::fmt::Write as _;
+use std::io;
+use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use quorate_raft::{EntryId, HardState, Index, NodeId, Stored, Term};
-use quorate_wal::Disk;
 use quorate_wal::locks::Mutex;
+use quorate_wal::{Disk, OpenMode};
 
+use super::file_copy::remove_if_present;
 use super::watermark::Watermark;
 use super::whole_file::{self, Corruption, field};
 use super::{Snapshots, StorageError};
@@ -106,6 +111,12 @@ impl ProgressFile {
         committed: Index,
     ) -> Result<Self, StorageError> {
         let before = match whole_file::read(disk.as_ref(), FILE, MAX_BYTES)? {
+            // The new file must not deny a dispute that the lost one recorded. A log without committed entries has
+            // nothing to protect, and must be able to accept a snapshot.
+            None if committed > Index::ZERO && has_dispute_marker(disk.as_ref())? => Progress {
+                disputed: Some(committed),
+                ..Progress::default()
+            },
             None => Progress::default(),
             Some(text) => parse(&text).map_err(|error| {
                 error.in_file(directory, FILE, |directory, problem| StorageError::Progress {
@@ -215,11 +226,21 @@ impl ProgressFile {
     /// True if the file in a directory that no node uses records such an index, or may do so. A managed member does not
     /// delete such a directory from `set-aside`.
     pub(crate) fn is_disputed_in(disk: &dyn Disk) -> bool {
-        let is_disputed = |text: Vec<u8>| match parse(&text) {
-            Ok(progress) => progress.dispute().is_some(),
-            Err(_) => String::from_utf8_lossy(&text).contains("disputed"),
+        let Ok(text) = whole_file::read(disk, FILE, MAX_BYTES) else {
+            return true;
         };
-        whole_file::read(disk, FILE, MAX_BYTES).map_or(true, |text| text.is_some_and(is_disputed))
+        // A missing file is treated like an empty one, which is corrupt.
+        let text = text.unwrap_or_default();
+        match parse(&text) {
+            Ok(progress) => progress.dispute().is_some(),
+            Err(whole_file::ParseError::Newer { .. }) => true,
+            // Corruption alone must not count: it is an ordinary reason to replace a member, whose old data would then
+            // fill the disk. Release 0.2.1 writes no marker, so the remaining text is searched too.
+            Err(whole_file::ParseError::Corrupt(_)) => {
+                has_dispute_marker(disk).unwrap_or(true)
+                    || String::from_utf8_lossy(&text).contains("disputed")
+            }
+        }
     }
 
     /// Checks that no older copy of the directory was written into the node's open files, as `cp` does. The log is
@@ -288,8 +309,19 @@ impl ProgressFile {
         if progress == *written {
             return Ok(());
         }
+
+        // The marker is created first and removed last, so a crash never leaves a recorded dispute without it.
+        if progress.dispute().is_some() {
+            create_dispute_marker(self.disk.as_ref())?;
+        }
         whole_file::replace(self.disk.as_ref(), FILE, &format(&progress))?;
         *written = progress;
+
+        let is_resolved = written.disputed.is_some() && written.dispute().is_none();
+        if is_resolved {
+            // A leftover marker can only cause data to be kept, and the next write retries the removal.
+            let _ = remove_if_present(self.disk.as_ref(), Path::new(DISPUTE_MARKER));
+        }
         Ok(())
     }
 }
@@ -370,6 +402,22 @@ impl Progress {
     }
 }
 
+fn has_dispute_marker(disk: &dyn Disk) -> Result<bool, StorageError> {
+    let names = disk
+        .list(Path::new(""))
+        .map_err(|error| StorageError::io(".", error))?;
+    Ok(names.iter().any(|name| name == DISPUTE_MARKER))
+}
+
+fn create_dispute_marker(disk: &dyn Disk) -> Result<(), StorageError> {
+    let created = match disk.open(Path::new(DISPUTE_MARKER), OpenMode::CreateNew) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        // A killed process may have left the marker unsynced.
+        Ok(_) | Err(_) => disk.sync_dir(Path::new("")),
+    };
+    created.map_err(|error| StorageError::io(DISPUTE_MARKER, error))
+}
+
 fn format(progress: &Progress) -> String {
     let Progress {
         start,
@@ -442,13 +490,16 @@ fn parse(text: &[u8]) -> Result<Progress, whole_file::ParseError> {
 const TITLE: &str = "quorate progress";
 const FORMAT: u32 = 1;
 pub(super) const FILE: &str = "PROGRESS";
+pub(super) const DISPUTE_MARKER: &str = "DISPUTED";
 const MAX_BYTES: usize = 1 << 16;
 
 #[cfg(test)]
 mod tests {
     use quorate_raft::Configuration;
+    use quorate_wal::{Folder, MemDisk};
 
     use super::*;
+    use crate::storage::layout::move_data;
 
     fn id(index: u64, term: u64) -> EntryId {
         EntryId::new(Index(index), Term(term))
@@ -458,6 +509,81 @@ mod tests {
         let term = Term(term);
         let vote = vote.map(NodeId);
         HardState { term, vote }
+    }
+
+    /// Starts a node whose log ends with the committed entry `committed`.
+    fn begin(disk: &MemDisk, committed: u64) -> ProgressFile {
+        let mut stored = Stored::new(Configuration::new([NodeId(1)], []).unwrap());
+        stored.last = id(committed, 1);
+        ProgressFile::begin(
+            Arc::new(disk.clone()),
+            "data",
+            Incarnation(1),
+            1,
+            &stored,
+            Index(committed),
+        )
+        .unwrap()
+    }
+
+    /// For a missing, an empty and an overwritten file: whether the data counts as disputed once it is set aside.
+    fn disputed_after_corruption(disk: &MemDisk) -> [bool; 3] {
+        [None, Some(""), Some("corrupt")].map(|text| {
+            let disk: Arc<dyn Disk> = Arc::new(disk.fork());
+            match text {
+                Some(text) => whole_file::replace(disk.as_ref(), FILE, text).unwrap(),
+                None => disk.remove(Path::new(FILE)).unwrap(),
+            }
+            let old = Path::new("set-aside/1");
+            disk.create_dir(old).unwrap();
+            move_data(disk.as_ref(), Path::new(""), old).unwrap();
+            ProgressFile::is_disputed_in(Folder::of(&disk, old).as_ref())
+        })
+    }
+
+    #[test]
+    fn corrupt_file_counts_as_disputed_only_during_a_dispute() {
+        let disk = MemDisk::new();
+        let file = begin(&disk, 9);
+        assert_eq!(disputed_after_corruption(&disk), [false; 3]);
+
+        file.dispute(Index(9)).unwrap();
+        disk.lose_unsynced();
+        assert_eq!(disputed_after_corruption(&disk), [true; 3]);
+
+        assert_eq!(begin(&disk, 10).disputed(), None);
+        assert_eq!(disputed_after_corruption(&disk), [false; 3]);
+    }
+
+    #[test]
+    fn dispute_survives_a_start_without_the_file() {
+        let disk = MemDisk::new();
+        begin(&disk, 9).dispute(Index(9)).unwrap();
+        disk.remove(Path::new(FILE)).unwrap();
+
+        assert_eq!(begin(&disk, 9).disputed(), Some(Index(9)));
+        assert!(ProgressFile::is_disputed_in(&disk));
+    }
+
+    #[test]
+    fn dispute_of_an_earlier_release_is_marked_at_startup() {
+        let disk = MemDisk::new();
+        let progress = Progress {
+            disputed: Some(Index(9)),
+            ..Progress::default()
+        };
+        whole_file::replace(&disk, FILE, &format(&progress)).unwrap();
+
+        assert_eq!(begin(&disk, 9).disputed(), Some(Index(9)));
+        assert_eq!(disputed_after_corruption(&disk), [true; 3]);
+    }
+
+    #[test]
+    fn file_of_a_newer_release_counts_as_disputed() {
+        let disk = MemDisk::new();
+        let text = whole_file::sealed(format!("{TITLE}\nformat 2\n"));
+        whole_file::replace(&disk, FILE, &text).unwrap();
+        assert!(ProgressFile::is_disputed_in(&disk));
     }
 
     #[test]

@@ -120,8 +120,8 @@ impl Directory {
             let data = self.subdirectory(path);
             // Another cluster's data, such as that from before a recovery, may have writes that exist nowhere else.
             // So may disputed data, whose node saw a leader that lacked some of its committed entries.
-            // The node records that in its progress file. A read error counts as a dispute, a missing file does not,
-            // and a corrupt file does only if it still contains the word `disputed`.
+            // The node records that in its progress file, and with a marker file that decides if the progress file is
+            // corrupt or missing. If an I/O error or a newer format leaves the answer unknown, the data is kept.
             belongs_to_cluster(&data, cluster, members) && !ProgressFile::is_disputed_in(data.as_ref())
         });
         directories
