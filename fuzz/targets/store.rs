@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../crates/replica/examples/notes/redb.rs"]
+#[path = "../../crates/replica/examples/redb_store/store.rs"]
 mod redb;
 
 use quorate::{Machine, StateMachine, Typed, storage::RESTORED};

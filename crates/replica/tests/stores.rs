@@ -1,6 +1,6 @@
 //! States in SQLite and in redb, through the stores of the example: in the simulator, and on real nodes.
 
-#[path = "../examples/notes/redb.rs"]
+#[path = "../examples/redb_store/store.rs"]
 mod redb;
 #[path = "../examples/notes/sqlite.rs"]
 mod sqlite;
