@@ -133,12 +133,13 @@ step_specification() {
 # script NAME [ARGUMENT...]: runs tests/e2e/NAME.sh against the program.
 script() { check "$1" timeout 900 "tests/e2e/$1.sh" "$quorate" "${@:2}"; }
 
-# The library's first example runs, and so do its upgrade under load and its state in SQLite.
+# The library's first example runs, and so do its upgrade under load and its state in SQLite and in redb.
 step_example() {
-    cargo build --quiet --example counter --example upgrade --example notes && cd "$scratch" || return
+    cargo build --quiet --example counter --example upgrade --example notes --example redb_store && cd "$scratch" || return
     check "counter" timeout 300 "$target/debug/examples/counter"
     check "upgrade" timeout 300 "$target/debug/examples/upgrade"
     check "notes" timeout 300 "$target/debug/examples/notes"
+    check "redb_store" timeout 300 "$target/debug/examples/redb_store"
 }
 
 # `quorate dev` serves `quorate ctl`, curl, and clients in Python.

@@ -2,6 +2,7 @@
 
 #![no_main]
 
+#[allow(dead_code, reason = "this target runs no commands or queries")]
 #[path = "../../crates/replica/examples/redb_store/store.rs"]
 mod redb;
 

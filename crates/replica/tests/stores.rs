@@ -1,7 +1,5 @@
 //! States in SQLite and in redb, through the stores of the example: in the simulator, and on real nodes.
 
-#[path = "../examples/redb_store/store.rs"]
-mod redb;
 #[path = "../examples/notes/sqlite.rs"]
 mod sqlite;
 
@@ -9,7 +7,6 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::redb::{ReadableTableMetadata, WriteTransaction};
 use quorate::backup::Entries;
 use quorate::machine::{Machine, RestoreError};
 use quorate::store::{Durability, Store};
@@ -18,6 +15,7 @@ use quorate_sim::{Random, Simulation};
 use serde::{Deserialize, Serialize};
 
 use crate::common::{Cluster, assert_says, eventually, small_snapshots, until, until_status};
+use crate::redb_store::store::Redb;
 use sqlite::Sqlite;
 
 /// Runs the statements that it is given, and answers with the number of changes to `items` so far.
@@ -89,11 +87,7 @@ fn statements<S>(random: &mut Random, _: &S) -> String {
 #[derive(Default, Serialize, Deserialize)]
 struct List {
     #[serde(skip)]
-    db: redb::Redb,
-}
-
-fn list(db: &WriteTransaction) -> ::redb::Table<'_, &'static [u8], &'static [u8]> {
-    db.open_table(redb::Table::new("list")).unwrap()
+    db: Redb,
 }
 
 impl StateMachine for List {
@@ -108,12 +102,12 @@ impl StateMachine for List {
 
     fn apply(&mut self, text: String) -> u64 {
         let key = self.query(()).to_be_bytes();
-        (self.db).write(|db| Ok(list(db).insert(&key[..], text.as_bytes()).map(drop)?));
+        self.db.write(|db| db.put("list", &key, text.as_bytes())).unwrap();
         self.query(())
     }
 
     fn query(&self, (): ()) -> u64 {
-        list(self.db.read()).len().unwrap()
+        self.db.count("list").unwrap()
     }
 }
 
