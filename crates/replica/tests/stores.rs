@@ -1,6 +1,9 @@
-//! States in SQLite and in redb, through the stores of the example: in the simulator, and on real nodes.
+//! Embedded stores in the simulator and on real nodes: the redb example, and the SQLite adapter that applications
+//! copied from release 0.2.1.
 
-#[path = "../examples/notes/sqlite.rs"]
+#[rustfmt::skip]
+#[allow(clippy::all, reason = "the released file must not change")]
+#[path = "../../../tests/released/programs/shop/sqlite.rs"]
 mod sqlite;
 
 use std::fs;
