@@ -1,15 +1,13 @@
 //! Replicates a SQLite database of notes across three nodes in one process, using the blocking API instead of
 //! a Tokio runtime. The data is kept between runs in `./quorate-notes`.
 //!
-//! Usage: `cargo run --release -p quorate --example notes`
-
-mod sqlite;
+//! Usage: `cargo run --release -p quorate-sqlite --example notes`
 
 use std::io::{Write, stdout};
 
 use quorate::store::Store;
-use quorate::{Config, Context, StateMachine};
-use sqlite::Sqlite;
+use quorate::{Config, Context, MigrationError, QueryTask, StateMachine};
+use quorate_sqlite::{Sqlite, rusqlite};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Notes {
@@ -19,7 +17,7 @@ struct Notes {
 
 impl StateMachine for Notes {
     type Command = String;
-    type Response = Result<i64, String>;
+    type Response = rusqlite::Result<i64>;
     type Query = i64;
     type Answer = rusqlite::Result<String>;
 
@@ -27,9 +25,9 @@ impl StateMachine for Notes {
         Some(&mut self.db)
     }
 
-    fn migrate(&mut self, _context: &mut Context<'_, Self>) {
+    fn try_migrate(&mut self, _context: &mut Context<'_, Self>) -> Result<(), MigrationError> {
         let sql = "CREATE TABLE notes (id INTEGER PRIMARY KEY, text TEXT NOT NULL)";
-        self.db.write(|db| db.execute_batch(sql)).expect(sql);
+        Ok(self.db.write(|db| db.execute_batch(sql))?)
     }
 
     fn apply(&mut self, text: String) -> Self::Response {
@@ -37,9 +35,9 @@ impl StateMachine for Notes {
         self.db.write(|db| db.prepare_cached(sql)?.insert([text]))
     }
 
-    fn query(&self, id: i64) -> Self::Answer {
+    fn start_query(&self, id: i64) -> QueryTask<Self::Answer> {
         let sql = "SELECT text FROM notes WHERE id = ?";
-        self.db.read().query_row(sql, [id], |row| row.get(0))
+        self.db.query(move |db| db.query_row(sql, [id], |row| row.get(0)))
     }
 }
 
@@ -51,9 +49,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = [start(1)?, start(2)?, start(3)?].map(|node| node.blocking());
     let id = nodes[0].propose("buy milk".to_owned())??;
     nodes[0].shutdown();
-    Ok(writeln!(
-        stdout(),
-        "stopped n1; n2 still has note {id}: {}",
-        nodes[1].read(id)??
-    )?)
+    let text = nodes[1].read(id)??;
+    writeln!(stdout(), "stopped n1; n2 still has note {id}: {text}")?;
+    Ok(())
 }
