@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_node::managed::Next;
 use quorate_raft::{NodeId, RoleKind, Status, Target, Transferee};
-use quorate_wal::DiskOp;
+use quorate_wal::{DiskOp, MemDisk};
 
 use crate::fault::Fault;
 use crate::profile::Losses;
@@ -17,6 +17,7 @@ use crate::world::managed::admin::mistakes::Typo;
 use crate::world::managed::backup::faults::{HostFault, set_clock};
 use crate::world::managed::convergence::wanted_members;
 use crate::world::managed::disturbances::{Disturbance, LONG_OUTAGE, disturbs_replacements, has_disturbance};
+use crate::world::managed::hosts::volume::Volume;
 use crate::world::managed::{Checked, Event, HealingMark, host_of, letter, machine};
 
 impl World {
@@ -422,15 +423,7 @@ impl World {
             });
             self.crash(host, Duration::ZERO);
             let beneath = std::mem::take(&mut self.hosts.host_mut(host).beneath);
-            self.hosts.host_mut(host).unmounted = Some(self.hosts.swap_disk(
-                &self.env,
-                &mut self.cluster,
-                &mut self.checker,
-                &mut self.backup,
-                host,
-                beneath,
-            ));
-            self.env.later(lasts, Event::Undo(host));
+            self.swap_disk_temporarily(host, beneath, lasts);
         }
     }
 
@@ -453,14 +446,20 @@ impl World {
         self.crash(host, Duration::ZERO);
         self.oracle.note_second_history();
         let copy = self.hosts.copy_of(&self.cluster, source);
-        self.hosts.host_mut(host).unmounted = Some(self.hosts.swap_disk(
+        self.swap_disk_temporarily(host, copy, lasts);
+    }
+
+    /// Gives a stopped host another disk, and schedules the return of its own.
+    fn swap_disk_temporarily(&mut self, host: usize, replacement: (MemDisk, Volume), lasts: Duration) {
+        let own = self.hosts.swap_disk(
             &self.env,
             &mut self.cluster,
             &mut self.checker,
             &mut self.backup,
             host,
-            copy,
-        ));
+            replacement,
+        );
+        self.hosts.host_mut(host).unmounted = Some(own);
         self.env.later(lasts, Event::Undo(host));
     }
 
