@@ -72,3 +72,14 @@ fn the_seeds_that_have_found_bugs_end_well() {
         assert!(is_healed, "{seed}: {bug}");
     }
 }
+
+/// In each seed, the backup moves to an empty copy, where a second cluster claims lineage 1.
+#[test]
+fn relocation_does_not_mix_backups_of_two_clusters() {
+    // The operator's second copy is then due.
+    for seed in [1583, 3324, 3607] {
+        run_in("backup", seed, 0);
+    }
+    // A request to the old location is still in flight.
+    run_in("backup", 2635, 0);
+}

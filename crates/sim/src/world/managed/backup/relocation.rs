@@ -77,7 +77,7 @@ impl ContinuousBackup {
         used.rotten.extend(other.rotten.iter().cloned());
         match next {
             Step::ChangeUrl => {
-                std::mem::swap(&mut used.objects, &mut other.objects);
+                used.redirect_to_copy(&mut other);
                 drop(store);
                 self.note_harm(
                     env,

@@ -128,6 +128,16 @@ impl Store {
 }
 
 impl BucketContents {
+    /// Makes this URL lead to the objects of `copy`, and leaves the old location in `copy`.
+    pub(super) fn redirect_to_copy(&mut self, copy: &mut Self) {
+        std::mem::swap(&mut self.objects, &mut copy.objects);
+        // The old location can have lineages that began after the copy was made. Another cluster may claim their
+        // numbers at the new location, so the old objects need their own record of who wrote them.
+        copy.owners.clone_from(&self.owners);
+        // A request that was sent to the old location cannot take effect at the new one.
+        copy.late = std::mem::take(&mut self.late);
+    }
+
     /// The entry of a lineage in `owners`, while it has any object.
     fn owner_of(&self, lineage: u64) -> Option<(ClusterId, Time)> {
         let mut later = self.objects.range(format!("lineage-{lineage:06}")..);
