@@ -19,7 +19,8 @@ use quorate_wal::{Disk, MemDisk};
 use crate::names::Lineage;
 use crate::objects::LogChunk;
 use crate::{
-    Archive, ArchiveError, Bucket, BucketError, Creation, Keys, Listing, Moment, Object, Survey, Workspace,
+    Archive, ArchiveError, Bucket, BucketError, Creation, Keys, Listing, Moment, Object, Replayed, Survey,
+    Workspace,
 };
 
 pub(crate) const LINEAGE: Lineage = Lineage(1);
@@ -44,8 +45,11 @@ impl TestBackup {
     }
 
     pub(crate) fn put_chunk(&self, number: u64, chunk: &LogChunk) {
-        let name = LINEAGE.log_object(number);
-        let sealed = self.archive.keys.seal(&name, &chunk.encode()).unwrap();
+        self.put(LINEAGE.log_object(number), &chunk.encode());
+    }
+
+    pub(super) fn put(&self, name: String, contents: &[u8]) {
+        let sealed = self.archive.keys.seal(&name, contents).unwrap();
         self.bucket.objects.lock().insert(name, sealed);
     }
 
@@ -62,13 +66,12 @@ impl TestBackup {
 
     /// Returns the restored revision.
     pub(crate) fn restore(&self, moment: Moment) -> Result<u64, ArchiveError> {
-        let state =
-            self.archive.replay(
-                moment.into(),
-                &mut NullMachine,
-                &mut |_| ControlFlow::Continue(()),
-            )?;
-        Ok(state.revision())
+        Ok(self.replay(moment)?.revision())
+    }
+
+    pub(super) fn replay(&self, moment: Moment) -> Result<Replayed<NullMachine>, ArchiveError> {
+        let never_cancel = &mut |_| ControlFlow::Continue(());
+        self.archive.replay(moment.into(), &mut NullMachine, never_cancel)
     }
 
     pub(crate) fn verify(&self) -> Survey {
@@ -164,7 +167,7 @@ impl Bucket for MemoryBucket {
 }
 
 /// A state machine without state. Its revision is the log index.
-struct NullMachine;
+pub(super) struct NullMachine;
 
 impl Workspace<Self> for NullMachine {
     fn machine(&mut self) -> Self {

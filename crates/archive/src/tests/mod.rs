@@ -1,4 +1,4 @@
-//! Checks that restores and surveys agree about a log with corrupt, foreign or replaced chunks.
+//! Checks that restores and surveys agree about a backup with corrupt, foreign or replaced objects.
 
 pub(crate) mod fixture;
 mod golden;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_node::codec::frame::ClusterId;
 
 use self::fixture::{LINEAGE, TestBackup};
-use crate::names::Lineage;
+use crate::names::{BaseName, Lineage, Piece};
 use crate::objects::LogChunk;
 use crate::{ArchiveError, Moment, Survey};
 
@@ -103,6 +103,44 @@ fn verify_finishes_if_discontiguous_chunk_is_replaced() {
         backup.verify().losses.is_empty(),
         "the next run must see the repair"
     );
+}
+
+#[test]
+fn end_object_of_foreign_base_does_not_change_restore() {
+    let backup = TestBackup::load();
+    let stray = put_foreign_end_object(&backup);
+
+    assert_eq!(backup.restore(Moment::Latest), Ok(30));
+    assert_eq!(backup.restore(Moment::Revision(23)), Ok(23));
+    let survey = backup.verify();
+    assert!(survey.losses.is_empty(), "{survey:?}");
+    assert_eq!(survey.damage[0].object, stray.of(Piece::Part(0)));
+}
+
+#[test]
+fn log_is_not_replayed_on_foreign_base() {
+    let backup = TestBackup::load();
+    let own = backup.archive.bases(LINEAGE).unwrap().pop().unwrap();
+    let foreign = put_foreign_end_object(&backup);
+    let part = backup.archive.reading(own.parts()).next_as(Some).unwrap();
+    backup.put(foreign.of(Piece::Part(0)), &part);
+
+    let restored = backup.replay(Moment::Latest).unwrap();
+    assert_eq!(restored.revision(), 30);
+    assert_eq!(ClusterId(restored.cluster), backup.chunk(3).writer.cluster);
+}
+
+/// Adds the end object of another cluster's base, under a name that a restore tries first.
+fn put_foreign_end_object(backup: &TestBackup) -> BaseName {
+    let newest = backup.archive.bases(LINEAGE).unwrap().pop().unwrap();
+    let mut end = backup.archive.base_end(&newest).unwrap();
+    end.cluster = ClusterId(end.cluster.0 + 1);
+    let name = BaseName {
+        id: newest.name.id + 1,
+        ..newest.name
+    };
+    backup.put(name.of(Piece::End(1)), &end.encode());
+    name
 }
 
 fn closing_chunk_after(previous: &LogChunk) -> LogChunk {
