@@ -171,6 +171,8 @@ impl Inventory {
         }
     }
 
+    /// Checked only before verification. If no lineage has a readable tip, `Archive::verify` runs `list` first, to
+    /// report a wrong key without downloading everything.
     pub(super) fn has_readable_tip(&self) -> bool {
         self.tip.is_some()
     }
@@ -181,6 +183,8 @@ impl Inventory {
         self.log.remove(&number);
         self.listed_numbers.remove(&number);
         self.log_end = self.listed_numbers.last().map_or(0, |last| last + 1);
+        // `spans` extends a span's time to the tip's `as_of` if their cluster ID and last index match, as a foreign
+        // cluster's can. Clearing the tip only skips that extension, and reports no damage.
         self.tip = self.tip.filter(|tip| tip.number != number);
     }
 
