@@ -7,9 +7,11 @@
 //!
 //! Left out: threads, and the writing of snapshots, which a [`Saver`](crate::saver::Saver) does.
 
+mod commit_budget;
 mod detached;
 mod differing;
 mod layered;
+mod queries;
 mod rescue;
 mod saving;
 mod storing;
@@ -28,6 +30,8 @@ use crate::contract::{ApplyError, Culprit, Effect, Machine, Pause, RestoreError,
 use crate::saver::Retry;
 use crate::storage::{Damage, RecordStore, Snapshots, StorageError};
 pub use differing::{Reconciliation, Remedies};
+use queries::HeldQueries;
+pub use queries::{BackgroundWork, QueryFailure, ReleasedQueries};
 use storing::Storing;
 pub(crate) use supervision::{Outcome, dispatch};
 pub use view::SnapshotPolicy;
@@ -80,6 +84,11 @@ impl<P, R> Default for ApplyTask<P, R> {
 pub trait Respond<T> {
     /// Sends the answer.
     fn respond(self, value: T);
+
+    /// Called once, just before a query starts. Returns false if the caller has left, and the query is then dropped.
+    fn try_start(&self) -> bool {
+        true
+    }
 
     /// Tells the caller that there will be no answer: its command is in a snapshot that another member has sent, or its
     /// query has panicked.
@@ -197,6 +206,7 @@ pub struct Applier<M: Machine, A> {
     least_read: Index,
     /// Queries whose index is not applied yet.
     waiting: BTreeMap<Index, Vec<Reading<M::Query, A>>>,
+    held: HeldQueries<M::Answer, A>,
     view: View<M>,
     /// Entries applied since the last snapshot was begun.
     since: Since,
@@ -267,6 +277,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             configuration: Arc::clone(&start.configuration),
             least_read: Index::ZERO,
             waiting: BTreeMap::new(),
+            held: HeldQueries::new(),
             view: View::None,
             since: Since::default(),
             snapshot_bytes: 0,
@@ -284,7 +295,8 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         Ok(applier)
     }
 
-    /// Carries out a task: answers the callers that proposed its entries, and every query whose index is applied.
+    /// Carries out a task: answers the callers that proposed its entries, and starts every query whose index is
+    /// applied. Background work waits for [`Self::release_queries`] or [`Self::run_queries_inline`].
     ///
     /// # Errors
     /// If the machine cannot go on. The owner must tell all callers without an answer that the node stopped.
@@ -335,29 +347,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             restored,
             applied: self.given,
         })
-    }
-
-    /// Lets local queries wait until `committed` is applied. A member that was restarted then shows no state that is
-    /// older than the one that it has shown before.
-    pub fn replay_first(&mut self, committed: Index) {
-        self.least_read = committed;
-    }
-
-    /// Answers a query from the present state, however old that is.
-    pub fn read_local(&mut self, reading: Reading<M::Query, A>) {
-        if self.applied.index < self.least_read || self.awaits_tables() {
-            self.waiting.entry(self.least_read).or_default().push(reading)
-        } else {
-            self.answer(reading)
-        }
-    }
-
-    fn answer(&mut self, Reading { query, responder }: Reading<M::Query, A>) {
-        // Unwind safe: a query changes nothing that is replicated.
-        match catch_unwind(AssertUnwindSafe(|| self.machine.query(query))) {
-            Ok(answer) => responder.respond(answer),
-            Err(_told) => responder.lose(),
-        }
     }
 
     /// The id of the last entry applied.
@@ -501,20 +490,6 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
                 ApplyFailure::Refused(format!("snapshot {id}: {error}"))
             }
             RestoreError::Invalid(_) | RestoreError::Read(_) => ApplyFailure::Restore { id, error },
-        }
-    }
-
-    fn answer_queries(&mut self) {
-        if self.awaits_tables() {
-            return;
-        }
-        while let Some(first) = self.waiting.first_entry() {
-            if *first.key() > self.applied.index {
-                return;
-            }
-            for reading in first.remove() {
-                self.answer(reading);
-            }
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_raft::{EntryId, Index, SnapshotMeta};
 use sync_wrapper::SyncWrapper;
 
+use super::commit_budget::CommitBudget;
 use super::{Applier, ApplyFailure, Respond, View};
 use crate::contract::{Checkpoint, Durability, Machine, Pause};
 use crate::embedded_store::mark::{Mark, memory_of};
@@ -26,6 +27,8 @@ pub(super) struct Storing {
     /// The size of the last mark, and the time since its commit.
     mark_bytes: u64,
     since_commit: Duration,
+    /// Paces the commits that background queries need.
+    query_budget: CommitBudget,
     /// The time until a copy is tried again, after one has failed. Other snapshots keep the log short meanwhile.
     retry_in: Duration,
     /// The entry of the last synced commit.
@@ -80,6 +83,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// Brings the machine to this snapshot, or to a later entry that its store has. Returns that entry.
     pub(super) fn resume_store(&mut self, meta: &SnapshotMeta) -> Result<EntryId, ApplyFailure> {
         let id = meta.id;
+        self.held.interrupt_released();
         let has_state = meta.id != EntryId::ZERO;
         let has_copy = |it: &EntryId| *it != EntryId::ZERO && !self.snapshots.lacks_copy(*it);
         let newest_copy = self.snapshots.ids()?.into_iter().rfind(has_copy);
@@ -147,6 +151,17 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             }
             embedded_store::of(machine).commit(&mark.encode(), durability)
         });
+        // If the commit has failed, `release_queries` returns that failure and releases nothing.
+        self.held.note_commit();
+    }
+
+    /// Commits for the sake of background queries, unless they must wait for the budget.
+    pub(super) fn commit_within_budget(&mut self) {
+        if let Some(storing) = &mut self.storing
+            && storing.query_budget.try_spend(storing.mark_bytes)
+        {
+            self.commit_store(Durability::Unsynced);
+        }
     }
 
     /// Passes the next rows to the supervisor, which hashes them.
@@ -169,6 +184,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         let Some(storing) = &mut self.storing else { return };
         storing.retry_in = storing.retry_in.saturating_sub(passed);
         storing.since_commit += passed;
+        storing.query_budget.refill(passed);
         // Wait an extra microsecond per byte of the mark, so that these commits write at most 1 MB/s of marks.
         let is_due = storing.since_commit >= COMMIT_EVERY + Duration::from_micros(storing.mark_bytes);
         let has_work = storing.uncommitted > 0 || embedded_store::of(&mut self.machine).needs_maintenance();

@@ -58,7 +58,8 @@ impl Cancellation {
         Self::when(|| false)
     }
 
-    /// Returns true if the caller has left, its deadline has passed, or the node is stopping.
+    /// Returns true if the caller has left, its deadline has passed, the node is stopping, or a snapshot is replacing
+    /// the contents of the embedded store.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0()

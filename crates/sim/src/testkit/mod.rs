@@ -160,6 +160,9 @@ impl<S: StateMachine> Simulation<S> {
     /// The closure receives a random number generator and a recent state of the state machine, so it can generate
     /// commands that refer to existing data. Use a small set of keys: commands then conflict more often, which
     /// exposes more bugs.
+    ///
+    /// With an embedded store, the closure is first called after `migrate` has initialized the store. In an upgrade
+    /// test it also receives states of the previous version, because upgraded members serve clients before the migration.
     pub fn new(commands: impl Fn(&mut Random, &S) -> S::Command + 'static) -> Self {
         Self {
             new: Closures::new(commands),
@@ -217,8 +220,8 @@ impl<S: StateMachine, Old: StateMachine> Simulation<S, Old> {
     /// Adds an invariant that the state must satisfy after every command and every timer. Call this method
     /// repeatedly to add several invariants.
     ///
-    /// In an upgrade test, invariants are checked only once the state has been migrated to the new version. See
-    /// [`InvariantResult`] for the supported return types.
+    /// In an upgrade test or with an embedded store, invariants are checked only once the state has been migrated to
+    /// the new version. See [`InvariantResult`] for the supported return types.
     #[track_caller]
     pub fn invariant<R: InvariantResult>(mut self, invariant: impl Fn(&S) -> R + 'static) -> Self {
         let invariant = Box::new(move |state: &S| invariant(state).into_result());

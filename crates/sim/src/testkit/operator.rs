@@ -39,6 +39,11 @@ impl Ending {
 
 impl Cluster<'_> {
     pub(super) fn take_step(&mut self, step: ScriptStep) -> Result<(), Problem> {
+        let is_request = matches!(step.action, Action::Propose | Action::Query);
+        if is_request && self.reference.awaits_tables() {
+            self.schedule.after(self.profile.tick, Event::Step(step));
+            return Ok(());
+        }
         let number = step.number;
         let node = step.member;
         let lasts = step.lasts;

@@ -95,7 +95,7 @@ pub(super) trait Program {
 /// The apply side of a running release. Most methods are those of [`Applier`].
 pub(super) trait Process {
     fn process(&mut self, task: Task) -> Result<Progress, ApplyFailure>;
-    fn read_local(&mut self, reader: Reader);
+    fn read_local(&mut self, reader: Reader) -> Result<(), ApplyFailure>;
     /// The outcomes of requests since the last call.
     fn take_outcomes(&mut self) -> Vec<(Caller, Outcome)>;
     fn applied(&self) -> EntryId;
@@ -315,12 +315,15 @@ impl<S: StateMachine, M: Around<S>> Process for TypedProcess<S, M> {
             reads: task.reads.into_iter().map(reading).collect(),
             durable: task.durable,
         };
-        self.applier.process(task)
+        let progress = self.applier.process(task)?;
+        self.applier.run_queries_inline()?;
+        Ok(progress)
     }
 
-    fn read_local(&mut self, reader: Reader) {
+    fn read_local(&mut self, reader: Reader) -> Result<(), ApplyFailure> {
         let reading = self.reading(reader);
         self.applier.read_local(reading);
+        self.applier.run_queries_inline()
     }
 
     fn take_outcomes(&mut self) -> Vec<(Caller, Outcome)> {

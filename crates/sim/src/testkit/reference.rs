@@ -67,8 +67,15 @@ impl<'a> Reference<'a> {
 
     /// True if the version of the new release is in effect.
     pub(super) fn is_upgraded(&self) -> bool {
-        self.version()
-            .map_or(self.old.is_none(), |version| version >= self.setup.new.version())
+        match self.version() {
+            Some(version) => version >= self.setup.new.version(),
+            None => self.old.is_none() && !self.awaits_tables(),
+        }
+    }
+
+    /// True until `migrate` has initialized the embedded store. The user's closures must not see the state before that.
+    pub(super) fn awaits_tables(&self) -> bool {
+        self.new.process.store_synced().is_some() && self.version().is_none()
     }
 
     /// The version in effect. None before the log has decided it.
@@ -83,7 +90,11 @@ impl<'a> Reference<'a> {
 
     /// The answer to a query in the present state.
     pub(super) fn answer(&mut self, query: Rng) -> Result<String, Problem> {
-        self.new.process.read_local((None, query.clone()));
+        if let Err(error) = self.new.process.read_local((None, query.clone())) {
+            return Kind::Stopped.found(format!(
+                "Your state machine failed to commit before a query: {error}"
+            ));
+        }
         if let Some((_, Outcome::Text(answer))) = self.new.process.take_outcomes().pop() {
             return Ok(answer);
         }
