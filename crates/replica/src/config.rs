@@ -123,6 +123,9 @@ pub struct Config {
     pub snapshots: SnapshotPolicy,
     /// The timeout for proposals and reads. Defaults to 5 s.
     pub request_timeout: Duration,
+    /// The maximum number of threads that run [background queries](crate::QueryTask::background). Threads are
+    /// started on demand. While all of them are busy, up to `max_waiting` queries are queued. Defaults to 16.
+    pub max_query_threads: usize,
     /// The maximum number of queued requests and, separately, of queued incoming peer messages. Excess
     /// requests are rejected with an overload error, and excess messages are dropped.
     pub max_waiting: usize,
@@ -251,6 +254,7 @@ impl Config {
             limits: Limits::default(),
             snapshots: SnapshotPolicy::default(),
             request_timeout: Duration::from_secs(5),
+            max_query_threads: 16,
             max_waiting: 65_536,
             max_waiting_bytes: 64 << 20,
             max_unsent_bytes: 64 << 20,
@@ -410,6 +414,7 @@ impl Config {
                 self.max_peer_connections_per_address,
             ),
             ("max_pending_peer_connections", self.max_pending_peer_connections),
+            ("max_query_threads", self.max_query_threads),
         ] {
             if number == 0 {
                 return Err(StartError::config(setting, "must be greater than 0"));

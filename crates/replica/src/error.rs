@@ -1,4 +1,9 @@
 //! Error types for starting and using a node.
+//!
+//! The errors of proposals, sessions, clients and reads have the methods `may_have_been_applied` and
+//! `is_retryable`, so you can handle them without matching on their variants.
+
+mod retry;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,10 +43,13 @@ pub enum Stopped {
     )]
     Recovered(Arc<str>),
     /// The state machine's `query` method panicked during
-    /// [`Replica::read_local`](crate::Replica::read_local). Unlike with the other variants, the node is still
-    /// running.
+    /// [`Replica::read_local`](crate::Replica::read_local). The node is still running.
     #[error("the state machine panicked in `query`; the node is still running")]
     QueryPanicked,
+    /// A background query of [`Replica::read_local`](crate::Replica::read_local) was aborted, because too many
+    /// queries were queued or the node installed a snapshot. The node is still running.
+    #[error("the query was aborted because the node is overloaded or installed a snapshot; retry the query")]
+    QueryAborted,
 }
 
 impl Stopped {
@@ -151,6 +159,10 @@ pub enum ReadError {
     /// on other nodes.
     #[error("the state machine panicked in `query`")]
     Panicked,
+    /// The node had fallen behind, and a snapshot replaced the contents of its embedded store during the
+    /// background query.
+    #[error("the query was interrupted because the node installed a snapshot; retry the query")]
+    Interrupted,
     /// The node stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),

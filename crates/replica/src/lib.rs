@@ -114,6 +114,7 @@ pub mod sessions;
 pub mod storage;
 pub mod store;
 
+mod aliases;
 #[cfg(not(feature = "archive"))]
 #[path = "no_archive.rs"]
 mod archive;
@@ -125,6 +126,7 @@ mod leading;
 mod metrics;
 mod overview;
 mod queue;
+mod reads;
 mod setup;
 mod startup;
 mod supervision;
@@ -133,6 +135,10 @@ mod threads;
 mod tls;
 mod transport;
 
+pub use aliases::{
+    BlockingOf, BlockingWithSessions, ChangesOf, ChangesWithSessions, MachineWithSessions, ReconfiguringOf,
+    ReconfiguringWithSessions, SessionOf, SetupOf, SetupWithSessions,
+};
 #[doc(inline)]
 pub use backup::describe_entry;
 pub use changes::{Changes, ChangesError};

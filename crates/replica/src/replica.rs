@@ -19,18 +19,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{self, Instant, timeout_at};
 
-use crate::apply::Reading;
 use crate::blocking::in_runtime;
 use crate::codec::Incarnation;
 use crate::config::Config;
-use crate::driver::{DriverInput, Failure};
+use crate::driver::Failure;
 use crate::error::{ProposeError, ReadError, StartError, Stopped, TransferError};
 use crate::health::{Cause, Effect, Finding, Verdict};
 use crate::local::LocalNetwork;
 use crate::machine::{ApplyError, Machine};
 use crate::segments;
 use crate::storage::{Beginning, DiskRoom, StateChunks, StorageError};
-use crate::threads::{self, ApplyWork, Asker, Backend, NoAnswer, NoResponse, Running};
+use crate::threads::{self, ApplyWork, Backend, NoAnswer, NoResponse, Running};
 
 /// Initializes a node's data directory for a new cluster with a given initial state.
 ///
@@ -239,6 +238,9 @@ impl<M: Machine> Replica<M> {
     /// Performs a linearizable read. The result reflects every command that was acknowledged before this
     /// call.
     ///
+    /// If the read times out or its future is dropped, a query that has not started is discarded, and a
+    /// [background query](crate::QueryTask::background) is cancelled.
+    ///
     /// # Errors
     /// Returns an error if a quorum cannot be reached before the request times out, or if the node has
     /// stopped. See [`ReadError`].
@@ -252,21 +254,21 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// Returns the same errors as [`Self::read`].
     pub async fn read_until(&self, query: M::Query, deadline: Instant) -> Result<M::Answer, ReadError> {
-        self.ask(query, quorate_raft::Consistency::Linearizable, deadline)
+        self.ask(query, Consistency::Linearizable, Some(deadline), None)
             .await
     }
 
     /// Runs a query at the given consistency level.
     ///
     /// # Errors
-    /// Returns the same errors as [`Self::read`]. A local read fails only if the node has stopped or the
-    /// query panics.
+    /// Returns the same errors as [`Self::read`]. A local read needs no quorum and does not time out.
     pub async fn query(&self, query: M::Query, consistency: Consistency) -> Result<M::Answer, ReadError> {
-        let deadline = Instant::now() + self.shared.request_timeout;
-        self.query_until(query, consistency, deadline).await
+        let has_timeout = consistency != Consistency::Local;
+        let deadline = has_timeout.then(|| Instant::now() + self.shared.request_timeout);
+        self.ask(query, consistency, deadline, None).await
     }
 
-    /// Like [`Self::query`], but with an explicit deadline.
+    /// Like [`Self::query`], but with an explicit deadline, which also applies to a local read.
     ///
     /// # Errors
     /// Returns the same errors as [`Self::query`].
@@ -276,78 +278,19 @@ impl<M: Machine> Replica<M> {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<M::Answer, ReadError> {
-        let consistency = match consistency {
-            Consistency::Linearizable => quorate_raft::Consistency::Linearizable,
-            Consistency::Lease => quorate_raft::Consistency::Lease,
-            Consistency::Local => {
-                return self
-                    .read_local(query)
-                    .await
-                    .map_err(|error| match error == Stopped::QueryPanicked {
-                        true => ReadError::Panicked,
-                        false => error.into(),
-                    });
-            }
-        };
-        self.ask(query, consistency, deadline).await
-    }
-
-    async fn ask(
-        &self,
-        mut query: M::Query,
-        consistency: quorate_raft::Consistency,
-        deadline: Instant,
-    ) -> Result<M::Answer, ReadError> {
-        let mut retry = None;
-        loop {
-            let (responder, receiver) = Asker::new();
-            let reader = threads::Read::Query(Reading { query, responder });
-            self.shared
-                .inbox
-                .submit(DriverInput::Read { reader, consistency });
-            let (returned, failure) = match in_runtime(|| timeout_at(deadline, receiver)).await {
-                Err(_elapsed) => return Err(ReadError::TimedOut),
-                Ok(Err(_dropped)) => return Err(self.stopped().await.into()),
-                Ok(Ok(Ok(answer))) => return Ok(answer),
-                Ok(Ok(Err(NoAnswer::Panicked))) => return Err(ReadError::Panicked),
-                Ok(Ok(Err(NoAnswer::Refused { query, failure }))) => (query, failure),
-            };
-            let retry = retry.get_or_insert_with(|| Retry::new(self, deadline));
-            self.wait_to_read_again(failure, retry).await?;
-            query = returned;
-        }
-    }
-
-    /// Waits until a read that has failed is due again. Returns its error if it is not to be repeated.
-    pub(crate) async fn wait_to_read_again(
-        &self,
-        failure: Failure,
-        retry: &mut Retry,
-    ) -> Result<(), ReadError> {
-        let error = match failure {
-            Failure::Stopped => return Err(self.stopped().await.into()),
-            Failure::Rejected(why) if !is_retryable(why) => return Err(ReadError::Rejected(why)),
-            Failure::Rejected(why) => ReadError::Rejected(why),
-            // A query changes nothing, so it may be repeated whatever became of it.
-            Failure::Unknown => ReadError::TimedOut,
-        };
-        if retry.wait().await { Ok(()) } else { Err(error) }
+        self.ask(query, consistency, Some(deadline), None).await
     }
 
     /// Runs a query against this node's local state, which may be arbitrarily stale. After a restart, the
     /// query waits until the node has replayed its Raft log.
     ///
     /// # Errors
-    /// Returns an error if the node has stopped or the query panics.
+    /// Returns an error if the node has stopped, the query panics, or a background query is aborted.
     pub async fn read_local(&self, query: M::Query) -> Result<M::Answer, Stopped> {
-        let (responder, receiver) = Asker::new();
-        let reading = Reading { query, responder };
-        if self.shared.apply.push(ApplyWork::Local(reading)).is_err() {
-            return Err(self.stopped().await);
-        }
-        match receiver.await {
+        match self.begin_query(query, Consistency::Local, None, None).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(NoAnswer::Panicked)) => Err(Stopped::QueryPanicked),
+            Ok(Err(NoAnswer::Overloaded | NoAnswer::Interrupted)) => Err(Stopped::QueryAborted),
             Ok(Err(NoAnswer::Refused { .. })) | Err(_) => Err(self.stopped().await),
         }
     }

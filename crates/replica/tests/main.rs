@@ -19,6 +19,7 @@ mod managed;
 mod members;
 mod mistakes;
 mod peers;
+mod queries;
 mod redb_store;
 mod segments;
 mod service;

@@ -2,6 +2,8 @@
 //!
 //! - The bytes of a client never reach the log. A command is decoded whole, and proposed like one of the member's own.
 //! - A client cannot propose the commands by which a leader moves the sessions' time or sets their limits.
+//! - A query that cannot start in time is withdrawn, and the client tries another member. A query that has started
+//!   stays on this member until its deadline, so that a slow query occupies only one member.
 
 use std::panic::catch_unwind;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use crate::error::{ProposeError, ReadError};
 use crate::machine::Repeatable;
 use crate::replica::{Consistency, Replica, is_retryable};
 use crate::sessions::{Command, Refusal, Reply, Sessions};
+use crate::threads::StartClaim;
 
 pub(super) async fn answer<M>(node: &Replica<Sessions<M>>, request: Request) -> Answer
 where
@@ -32,19 +35,24 @@ where
     let deadline = Instant::now() + timeout.min(node.shared.request_timeout);
     match (request.call, node.pause()) {
         (Call::Overview, _) => encoded(&node.overview()),
+        (Call::Cancel, _) => unreachable!("the connection handles cancellations"),
         (_, Some(pause)) => Answer::Later(format!("the member {}", pause.describe())),
         (Call::Propose(command), None) => match typed::<M>(command) {
             Ok(command) => unless_paused(node, propose(node, command, deadline)).await,
             Err(error) => Answer::Never(error.to_string()),
         },
-        (Call::Query(consistency, query), None) => match decode("query", &query) {
-            Ok(query) => unless_paused(node, ask(node, query, consistency, deadline)).await,
+        (Call::Query(call), None) => match decode("query", &call.body) {
+            Ok(query) => {
+                let millis = call.deadline_millis.unwrap_or(request.timeout_millis);
+                let finish_by = Instant::now() + Duration::from_millis(millis.into());
+                ask(node, query, call.consistency, deadline, finish_by).await
+            }
             Err(error) => Answer::Never(error.to_string()),
         },
     }
 }
 
-/// Gives a request up when the member begins a pause, so that the client repeats it on another member.
+/// Gives a command up when the member begins a pause, so that the client repeats it on another member.
 async fn unless_paused<M: Repeatable>(
     node: &Replica<Sessions<M>>,
     answer: impl Future<Output = Answer>,
@@ -139,22 +147,45 @@ async fn propose<M: Repeatable>(
     }
 }
 
-#[allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "all other errors are the query's own"
-)]
 async fn ask<M: Repeatable<Answer: Serialize>>(
     node: &Replica<Sessions<M>>,
     query: M::Query,
     consistency: Consistency,
-    deadline: Instant,
+    start_by: Instant,
+    finish_by: Instant,
 ) -> Answer {
-    // A local query has no deadline. It counts against the connection's request limit while it is queued.
-    match node.query_until(query, consistency, deadline).await {
+    let claim = StartClaim::default();
+    let withdrawn = async {
+        let reason = reason_to_withdraw(node, start_by).await;
+        claim.try_take().then_some(reason)
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = node.ask(query, consistency, Some(finish_by), Some(claim.clone())) => outcome,
+        Some(reason) = withdrawn => return Answer::Later(reason),
+    };
+    match outcome {
         Ok(answer) => encoded(&answer),
         Err(ReadError::Rejected(rejection)) => rejected(rejection),
-        Err(error @ (ReadError::TimedOut | ReadError::Stopped(_))) => Answer::Later(error.to_string()),
-        Err(error) => Answer::Never(error.to_string()),
+        Err(error @ (ReadError::TimedOut | ReadError::Interrupted | ReadError::Stopped(_))) => {
+            Answer::Later(error.to_string())
+        }
+        Err(error @ ReadError::Panicked) => Answer::Never(error.to_string()),
+    }
+}
+
+/// Waits until a query that has not started should move to another member.
+async fn reason_to_withdraw<M: Repeatable>(node: &Replica<Sessions<M>>, start_by: Instant) -> String {
+    while Instant::now() < start_by {
+        tokio::time::sleep_until(start_by.min(Instant::now() + LOOK_EVERY)).await;
+        if let Some(pause) = node.pause() {
+            return format!("the member {}", pause.describe());
+        }
+    }
+    if node.shared.status.borrow().leader.is_none() {
+        Rejection::NoLeader.to_string()
+    } else {
+        "the read timed out before it started; the member is busy or cannot reach a quorum".to_owned()
     }
 }
 

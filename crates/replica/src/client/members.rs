@@ -17,8 +17,9 @@ use super::connection::Connection;
 use super::wire::{Answer, Call};
 use crate::cluster_id;
 use crate::codec::frame::ClusterId;
+use crate::replica::Consistency;
+use crate::sessions::Command;
 use crate::sessions::retrying::{Attempt, Link, Miss};
-use crate::sessions::{Command, Reply};
 use crate::tls::ClientSecurity;
 
 /// The members that a client knows.
@@ -60,46 +61,71 @@ impl Members {
         self.present().map(|present| present.address.clone())
     }
 
-    /// Makes one attempt at a request.
-    pub(super) async fn call(
+    /// Makes one attempt at a query. It outlasts `timeout` only while the member is alive and executes the query.
+    pub(super) async fn query(
         &self,
-        call: Call,
+        consistency: Consistency,
+        query: Bytes,
         timeout: Duration,
-    ) -> Result<Reply<Bytes>, Miss<ClientError>> {
-        let (begun, is_query) = (Instant::now(), matches!(call, Call::Query(..)));
+        deadline: Instant,
+    ) -> Attempt<Arc<Self>> {
+        let (connection, timeout) = self.connection_for(query.len() as u64, timeout).await?;
+        let mut answer = connection.query(consistency, query, timeout, deadline).await;
+        // A query changes nothing, so its outcome is never unknown.
+        if answer == Answer::Unknown {
+            answer = Answer::Later("no response from the member".to_owned());
+        }
+        self.conclude(&connection, answer)
+    }
+
+    /// Makes one attempt at a command.
+    async fn propose(&self, command: Command<Bytes>, timeout: Duration) -> Attempt<Arc<Self>> {
+        let (connection, timeout) = self.connection_for(size_of_command(&command), timeout).await?;
+        let answer = connection.call(Call::Propose(command), timeout).await;
+        self.conclude(&connection, answer)
+    }
+
+    /// Returns a connection that accepts a request of this size, and the rest of the timeout.
+    async fn connection_for(
+        &self,
+        bytes: u64,
+        timeout: Duration,
+    ) -> Result<(Arc<Connection>, Duration), Miss<ClientError>> {
+        let begun = Instant::now();
         let connection = match self.present() {
             Some(connection) => connection,
             None => Box::pin(self.connect(timeout)).await.map_err(Miss::Later)?,
         };
-        let address = &connection.address;
-        let unavailable = |why: &str| Miss::Later(ClientError::Unavailable(format!("{address}: {why}")));
         // A command that is sent without the time for its answer would have an unknown outcome.
         let Some(timeout) = timeout
             .checked_sub(begun.elapsed())
             .filter(|left| *left >= timeout / 2)
         else {
             return Err(unavailable(
+                &connection,
                 "the request was not sent because too little time remained before its deadline after \
                  connecting",
             ));
         };
-        let (bytes, most) = (size_of_call(&call), connection.welcome.max_request_bytes);
+        let most = connection.welcome.max_request_bytes;
         if bytes > most {
             let why =
                 format!("request size of {bytes} bytes exceeds `ClientPort::max_request_bytes` ({most})");
             return Err(Miss::Never(ClientError::Refused(why)));
         }
-        let miss = match tokio::time::timeout(timeout, connection.call(call, timeout)).await {
-            Ok(Answer::Reply(reply)) => return Ok(reply),
-            Ok(Answer::Never(why)) => return Err(Miss::Never(ClientError::Refused(why))),
-            Ok(Answer::Later(why)) => unavailable(&why),
-            Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) if is_query => {
-                unavailable("no response from the member")
-            }
+        Ok((connection, timeout))
+    }
+
+    /// Converts an answer, and leaves a member that has failed to serve the request.
+    fn conclude(&self, connection: &Arc<Connection>, answer: Answer) -> Attempt<Arc<Self>> {
+        let miss = match answer {
+            Answer::Reply(reply) => return Ok(reply),
+            Answer::Never(why) => return Err(Miss::Never(ClientError::Refused(why))),
+            Answer::Later(why) => unavailable(connection, &why),
             // A member gives up shortly before its client would, so this can be a timeout too.
-            Ok(Answer::Unknown | Answer::Welcome(_)) | Err(_) => Miss::TimedOut,
+            Answer::Unknown | Answer::Welcome(_) | Answer::Heartbeat => Miss::TimedOut,
         };
-        self.leave(&connection);
+        self.leave(connection);
         Err(miss)
     }
 
@@ -166,10 +192,15 @@ impl Members {
     }
 }
 
-fn size_of_call(call: &Call) -> u64 {
-    match call {
-        Call::Query(_, bytes) | Call::Propose(Command::Apply { command: bytes, .. }) => bytes.len() as u64,
-        Call::Propose(_) | Call::Overview => 0,
+fn unavailable(connection: &Connection, why: &str) -> Miss<ClientError> {
+    Miss::Later(ClientError::Unavailable(format!("{}: {why}", connection.address)))
+}
+
+fn size_of_command(command: &Command<Bytes>) -> u64 {
+    if let Command::Apply { command, .. } = command {
+        command.len() as u64
+    } else {
+        0
     }
 }
 
@@ -183,7 +214,7 @@ impl Link for Arc<Members> {
         timeout: Duration,
     ) -> impl Future<Output = Attempt<Self>> + Send + use<> {
         let members = Arc::clone(self);
-        async move { members.call(Call::Propose(command), timeout).await }
+        async move { members.propose(command, timeout).await }
     }
 
     fn send_and_forget(&self, command: Command<Bytes>) {

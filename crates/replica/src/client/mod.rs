@@ -23,8 +23,10 @@
 
 mod calls;
 mod connection;
+mod liveness;
 mod members;
 mod port;
+mod query_tasks;
 mod wire;
 
 use std::marker::PhantomData;
@@ -49,7 +51,6 @@ use crate::sessions::{Reply, TimeToLive};
 use crate::tls::{ClientSecurity, ClientTls};
 use crate::{Overview, cluster_id};
 use members::Members;
-use wire::Call;
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -237,6 +238,9 @@ impl<M: Repeatable> Client<M> {
     /// Performs a linearizable read. The result reflects every command that was acknowledged before this
     /// call.
     ///
+    /// The client does not send the query to another member while a responsive member executes it. If the read
+    /// times out or its future is dropped, the member discards the query or cancels its background work.
+    ///
     /// # Errors
     /// See [`ClientError`]. It is always safe to retry a read.
     pub async fn read(&self, query: M::Query) -> Result<M::Answer, ClientError>
@@ -244,6 +248,18 @@ impl<M: Repeatable> Client<M> {
         M: Repeatable<Query: Serialize, Answer: DeserializeOwned>,
     {
         self.query(query, Consistency::Linearizable).await
+    }
+
+    /// Like [`Self::read`], but with an explicit deadline, which may exceed the request timeouts of the client
+    /// and the members.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::read`].
+    pub async fn read_until(&self, query: M::Query, deadline: Instant) -> Result<M::Answer, ClientError>
+    where
+        M: Repeatable<Query: Serialize, Answer: DeserializeOwned>,
+    {
+        self.query_until(query, Consistency::Linearizable, deadline).await
     }
 
     /// Runs a query at the given consistency level. A local read returns the possibly stale state of
@@ -255,11 +271,28 @@ impl<M: Repeatable> Client<M> {
     where
         M: Repeatable<Query: Serialize, Answer: DeserializeOwned>,
     {
+        let deadline = Instant::now() + self.request_timeout;
+        self.query_until(query, consistency, deadline).await
+    }
+
+    /// Like [`Self::query`], but with an explicit deadline.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::read`].
+    pub async fn query_until(
+        &self,
+        query: M::Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<M::Answer, ClientError>
+    where
+        M: Repeatable<Query: Serialize, Answer: DeserializeOwned>,
+    {
         let encoded = encode(&query).map_err(|error| EncodeError(error.to_string()))?;
         drop(query);
         let members = &self.session.link;
-        let mut attempts = Attempts::new(members, Instant::now() + self.request_timeout);
-        let attempt = |timeout| members.call(Call::Query(consistency, encoded.clone()), timeout);
+        let mut attempts = Attempts::new(members, deadline);
+        let attempt = |timeout| members.query(consistency, encoded.clone(), timeout, deadline);
         match attempts.repeat(attempt).await {
             Ok(Reply::Applied(answer)) => {
                 rmp_serde::from_slice(&answer).map_err(|error| ClientError::Unreadable(error.to_string()))

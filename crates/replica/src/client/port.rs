@@ -1,12 +1,14 @@
 //! A member's port for clients: its settings, its connections and their bounds.
 //!
 //! - Connections are limited in all, and for each address.
-//! - A connection has a limited number of requests under way. Further ones wait in the socket.
+//! - A connection has a limited number of queries and, separately, of other requests under way. Further ones wait in
+//!   the socket. Closing the connection cancels its queries.
 //! - Requests and answers beyond a small size share one budget of memory.
 //! - A connection that stalls in the middle of a frame, reads no answers, or stays silent is closed.
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -22,7 +24,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::calls;
-use super::wire::{self, Answer, Frame, Request, Welcome};
+use super::query_tasks::QueryTasks;
+use super::wire::{self, Answer, Call, Frame, MAX_QUERIES, Request, Welcome};
 use crate::error::StartError;
 use crate::machine::Repeatable;
 use crate::replica::Replica;
@@ -152,7 +155,8 @@ struct Admission {
 struct Unsent {
     frame: Bytes,
     _memory: Option<OwnedSemaphorePermit>,
-    _turn: OwnedSemaphorePermit,
+    /// `None` for a heartbeat.
+    _turn: Option<OwnedSemaphorePermit>,
 }
 
 impl<M> Port<M>
@@ -255,7 +259,8 @@ where
                 None => std::future::pending().await,
             }
         };
-        // The channel is bounded in effect: each answer holds one of the connection's request slots (`_turn`).
+        // The channel is bounded in effect: each answer holds one of the connection's request slots (`_turn`), and
+        // heartbeats accumulate only until a stalled write closes the connection.
         let (answers, unsent) = mpsc::unbounded_channel();
         tokio::select! {
             ended = self.read_requests(BufReader::new(input), answers, permit) => ended,
@@ -293,15 +298,9 @@ where
         permit: &Arc<Admission>,
     ) -> io::Result<()> {
         let turns = Arc::new(Semaphore::new(MAX_REQUESTS));
-        loop {
-            let turn = Arc::clone(&turns)
-                .acquire_owned()
-                .await
-                .map_err(io::Error::other)?;
-            let Ok(length) = timeout(SILENCE, input.read_u32_le()).await else {
-                return Ok(());
-            };
-            let length = length?;
+        let query_turns = Arc::new(Semaphore::new(MAX_QUERIES));
+        let mut queries = QueryTasks::default();
+        while let Some(length) = next_length(&mut input, &mut queries).await? {
             if length > self.settings.max_request_bytes + FRAME_OVERHEAD_BYTES {
                 return Err(wire::invalid(
                     "request size exceeds `ClientPort::max_request_bytes`",
@@ -315,21 +314,39 @@ where
             )
             .await?;
             let request = Frame::<Request>::decode(body)?;
-            let (port, answers) = (Arc::clone(self), answers.clone());
-            // The task may outlive the connection, until the request's deadline at most: a client asks to close its
-            // session and disconnects without waiting.
+            let id = request.id;
+            if request.message.call == Call::Cancel {
+                queries.cancel(id);
+                continue;
+            }
+            let is_query = matches!(request.message.call, Call::Query(_));
+            let turns = Arc::clone(if is_query { &query_turns } else { &turns });
+            let turn = turns.acquire_owned().await.map_err(io::Error::other)?;
+            let port = Arc::clone(self);
+            let answers = answers.clone();
+            // The task of a command may outlive the connection, until the request's deadline at most: a client asks to
+            // close its session and disconnects without waiting.
             let permit = Arc::clone(permit);
-            tokio::spawn(async move {
-                let (frame, _memory) = port.answer(request, memory).await;
+            let task = tokio::spawn(async move {
+                let wants_heartbeats = request.message.call.has_deadline();
+                let (frame, _memory) = tokio::select! {
+                    biased;
+                    answer = port.answer(request, memory) => answer,
+                    () = send_heartbeats(id, &answers), if wants_heartbeats => return,
+                };
                 let _ = answers.send(Unsent {
                     frame,
                     _memory,
-                    _turn: turn,
+                    _turn: Some(turn),
                 });
                 // The connection counts against the limits until its last request has ended.
                 drop(permit);
             });
+            if is_query {
+                queries.insert(id, task);
+            }
         }
+        Ok(())
     }
 
     /// Waits for the memory of a request.
@@ -347,7 +364,7 @@ where
         memory: Option<OwnedSemaphorePermit>,
     ) -> (Bytes, Option<OwnedSemaphorePermit>) {
         let encode = |message: Answer| Frame { id, message }.encode();
-        let is_query = matches!(message.call, wire::Call::Query(..));
+        let is_query = matches!(message.call, Call::Query(..));
         let frame = encode(match self.node.upgrade() {
             Some(shared) => calls::answer(&Replica { shared }, message).await,
             None => Answer::Later("the member has stopped".to_owned()),
@@ -376,6 +393,36 @@ where
     }
 }
 
+/// Reads the length of the next request. Returns `None` if the connection has been idle for too long.
+async fn next_length(
+    input: &mut (impl AsyncRead + Unpin),
+    queries: &mut QueryTasks,
+) -> io::Result<Option<u32>> {
+    let mut length = pin!(input.read_u32_le());
+    loop {
+        // Checked before the wait, so that the answer to a long query has time to be written.
+        let was_idle = queries.is_idle();
+        match timeout(SILENCE, &mut length).await {
+            Ok(length) => return length.map(Some),
+            Err(_elapsed) if was_idle => return Ok(None),
+            Err(_elapsed) => {}
+        }
+    }
+}
+
+/// Sends heartbeats for a query until the connection closes.
+async fn send_heartbeats(id: u64, answers: &mpsc::UnboundedSender<Unsent>) {
+    while !answers.is_closed() {
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        let message = Answer::Heartbeat;
+        let _ = answers.send(Unsent {
+            frame: Frame { id, message }.encode(),
+            _memory: None,
+            _turn: None,
+        });
+    }
+}
+
 async fn write_answers(
     mut output: impl AsyncWrite + Unpin,
     mut unsent: mpsc::UnboundedReceiver<Unsent>,
@@ -398,7 +445,7 @@ async fn within<T>(
     timeout(limit, work).await.unwrap_or_else(timed_out)
 }
 
-/// The requests of one connection that are under way, or whose answers are not written yet.
+/// The requests of one connection, other than queries, that are under way, or whose answers are not written yet.
 #[allow(clippy::cast_possible_truncation, reason = "the window is small")]
 const MAX_REQUESTS: usize = WINDOW as usize;
 const MAX_HANDSHAKES: usize = 64;
@@ -410,5 +457,7 @@ const FRAME_OVERHEAD_BYTES: u32 = 64;
 const STALL: Duration = HANDSHAKE.saturating_mul(2);
 /// The time after which a connection without requests is closed. Its client connects again when it needs to.
 const SILENCE: Duration = Duration::from_secs(120);
+/// Well below the half second or more for which a client waits before it fails over.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 const NOT_READING: &str = "timed out waiting for the client to read responses";
 const NO_MEMORY: &str = "the request memory budget (`ClientPort::max_buffered_bytes`) is exhausted";

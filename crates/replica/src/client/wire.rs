@@ -11,14 +11,18 @@ use crate::replica::Consistency;
 use crate::sessions::{Command, Refusal, Reply, Seq, SessionId};
 
 /// The first bytes that each end sends.
-pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x01\0\0\0";
+pub(super) const GREETING: &[u8; 12] = b"QUORCLI\n\x02\0\0\0";
+/// The first protocol version with query deadlines, heartbeats and cancellation.
+pub(super) const DEADLINES_SINCE: u32 = 2;
+/// The number of queries that a connection may have in flight. A member does not read past a query that exceeds it.
+pub(super) const MAX_QUERIES: usize = 128;
 
-/// Reads the other end's greeting. Later protocol versions also support this version.
-pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
+/// Reads the other end's greeting, and returns its protocol version. Each version supports all earlier ones.
+pub(super) async fn read_greeting(input: &mut (impl AsyncRead + Unpin)) -> io::Result<u32> {
     let mut greeting = [0; GREETING.len()];
     input.read_exact(&mut greeting).await?;
-    if greeting[..8] == GREETING[..8] {
-        Ok(())
+    if let Some(mut version) = greeting.strip_prefix(&GREETING[..8]) {
+        Ok(version.get_u32_le())
     } else {
         Err(invalid(
             "the remote endpoint is not using the Quorate client protocol",
@@ -36,7 +40,7 @@ pub(super) struct Frame<T> {
 /// A message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
-    /// The time after which the client no longer waits for the answer.
+    /// The time after which the client no longer waits for the answer. A query with a deadline only has to start by then.
     pub(super) timeout_millis: u32,
     pub(super) call: Call,
 }
@@ -44,8 +48,24 @@ pub(super) struct Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     Propose(Command<Bytes>),
-    Query(Consistency, Bytes),
+    Query(Query),
     Overview,
+    /// Cancels the query that has the ID of this frame. It has no answer.
+    Cancel,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Query {
+    pub(super) consistency: Consistency,
+    /// The time for which the client waits as long as the member sends heartbeats. `None` in protocol version 1.
+    pub(super) deadline_millis: Option<u32>,
+    pub(super) body: Bytes,
+}
+
+impl Call {
+    pub(super) fn has_deadline(&self) -> bool {
+        matches!(self, Self::Query(query) if query.deadline_millis.is_some())
+    }
 }
 
 /// A message of a member.
@@ -61,6 +81,8 @@ pub(super) enum Answer {
     Never(String),
     /// The command may be applied.
     Unknown,
+    /// The member is still working on the query, and another answer follows.
+    Heartbeat,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,9 +98,19 @@ impl Frame<Request> {
         let timeout = self.message.timeout_millis.to_le_bytes();
         match &self.message.call {
             Call::Propose(command) => frame(self.id, PROPOSE, &timeout, &command.encode()),
-            Call::Query(Consistency::Linearizable, query) => frame(self.id, READ, &timeout, query),
-            Call::Query(Consistency::Lease, query) => frame(self.id, READ_BY_LEASE, &timeout, query),
-            Call::Query(Consistency::Local, query) => frame(self.id, READ_LOCAL, &timeout, query),
+            Call::Query(query) => {
+                let (plain, with_deadline) = match query.consistency {
+                    Consistency::Linearizable => (READ, READ_UNTIL),
+                    Consistency::Lease => (READ_BY_LEASE, READ_BY_LEASE_UNTIL),
+                    Consistency::Local => (READ_LOCAL, READ_LOCAL_UNTIL),
+                };
+                let Some(deadline) = query.deadline_millis else {
+                    return frame(self.id, plain, &timeout, &query.body);
+                };
+                let fields = [timeout, deadline.to_le_bytes()];
+                frame(self.id, with_deadline, fields.as_flattened(), &query.body)
+            }
+            Call::Cancel => frame(self.id, CANCEL, &timeout, &[]),
             Call::Overview => frame(self.id, OVERVIEW, &timeout, &[]),
         }
     }
@@ -87,11 +119,21 @@ impl Frame<Request> {
     pub(super) fn decode(mut bytes: Bytes) -> io::Result<Self> {
         let (id, kind) = (bytes.try_get_u64_le()?, bytes.try_get_u8()?);
         let timeout_millis = bytes.try_get_u32_le()?;
+        let has_deadline = matches!(kind, READ_UNTIL | READ_BY_LEASE_UNTIL | READ_LOCAL_UNTIL);
+        let deadline_millis = has_deadline.then(|| bytes.try_get_u32_le()).transpose()?;
+        let query = |consistency, body| {
+            Call::Query(Query {
+                consistency,
+                deadline_millis,
+                body,
+            })
+        };
         let call = match kind {
             PROPOSE => Call::Propose(Command::decode(bytes).map_err(io::Error::other)?),
-            READ => Call::Query(Consistency::Linearizable, bytes),
-            READ_BY_LEASE => Call::Query(Consistency::Lease, bytes),
-            READ_LOCAL => Call::Query(Consistency::Local, bytes),
+            READ | READ_UNTIL => query(Consistency::Linearizable, bytes),
+            READ_BY_LEASE | READ_BY_LEASE_UNTIL => query(Consistency::Lease, bytes),
+            READ_LOCAL | READ_LOCAL_UNTIL => query(Consistency::Local, bytes),
+            CANCEL => Call::Cancel,
             OVERVIEW => Call::Overview,
             _ => return Err(invalid("unknown request type")),
         };
@@ -116,6 +158,7 @@ impl Frame<Answer> {
             }
             Answer::Later(why) => with(LATER, &[], why.as_bytes()),
             Answer::Never(why) => with(NEVER, &[], why.as_bytes()),
+            Answer::Heartbeat => with(HEARTBEAT, &[], &[]),
             Answer::Unknown => with(UNKNOWN, &[], &[]),
             Answer::Reply(Reply::Applied(response)) => with(APPLIED, &[], response),
             Answer::Reply(Reply::Opened(session)) => with(OPENED, &[session.0], &[]),
@@ -149,6 +192,7 @@ impl Frame<Answer> {
             }),
             LATER => Answer::Later(String::from_utf8_lossy(&bytes).into_owned()),
             NEVER => Answer::Never(String::from_utf8_lossy(&bytes).into_owned()),
+            HEARTBEAT => Answer::Heartbeat,
             UNKNOWN => Answer::Unknown,
             APPLIED => Answer::Reply(Reply::Applied(bytes)),
             OPENED => Answer::Reply(Reply::Opened(SessionId(number()?))),
@@ -212,6 +256,10 @@ const READ: u8 = 2;
 const READ_BY_LEASE: u8 = 3;
 const READ_LOCAL: u8 = 4;
 const OVERVIEW: u8 = 5;
+const READ_UNTIL: u8 = 6;
+const READ_BY_LEASE_UNTIL: u8 = 7;
+const READ_LOCAL_UNTIL: u8 = 8;
+const CANCEL: u8 = 9;
 const WELCOME: u8 = 1;
 const LATER: u8 = 2;
 const NEVER: u8 = 3;
@@ -223,10 +271,50 @@ const EXPIRED: u8 = 8;
 const BEYOND_WINDOW: u8 = 9;
 const RESPONSE_NOT_KEPT: u8 = 10;
 const ACKNOWLEDGED: u8 = 11;
+const HEARTBEAT: u8 = 12;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn query(consistency: Consistency, deadline_millis: Option<u32>) -> Call {
+        let body = Bytes::from_static(b"\x2a");
+        Call::Query(Query {
+            consistency,
+            deadline_millis,
+            body,
+        })
+    }
+
+    fn request_line(call: Call) -> String {
+        let timeout_millis = 1000;
+        let message = Request { timeout_millis, call };
+        let frame = Frame { id: 7, message };
+        assert_eq!(
+            Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(),
+            frame
+        );
+        format!("{:x}", frame.encode())
+    }
+
+    fn answer_line(message: Answer) -> String {
+        let frame = Frame { id: 7, message };
+        assert_eq!(Frame::<Answer>::decode(frame.encode().slice(4..)).unwrap(), frame);
+        format!("{:x}", frame.encode())
+    }
+
+    #[test]
+    fn frames_added_in_version_2_match_the_golden_file() {
+        let lines = [
+            request_line(query(Consistency::Linearizable, Some(60_000))),
+            request_line(query(Consistency::Lease, Some(60_000))),
+            request_line(query(Consistency::Local, Some(60_000))),
+            request_line(Call::Cancel),
+            answer_line(Answer::Heartbeat),
+        ];
+        let golden = include_str!("../../tests/golden/client-frames-v2.txt");
+        assert_eq!(Vec::from_iter(golden.lines()), lines);
+    }
 
     #[test]
     fn frames_of_clients_have_the_bytes_of_their_first_version() {
@@ -234,19 +322,12 @@ mod tests {
         let mut lines = Vec::new();
         for call in [
             Call::Propose(Command::Close { session }),
-            Call::Query(Consistency::Linearizable, body.clone()),
-            Call::Query(Consistency::Lease, body.clone()),
-            Call::Query(Consistency::Local, body.clone()),
+            query(Consistency::Linearizable, None),
+            query(Consistency::Lease, None),
+            query(Consistency::Local, None),
             Call::Overview,
         ] {
-            let timeout_millis = 1000;
-            let message = Request { timeout_millis, call };
-            let frame = Frame { id: 7, message };
-            assert_eq!(
-                Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(),
-                frame
-            );
-            lines.push(format!("{:x}", frame.encode()));
+            lines.push(request_line(call));
         }
         let (seq, end) = (Seq(9), Seq(8));
         let welcome = |alias| Welcome {
@@ -271,9 +352,7 @@ mod tests {
                 acknowledged_below: end,
             })),
         ] {
-            let frame = Frame { id: 7, message };
-            assert_eq!(Frame::<Answer>::decode(frame.encode().slice(4..)).unwrap(), frame);
-            lines.push(format!("{:x}", frame.encode()));
+            lines.push(answer_line(message));
         }
         let golden = include_str!("../../tests/golden/client-frames-v1.txt");
         assert_eq!(lines, Vec::from_iter(golden.lines()));
@@ -281,7 +360,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_frame_of_a_client_causes_a_panic(bytes in proptest::collection::vec(0..12_u8, 0..64)) {
+        fn no_frame_of_a_client_causes_a_panic(bytes in proptest::collection::vec(0..13_u8, 0..64)) {
             let bytes = Bytes::from(bytes);
             if let Ok(frame) = Frame::<Request>::decode(bytes.clone()) {
                 assert_eq!(Frame::<Request>::decode(frame.encode().slice(4..)).unwrap(), frame);

@@ -57,8 +57,8 @@ impl<M: Machine> ApplyLoop<M> {
             }
             if let Some(supervising) = &mut self.supervising {
                 supervising.after_batch(&mut self.applier, &self.queues.inbox);
-                self.applier.check_store()?;
             }
+            self.queues.queries.submit(self.applier.release_queries()?);
             // Asked first, so that most batches need no look at the clock.
             if self.applier.snapshot_due() || !self.askers.is_empty() {
                 let step = self.applier.poll_snapshot(self.epoch.elapsed());
@@ -93,6 +93,10 @@ impl<M: Machine> ApplyLoop<M> {
         match work {
             ApplyWork::Task(task) => {
                 self.unreported += quorate_raft::entry::weight_of(&task.entries);
+                if task.restore.is_some() && self.applier.machine_mut().embedded_store().is_some() {
+                    // The installation interrupts background queries, so let the quick ones finish first.
+                    self.queues.queries.drain();
+                }
                 let progress = self.applier.process(task)?;
                 if let Some(id) = progress.restored {
                     // Before `Applied`, which the core ignores until it knows that the snapshot was restored.

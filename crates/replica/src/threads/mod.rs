@@ -6,6 +6,7 @@
 //! | log | [`Storage`] | writes | `Persisted` |
 //! | log reader | a reader of the log | requests of the core | `LogRead` |
 //! | apply | [`Applier`] with the machine | tasks, local reads | answers, `Applied`, `Restored` |
+//! | query (on demand) | nothing | the background work of queries | answers |
 //! | snapshots | the [`Saver`](quorate_node::saver::Saver) | its steps | `SnapshotSaved` |
 //! | segments | the [`Maintenance`](quorate_node::maintenance::Maintenance), if the machine has segments | appended records | requests for snapshots |
 //! | repair | nothing | damaged records | requests for their copies |
@@ -30,6 +31,7 @@ mod mailbox;
 mod main_loop;
 mod open;
 mod ports;
+mod query_pool;
 mod queues;
 mod reactor;
 mod requests;
@@ -56,7 +58,7 @@ use tokio::sync::watch;
 
 pub(crate) use inbox::Inbox;
 pub(crate) use ports::ApplyWork;
-pub(crate) use requests::{Asker, NoAnswer, NoResponse, Operator, Read};
+pub(crate) use requests::{Answered, Asker, NoAnswer, NoResponse, Operator, Read, StartClaim};
 pub(crate) use segments::Fetcher;
 pub(crate) use stop_signal::StopSignal;
 

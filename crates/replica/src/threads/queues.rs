@@ -6,6 +6,7 @@ use quorate_raft::{EntryId, Envelope, NodeId, ReadLog, SnapshotSent};
 
 use super::mailbox::Amount;
 use super::ports::{LogWork, SnapshotWork};
+use super::query_pool::QueryPool;
 use super::{ApplyWork, Inbox, StopSignal};
 use crate::config::Config;
 use crate::driver::DriverInput;
@@ -21,6 +22,7 @@ pub(super) struct Queues<M: Machine> {
     /// The core's requests for old entries of the log. Clients' reads do not come here.
     pub(super) reads: Queue<ReadLog>,
     pub(super) apply: Arc<Queue<ApplyWork<M>>>,
+    pub(super) queries: Arc<QueryPool<M>>,
     /// Its thread also writes the progress file.
     pub(super) snapshots: Queue<SnapshotWork>,
     /// Wakes the thread that maintains the segments.
@@ -42,6 +44,7 @@ impl<M: Machine> Queues<M> {
             log: Queue::new(),
             reads: Queue::new(),
             apply: Arc::new(Queue::new()),
+            queries: QueryPool::new(config),
             snapshots: Queue::new(),
             segments: Arc::new(Queue::new()),
             repairs: Queue::new(),

@@ -1,5 +1,9 @@
 //! The callers that wait for a running node. Their futures are in [`crate::Replica`].
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
 use tokio::sync::oneshot;
 
 use crate::apply::{Reading, Respond};
@@ -17,7 +21,23 @@ pub(crate) enum NoResponse {
 }
 
 /// Waits for the answer to a query. Gets the query back if it fails, for another attempt.
-pub(crate) struct Asker<M: Machine>(oneshot::Sender<Answered<M>>);
+pub(crate) struct Asker<M: Machine> {
+    sender: oneshot::Sender<Answered<M>>,
+    deadline: Option<Instant>,
+    claim: Option<StartClaim>,
+}
+
+/// Decides the race between the applier, which starts a query, and a caller that withdraws it in order to send it to
+/// another member.
+#[derive(Clone, Default)]
+pub(crate) struct StartClaim(Arc<AtomicBool>);
+
+impl StartClaim {
+    /// Returns true only for the first call on any clone.
+    pub(crate) fn try_take(&self) -> bool {
+        !self.0.swap(true, Ordering::Relaxed)
+    }
+}
 
 /// Waits for a read index (thesis §6.4).
 pub(crate) enum Read<M: Machine> {
@@ -29,8 +49,15 @@ pub(crate) enum Read<M: Machine> {
 
 /// The reason why a query has no answer.
 pub(crate) enum NoAnswer<Q> {
-    Refused { query: Q, failure: Failure },
+    Refused {
+        query: Q,
+        failure: Failure,
+    },
     Panicked,
+    /// The queue of background work is full.
+    Overloaded,
+    /// A snapshot was installed during the background work.
+    Interrupted,
 }
 
 /// Waits for the end of a transfer of leadership or of a change of members.
@@ -64,27 +91,48 @@ impl<M: Machine> Respond<M::Response> for Proposer<M> {
 }
 
 impl<M: Machine> Asker<M> {
-    pub(crate) fn new() -> (Self, oneshot::Receiver<Answered<M>>) {
+    pub(crate) fn new(
+        deadline: Option<Instant>,
+        claim: Option<StartClaim>,
+    ) -> (Self, oneshot::Receiver<Answered<M>>) {
         let (sender, receiver) = oneshot::channel();
-        (Self(sender), receiver)
+        (
+            Self {
+                sender,
+                deadline,
+                claim,
+            },
+            receiver,
+        )
+    }
+
+    /// True if the caller has dropped its future, or its deadline has passed.
+    pub(super) fn has_left(&self) -> bool {
+        self.sender.is_closed() || self.deadline.is_some_and(|deadline| deadline <= Instant::now())
+    }
+
+    pub(super) fn fail(self, reason: NoAnswer<M::Query>) {
+        let _ = self.sender.send(Err(reason));
     }
 }
 
 impl<M: Machine> Respond<M::Answer> for Asker<M> {
     fn respond(self, answer: M::Answer) {
-        let _ = self.0.send(Ok(answer));
+        let _ = self.sender.send(Ok(answer));
+    }
+
+    fn try_start(&self) -> bool {
+        !self.has_left() && self.claim.as_ref().is_none_or(StartClaim::try_take)
     }
 
     fn lose(self) {
-        let _ = self.0.send(Err(NoAnswer::Panicked));
+        self.fail(NoAnswer::Panicked);
     }
 }
 
 pub(crate) fn refuse<M: Machine>(read: Read<M>, failure: Failure) {
     match read {
-        Read::Query(Reading { query, responder }) => {
-            drop(responder.0.send(Err(NoAnswer::Refused { query, failure })))
-        }
+        Read::Query(Reading { query, responder }) => responder.fail(NoAnswer::Refused { query, failure }),
         Read::Index(caller) => drop(caller.send(Err(failure))),
     }
 }

@@ -47,7 +47,9 @@ impl<M: Machine> StopSignal<M> {
         };
         if self.cause.set(cause).is_ok() {
             match &reason {
-                Stopped::Shutdown | Stopped::QueryPanicked => tracing::info!("shutting down node"),
+                Stopped::Shutdown | Stopped::QueryPanicked | Stopped::QueryAborted => {
+                    tracing::info!("shutting down node")
+                }
                 Stopped::Failed(why) | Stopped::DirectoryReplaced(why) => {
                     tracing::error!(%why, "stopping node")
                 }

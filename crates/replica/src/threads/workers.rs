@@ -192,6 +192,7 @@ impl<M: Machine> Workers<M> {
         self.queues.snapshots.abandon();
         self.queues.segments.abandon();
         self.queues.repairs.abandon();
+        self.queues.queries.close();
         for thread in self.threads.drain(..) {
             // A panic has ended the node already.
             let _ = thread.join();

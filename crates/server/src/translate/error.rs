@@ -84,7 +84,9 @@ pub(crate) fn read_failed(error: &ReadError) -> Status {
         ReadError::Rejected(rejection) => rejected(*rejection),
         ReadError::Stopped(_) => EtcdError::Stopped.into(),
         ReadError::TimedOut => EtcdError::Timeout.into(),
-        other @ (ReadError::Panicked | _) => Status::unknown(format!("etcdserver: {other}")),
+        other @ (ReadError::Panicked | ReadError::Interrupted | _) => {
+            Status::unknown(format!("etcdserver: {other}"))
+        }
     }
 }
 
