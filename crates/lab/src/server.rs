@@ -266,6 +266,7 @@ impl Process {
             version: hello.version,
             incarnation: hello.incarnation,
             start: hello.start,
+            origin: hello.origin,
         }
     }
 

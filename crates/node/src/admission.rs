@@ -15,7 +15,8 @@ use quorate_raft::{NodeId, RoleKind, Status};
 use quorate_wal::Disk;
 
 use crate::codec::frame::{self, ClusterId, Hello};
-use crate::codec::{Incarnation, Refusal, StartRecord, StreamKind, Welcome};
+use crate::codec::{Incarnation, Origin, Refusal, StartRecord, StreamKind, Welcome};
+use crate::founding::{Founding, OriginError};
 use crate::roster::Roster;
 use crate::storage::predecessor::Predecessor;
 use crate::storage::{
@@ -31,6 +32,8 @@ pub struct Admission {
     pub known: KnownPeers,
     /// The last known start of each peer.
     pub starts: PeerStarts,
+    /// The data with which the cluster started.
+    pub founding: Founding,
     /// The peers that say that this node was removed.
     removed_by: BTreeSet<NodeId>,
     /// The cluster of which this node is the survivor.
@@ -56,6 +59,8 @@ pub enum Objection {
     LostDirectory(Incarnation),
     /// Its directory is an older copy.
     OldCopy(OldCopy),
+    /// It started with different data, or neither member knows yet with which data to start.
+    Origin(OriginError),
 }
 
 /// The work that a handshake waits for.
@@ -65,6 +70,8 @@ pub enum Need {
     CallBack(String),
     /// Record the peer's directory with [`KnownPeers::first_seen`].
     Record(Incarnation),
+    /// [Write](crate::storage::origin::write) this origin, and call [`Founding::on_saved`].
+    SaveOrigin(Origin),
 }
 
 /// The reason why a connection is not meant for this node. The message is sent to the caller.
@@ -109,6 +116,7 @@ impl Admission {
             start: progress.start(),
             known: KnownPeers::open(Arc::clone(disk), directory).map_err(within)?,
             starts: PeerStarts::open(Arc::clone(disk), directory).map_err(within)?,
+            founding: Founding::default(),
             removed_by: BTreeSet::new(),
             recovered: predecessor.filter(|it| it.end.is_none()).map(|it| it.cluster),
             has_leader: false,
@@ -128,6 +136,7 @@ impl Admission {
             incarnation: self.identity.incarnation,
             stream,
             start: self.start,
+            origin: self.founding.origin(),
         }
     }
 
@@ -173,11 +182,13 @@ impl Admission {
                 .map_err(Objection::Unproven)?;
         }
 
+        self.check_origin(peer, hello.origin)?;
         self.meet(peer, hello.incarnation, start)?;
         Ok(Welcome {
             version: hello.version.min(frame::VERSION),
             incarnation: self.identity.incarnation,
             start: self.start,
+            origin: self.founding.origin(),
         })
     }
 
@@ -197,6 +208,7 @@ impl Admission {
             return Err(Objection::Misdirected(Refusal::because(reason)));
         }
         self.removed_by.remove(&peer);
+        self.check_origin(peer, welcome.origin)?;
         self.meet(peer, welcome.incarnation, welcome.start)
     }
 
@@ -254,6 +266,16 @@ impl Admission {
             });
         }
         Ok(())
+    }
+
+    /// Runs before the peer's directory is recorded. A peer that is refused here has never voted in this cluster, and
+    /// so can return with the same ID and another directory.
+    fn check_origin(&mut self, peer: NodeId, theirs: Origin) -> Result<(), Objection> {
+        self.founding.meet(peer, theirs).map_err(Objection::Origin)?;
+        match self.founding.unsaved() {
+            Some(origin) => Err(Objection::Need(Need::SaveOrigin(origin))),
+            None => Ok(()),
+        }
     }
 
     /// Compares a peer with the records. Releases that report no start are accepted.

@@ -53,7 +53,7 @@
 //! | Disk | [`embedded_store`] | Commit metadata and snapshots of an application's own database |
 //! | | [`storage`] | The data directory: identity, Raft log and snapshots |
 //! | | [`saver`], [`maintenance`] | Background work on snapshots and segment files |
-//! | Peers | [`roster`], [`admission`] | The known peers, and the checks of their handshakes |
+//! | Peers | [`roster`], [`founding`], [`admission`] | The known peers, and the checks of their handshakes |
 //! | | [`link`] | Which messages may overtake log entries on a connection |
 //! | | [`transfer`] | Sending snapshots, and fetching replacements for corrupt data |
 //! | Execution | [`apply`], [`replay`] | Applying committed entries, in a running member and offline |
@@ -83,6 +83,7 @@ pub mod codec;
 pub mod contract;
 pub mod driver;
 pub mod embedded_store;
+pub mod founding;
 #[cfg(test)]
 mod golden;
 pub mod health;

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
-use quorate_raft::{Config, ConfigError, EntryId, MemberKind, Node};
+use quorate_raft::{Config, ConfigError, EntryId, Index, MemberKind, Node, Stored};
 use quorate_wal::Disk;
 
 use crate::admission::Admission;
 use crate::apply::{Applier, ApplyFailure, Reconciliation, Remedies, Respond, SnapshotPolicy};
 use crate::contract::Machine;
 use crate::embedded_store::{ClaimError, claim};
+use crate::founding::{Founders, Founding};
 use crate::saver::Saver;
 use crate::storage::{Allowance, Damage, LogHold, Opened, SpaceManager, Storage, StorageError};
 use crate::transfer::Receiver;
@@ -44,6 +45,8 @@ pub struct Settings {
     pub is_managed: bool,
     /// True if the member should resolve differences between the members' states instead of stopping.
     pub reconciles: bool,
+    /// The members that a new cluster needs, if its store waits for an import.
+    pub founders: Founders,
     /// See [`Node::with_learned_timeout`].
     pub learns_timeout: bool,
     /// The amount of log after which a snapshot is made.
@@ -63,6 +66,7 @@ impl Settings {
             core,
             is_managed: false,
             reconciles: false,
+            founders: Founders::All,
             learns_timeout: false,
             snapshots: SnapshotPolicy::default(),
             allowance: None,
@@ -133,12 +137,19 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             })?;
         }
 
+        let disk: Arc<dyn Disk> = storage.guard();
+        let waits_for_import = machine.embedded_store().is_some_and(|it| it.waits_for_import());
+        let founding = waits_for_import.then(|| open_founding(disk.as_ref(), &stored, &settings));
         let restore = match settings.core.kind {
             MemberKind::Full => Applier::new,
             MemberKind::Witness => Applier::new_witness,
         };
         let mut applier = restore(machine, storage.snapshots(), &stored.snapshot, settings.snapshots)?;
         applier.replay_first(opened.committed);
+        if waits_for_import && opened.committed == Index::ZERO {
+            // Until the first entry is applied, the empty store may not be a state that the cluster ever had.
+            applier.replay_first(Index(1));
+        }
         let last = stored.last.index;
         applier.set_remedies(Remedies {
             heals_alone: settings.is_managed,
@@ -150,8 +161,9 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
         let space_manager = |allowance| {
             SpaceManager::new(storage.reader(), storage.snapshots(), allowance).with_hold(settings.hold)
         };
-        let disk: Arc<dyn Disk> = storage.guard();
         let progress = storage.progress_file();
+        let mut admission = Admission::open(&disk, &settings.directory, opened.identity, &progress)?;
+        admission.founding = founding.transpose()?.unwrap_or_default();
         Ok(Self {
             node: if settings.learns_timeout {
                 node.with_learned_timeout()
@@ -160,9 +172,19 @@ impl<M: Machine, A: Respond<M::Answer>> Member<M, A> {
             },
             applier,
             saver: Saver::new(storage.snapshots(), settings.allowance.map(space_manager)),
-            admission: Admission::open(&disk, &settings.directory, opened.identity, &progress)?,
+            admission,
             receiver: Receiver::new(id, storage.snapshots()).with_progress(progress),
             storage,
         })
     }
+}
+
+fn open_founding(disk: &dyn Disk, stored: &Stored, settings: &Settings) -> Result<Founding, StorageError> {
+    let mut founding = Founding::open(disk).map_err(|error| error.within(&settings.directory))?;
+    // Managed members start an empty cluster only after all of them have reported that they have no data.
+    if stored.last == EntryId::ZERO && !settings.is_managed {
+        let members = stored.snapshot.configuration.as_ref().clone();
+        founding.wait_for_import(settings.core.id, members, settings.founders);
+    }
+    Ok(founding)
 }

@@ -38,6 +38,7 @@ fn hello(version: u32, incarnation: Incarnation, stream: StreamKind, start: Opti
         incarnation,
         stream,
         start,
+        origin: quorate_node::codec::Origin::Unrecorded,
     })
 }
 
@@ -46,6 +47,7 @@ fn welcome(version: u32, incarnation: Incarnation, start: Option<StartRecord>) -
         version,
         incarnation,
         start,
+        origin: quorate_node::codec::Origin::Unrecorded,
     })
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 pub use quorate_node::SnapshotPolicy;
 pub use quorate_node::codec::frame::ClusterId;
+use quorate_node::founding::Founders;
 use quorate_raft::{Configuration, Delivery, Event, GroupId, MemberInfo, MemberKind, NodeId};
 pub use quorate_raft::{DriftBound, Limits};
 
@@ -160,6 +161,8 @@ pub struct Config {
     pub has_listed_peers: bool,
     /// The id by which clients know a managed cluster, whose own id is random.
     pub(crate) cluster_alias: Option<ClusterId>,
+    /// See [`Config::assume_no_import`].
+    pub(crate) founders: Founders,
 }
 
 /// How a node with an empty data directory starts. A node with existing data always resumes from that data.
@@ -267,6 +270,7 @@ impl Config {
             is_managed: false,
             has_listed_peers: false,
             cluster_alias: None,
+            founders: Founders::All,
         }
     }
 
@@ -324,6 +328,20 @@ impl Config {
     #[must_use]
     pub fn join(mut self) -> Self {
         self.start = Start::Join;
+        self
+    }
+
+    /// Lets a majority of the initial members start a new cluster with an empty database.
+    ///
+    /// If the embedded store [waits for an import](crate::store::Store::waits_for_import), a new cluster normally
+    /// starts empty only after all initial members have reported that they have not imported a database. Use this
+    /// setting if a member is unavailable and no member has an import. If a member does have one, the cluster can
+    /// start without that data, and then rejects the member.
+    ///
+    /// The setting has no effect on a member that has data, or in a managed cluster.
+    #[must_use]
+    pub fn assume_no_import(mut self) -> Self {
+        self.founders = Founders::Quorum;
         self
     }
 

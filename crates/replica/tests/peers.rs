@@ -126,6 +126,7 @@ impl Pair {
             version,
             incarnation: INCARNATION,
             start: None,
+            origin: quorate_node::codec::Origin::Unrecorded,
         }));
         line
     }

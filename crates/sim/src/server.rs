@@ -15,6 +15,7 @@ use quorate_node::apply::{Applier, SnapshotPolicy};
 use quorate_node::clock::ClockReading;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
+use quorate_node::founding::Founders;
 use quorate_node::machine::Machine;
 use quorate_node::maintenance::{Maintenance, RecordRepair};
 use quorate_node::member::{Member, Settings};
@@ -260,6 +261,7 @@ impl Server {
             core: self.config(profile),
             is_managed: self.is_managed,
             reconciles: false,
+            founders: Founders::All,
             learns_timeout: self.learns_timeout,
             snapshots: policy,
             allowance: Some(allowance),

@@ -14,11 +14,13 @@ pub mod sessions;
 pub mod supervisor;
 
 mod describe;
+mod import;
 mod repeatable;
 mod state_machine;
 mod typed;
 
 pub use describe::describe;
+pub use import::import_fingerprint;
 pub use repeatable::{DecodeResponseError, Repeatable};
 pub use state_machine::{MigrationError, StateMachine};
 pub use typed::Typed;

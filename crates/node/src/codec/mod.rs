@@ -8,6 +8,7 @@ mod context;
 mod fetch;
 pub mod frame;
 mod members;
+mod origin;
 mod start;
 pub mod stored;
 mod wire;
@@ -18,6 +19,7 @@ pub use context::MemberContext;
 pub use fetch::Fetch;
 pub use frame::{Frame, Hello, Incarnation, Inquiry, Introduction, Refusal, StreamKind, Welcome};
 pub(crate) use members::WireConfiguration;
+pub use origin::Origin;
 pub use start::{NAMED_STARTS, StartRecord};
 
 /// The reason why bytes cannot be decoded.

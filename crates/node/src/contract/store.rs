@@ -91,7 +91,8 @@ pub trait Store: Swap + Send {
     }
 
     /// Returns true if a new cluster must find out whether one of its initial members has imported data before it
-    /// starts with an empty store.
+    /// starts with an empty store. An import on one member is then sufficient. It reads a checkpoint
+    /// after [`Self::prepare_import`], so that members can detect that they have imported different data.
     fn waits_for_import(&self) -> bool {
         false
     }

@@ -218,6 +218,16 @@ causes! {
     MemoryFull = "memory_full",
         "Give the member more memory, or delete unneeded data (see \
          `quorate docs disaster-recovery disk-full-or-quota-exceeded`).";
+    /// The member has no data yet, and another initial member has or may have imported a database. Reported only for
+    /// applications that use the library.
+    AwaitingImport = "awaiting_import",
+        "Start all initial members. An imported database is then copied automatically. If no member has \
+         imported a database, `Config::assume_no_import` lets a majority start the cluster.";
+    /// The member's embedded database has a different version than that of other members. Reported only for
+    /// applications that use the library.
+    EngineDiffers = "engine_differs",
+        "Different database versions can execute a command differently, which makes the members diverge. \
+         Complete the rolling upgrade, or deploy a build with the same database version on all members.";
 }
 
 impl Finding {

@@ -37,6 +37,7 @@ mod monitor;
 mod own;
 mod report;
 pub mod space_alarm;
+mod stores;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -49,6 +50,7 @@ pub use finding::{Cause, Effect, Finding, Span};
 pub use journal::{Change, Journal};
 pub use monitor::{Connection, Monitor, Sample};
 pub use report::{BackupReport, Hearing, Report};
+pub use stores::import_finding;
 pub use verdict::{MemberHealth, State, Verdict};
 
 /// The interval between two verdicts, and between two reports.

@@ -10,7 +10,7 @@ use super::disk_waits::DiskFigures;
 use super::finding::{Cause, Effect, Finding, Span};
 use super::links::Reports;
 use super::own::Timers;
-use super::report::{BackupReport, Hearing, Report};
+use super::report::{BackupReport, Hearing, Report, printable};
 use super::verdict::{MemberHealth, State, Verdict};
 use crate::contract::{Pause, Program};
 use crate::roster::shares_address;
@@ -63,6 +63,8 @@ pub struct Sample<'a> {
     pub archived_index: Index,
     /// What else it knows of that backup.
     pub backup: BackupReport,
+    /// The name and version of its embedded database.
+    pub engine_version: Option<&'a str>,
 }
 
 impl<'a> Sample<'a> {
@@ -84,6 +86,7 @@ impl<'a> Sample<'a> {
             program: None,
             archived_index: Index::ZERO,
             backup: BackupReport::default(),
+            engine_version: None,
         }
     }
 }
@@ -253,6 +256,8 @@ impl Monitor {
             program: sample.program,
             archived_index: sample.archived_index,
             backup: sample.backup,
+            // Peers receive the sanitized text, and must find it equal to their own.
+            engine_version: sample.engine_version.map(printable),
             hearing: peers()
                 .filter_map(|(node, peer)| Some((*node, self.hearing(*node, peer, status, now)?)))
                 .collect(),
@@ -371,6 +376,7 @@ impl Monitor {
         }
         findings.extend(reports.cut_links());
         findings.extend(reports.wrong_clocks());
+        findings.extend(reports.differing_engines());
         let leader = status.leader.and_then(|leader| reports.all.get(&leader));
         let of_leader = leader.into_iter().flat_map(|report| &report.findings);
         let mut of_cluster = of_leader.filter(|finding| finding.cause == Cause::NoMajority);

@@ -53,6 +53,8 @@ pub struct Report {
     pub archived_index: Index,
     /// What else it knows of that backup.
     pub backup: BackupReport,
+    /// The name and version of its embedded database. Releases before 0.2.2 do not report it.
+    pub engine_version: Option<String>,
 }
 
 /// What the members tell each other of their continuous backup.
@@ -103,6 +105,7 @@ impl Report {
             disk_wait: micros(self.disk_wait),
             sync: micros(self.sync),
             disk_space: self.disk_space.map(Into::into),
+            engine_version: self.engine_version.as_deref().map(printable),
             commit_wait: micros(self.commit_wait),
             is_in_doubt: self.is_in_doubt,
             findings: self.findings.iter().take(MAX_FINDINGS).map(Into::into).collect(),
@@ -157,6 +160,7 @@ impl Report {
             disk_wait: Duration::from_micros(wire.disk_wait),
             sync: Duration::from_micros(wire.sync),
             disk_space: wire.disk_space.map(Into::into),
+            engine_version: wire.engine_version.as_deref().map(printable),
             commit_wait: Duration::from_micros(wire.commit_wait),
             is_in_doubt: wire.is_in_doubt,
             findings: wire
@@ -251,6 +255,8 @@ struct WireReport {
     backup_verified_digest: Option<u64>,
     #[prost(message, optional, tag = "26")]
     disk_space: Option<WireDiskSpace>,
+    #[prost(string, optional, tag = "30")]
+    engine_version: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -332,7 +338,7 @@ impl From<WireDiskSpace> for DiskSpace {
     }
 }
 
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     let characters = text.chars().filter(|character| !character.is_control());
     characters.take(MAX_DETAIL_CHARACTERS).collect()
 }

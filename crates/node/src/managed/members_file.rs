@@ -141,6 +141,16 @@ impl Wanted {
         self.members.iter().find(|member| member.name == name)
     }
 
+    /// Returns the first member by name that is not a witness. Only this member imports or automatically restores the
+    /// data of a new cluster.
+    #[must_use]
+    pub fn first_full_member(&self) -> &WantedMember {
+        self.members()
+            .iter()
+            .find(|listed| listed.kind == MemberKind::Full)
+            .expect("the parser rejects a members file that lists only witnesses")
+    }
+
     /// Returns the member with the given address, if it is listed.
     pub(super) fn at_address(&self, address: &str) -> Option<&WantedMember> {
         self.members.iter().find(|member| member.address == address)

@@ -57,7 +57,8 @@ pub enum StorageError {
     #[error(
         "{directory}: a restore into this directory was interrupted or is still running, so the restored \
          data is incomplete. Wait for the restore to finish, or run it again if it was interrupted. To \
-         abandon the restore and start without the restored data, delete {staging}"
+         abandon the restore and start without the restored data, delete {staging}. The same applies \
+         to an import"
     )]
     UnfinishedRestore {
         /// The data directory.

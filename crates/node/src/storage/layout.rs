@@ -14,8 +14,8 @@ use quorate_wal::Disk;
 
 use super::watermark::Watermark;
 use super::{
-    SEGMENTS_DIR, SNAPSHOTS_DIR, WAL_DIR, archived, file_copy, identity, kind, peers, predecessor, progress,
-    snapshots, starts,
+    SEGMENTS_DIR, SNAPSHOTS_DIR, WAL_DIR, archived, file_copy, identity, kind, origin, peers, predecessor,
+    progress, snapshots, starts,
 };
 
 /// The subdirectories that can hold both a node's files and foreign ones.
@@ -115,6 +115,7 @@ const SMALL_FILES: [&str; 8] = [
     archived::FILE,
     identity::FILE,
     kind::FILE,
+    origin::FILE,
     peers::FILE,
     predecessor::FILE,
     progress::DISPUTE_MARKER,

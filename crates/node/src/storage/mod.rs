@@ -6,6 +6,7 @@
 //! IDENTITY       the owner of the directory, written once
 //! MACHINE        the kind of machine whose data this is, unless that is a raw one
 //! PEERS          the directory that each peer was first seen with
+//! ORIGIN         whether the cluster started with an empty store or with an import
 //! PREDECESSOR    the cluster from whose data this one was restored, if it may continue that one's backup
 //! PROGRESS       the state that the log must have reached, kept apart from the log
 //! RESERVE        room for a snapshot on a disk that is full
@@ -41,6 +42,7 @@ pub mod invariants;
 pub mod kind;
 pub mod layout;
 mod mixture;
+pub mod origin;
 mod peers;
 pub mod predecessor;
 mod progress;

@@ -19,6 +19,7 @@
 //! written to a temporary file, which is renamed after it is complete and synced to disk.
 
 mod file;
+mod import;
 mod offline;
 mod restore;
 mod save;

@@ -130,26 +130,32 @@ impl Config {
             ),
             segments: header.last_position.map(|_| quorate_segments::Options::default()),
         };
-        config.prepare(header.kind.clone(), succession.predecessor, beginning, fill)
+        let predecessor = succession.predecessor.map(|it| (predecessor::FILE, it.format()));
+        config.prepare(header.kind.clone(), predecessor, beginning, fill)
     }
 
-    fn prepare<'a>(
-        &self,
-        kind: Option<String>,
-        predecessor: Option<Predecessor>,
-        beginning: Beginning,
-        fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
-    ) -> Result<(), StartError> {
+    pub(super) fn refuse_joining(&self) -> Result<(), StartError> {
         if self.start == Start::Join {
             let problem = "cannot bootstrap or restore a node configured with `Start::Join`; a joining node \
                  receives its state from the existing members";
             return Err(StartError::config("start", problem));
         }
+        Ok(())
+    }
+
+    /// Writes the data directory. `extra_file` is the name and text of a metadata file to include.
+    pub(super) fn prepare<'a>(
+        &self,
+        kind: Option<String>,
+        extra_file: Option<(&str, String)>,
+        beginning: Beginning,
+        fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
+    ) -> Result<(), StartError> {
+        self.refuse_joining()?;
         let kind = kind.map(|kind| (kind::FILE, kind::format(&kind)));
-        let predecessor = predecessor.map(|predecessor| (predecessor::FILE, predecessor.format()));
         let files = Vec::from_iter(
             kind.iter()
-                .chain(&predecessor)
+                .chain(&extra_file)
                 .map(|(name, text)| (*name, text.as_bytes())),
         );
         threads::bootstrap(self, &files, beginning, fill)
@@ -161,7 +167,12 @@ impl<M: Machine> Setup<M> {
     /// state.
     ///
     /// Call this method with the same state for every member in [`Config::peers`], then start the nodes as
-    /// usual.
+    /// usual. If the embedded store [waits for an import](crate::store::Store::waits_for_import), as that of
+    /// `quorate-sqlite` does, one member is sufficient: the others start with empty data directories and receive a
+    /// copy. For a managed cluster, use [`Managed::bootstrap`](crate::managed::Managed::bootstrap).
+    ///
+    /// If the import of an embedded store fails, the data directory is unchanged. If the process is killed, the node
+    /// refuses to start until you have repeated the import.
     ///
     /// # Errors
     /// Returns an error if the configuration is invalid, the data directory is not empty, or the state cannot
@@ -178,6 +189,9 @@ impl<M: Machine> Setup<M> {
     pub fn bootstrap_with(self, fill: impl FnOnce(&mut M) -> io::Result<()>) -> Result<(), StartError> {
         let Self { config, mut machine } = self;
         let beginning = Beginning::restored(machine.segment_options());
+        if beginning.segments.is_none() && machine.embedded_store().is_some() {
+            return super::import::import(&config, machine, fill);
+        }
         if beginning.segments.is_none() {
             // First, so that a state that cannot be encoded leaves the directory as it is.
             let kind = machine.kind();

@@ -357,7 +357,16 @@ const LOCK: &str = "LOCK";
 /// Other users of the machine must not read the data (CVE-2020-15113).
 const PRIVATE: u32 = 0o700;
 /// The entries that a restore creates beside the node's data.
-const AUXILIARY: [&str; 5] = [LOCK, SET_ASIDE, identity::GUARD, "member", "RESTORED"];
+const AUXILIARY: [&str; 6] = [
+    LOCK,
+    SET_ASIDE,
+    identity::GUARD,
+    "member",
+    "RESTORED",
+    IMPORT_SCRATCH,
+];
+/// The subdirectory for the temporary files of an embedded store that is being imported.
+pub(super) const IMPORT_SCRATCH: &str = "import-scratch";
 const IN_THE_WAY: &str = "the restore needs this path for its temporary directory, but the path contains \
     unrelated data; move the existing file or directory aside";
 const NAMELESS: &str = "cannot create a directory at this path; the path must end in a directory name";

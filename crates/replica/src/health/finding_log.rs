@@ -42,7 +42,8 @@ impl FindingLog {
 }
 
 /// The findings that result from members starting at different times.
-const STARTUP_CAUSES: [Cause; 6] = [
+const STARTUP_CAUSES: [Cause; 7] = [
+    Cause::AwaitingImport,
     Cause::Down,
     Cause::Silent,
     Cause::LinkCut,

@@ -39,11 +39,17 @@ pub(crate) enum Peers {
 /// The watcher uses the dates to warn of expiry.
 pub(crate) type Certificates = Box<dyn Fn() -> Vec<(&'static str, RangeInclusive<i64>)> + Send>;
 
+/// Returns a finding while the node is waiting for another member's import.
+pub(crate) type ImportWait = Box<dyn Fn(&Status) -> Option<Finding> + Send>;
+
 /// The parts of a node that are measured. `W` is the work of its apply thread.
 pub(crate) struct Sources<W> {
     pub(crate) status: watch::Receiver<Arc<Status>>,
     pub(crate) peers: Peers,
     pub(crate) certificates: Certificates,
+    pub(crate) import_wait: ImportWait,
+    /// The name and version of the embedded database.
+    pub(crate) engine_version: Option<String>,
     pub(crate) disk: Arc<DiskActivity>,
     /// True while the log has its reserve of disk space. Without it, the disk is reported as full.
     pub(crate) has_log_reserve: Arc<AtomicBool>,
@@ -204,6 +210,7 @@ impl<W> Watcher<W> {
             loop_wait: self.ticks.since(self.sources.ticks.load(Ordering::Relaxed), now),
             lost_proposals: self.board.lost_proposals.load(Ordering::Relaxed),
             findings: &self.findings(status, clocks.real),
+            engine_version: self.sources.engine_version.as_deref(),
             archived_index,
             backup,
             program: self.sources.supervision.as_ref().map(|own| own.notices.program()),
@@ -217,6 +224,7 @@ impl<W> Watcher<W> {
         let (node, mut findings) = (status.id, self.board.given());
         findings.extend(self.sources.archiving.iter().flat_map(|it| it.findings()));
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
+        findings.extend((self.sources.import_wait)(status));
         if let Peers::Sockets(links) = &self.sources.peers {
             for mismatch in links.outdated() {
                 let detail = format!(

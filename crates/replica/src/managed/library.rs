@@ -20,9 +20,45 @@ use crate::config::{Config, Start};
 use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
 use crate::replica::Replica;
+use crate::setup::Setup;
 use crate::storage;
 use crate::storage::predecessor::Predecessor;
 use crate::threads::{Backend, random};
+
+impl Managed {
+    /// Initializes this member's data directory for a new cluster, using the contents of the state machine in `setup`
+    /// as the initial state. This method blocks until the state is written.
+    ///
+    /// Call it before the first [`Self::start`], and only on the member whose name sorts first, not counting witnesses.
+    /// The other members start with empty data directories, in any order, and receive a copy.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Setup::bootstrap`]. Also fails on any other member, and on a `LocalNetwork`.
+    pub fn bootstrap<M: Machine>(&self, setup: Setup<M>) -> Result<(), StartError> {
+        if self.shared.local.get().is_some() {
+            let problem = "cannot bootstrap a member on a `LocalNetwork` with initial data";
+            return Err(StartError::config("state", problem));
+        }
+        // Each call creates its own cluster, so calls on two members would cause split brain.
+        let wanted = self.wanted();
+        let first = &wanted.first_full_member().name;
+        if *first != self.shared.name {
+            let problem = format!(
+                "only member {first:?} can import the cluster's initial data; run the import there, and \
+                 start this member with an empty data directory"
+            );
+            return Err(StartError::config("state", problem));
+        }
+
+        let library = Library {
+            managed: self,
+            config: &setup.config,
+            machine: (),
+        };
+        let config = library.single_member_config()?;
+        Setup { config, ..setup }.bootstrap()
+    }
+}
 
 /// The launcher of an application with its own state machine.
 pub(super) struct Library<'a, F> {
@@ -54,6 +90,17 @@ impl<F> Library<'_, F> {
         // The real cluster ID is random, so clients identify the cluster by the configured one.
         config.cluster_alias = Some(config.cluster);
         config.has_listed_peers = self.managed.has_peers();
+        Ok(config)
+    }
+
+    /// The settings of a new cluster with random IDs, whose only member is this one.
+    fn single_member_config(&self) -> Result<Config, StartError> {
+        let node = random_member_id()?;
+        let peers = self.address().map(|address| (node.0, address));
+        let mut config = self.config()?.peers(peers).cluster(random()?);
+        config.node = node;
+        config.start = Start::Bootstrap;
+        config.names.insert(node, self.managed.shared.name.clone());
         Ok(config)
     }
 
@@ -112,13 +159,8 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
             ));
         }
 
-        let node = random_member_id()?;
         let machine = self.machine.clone();
-        let peers = self.address().map(|address| (node.0, address));
-        let mut alone = self.config()?.peers(peers).data_dir(into).cluster(random()?);
-        alone.node = node;
-        alone.start = Start::Bootstrap;
-        alone.names.insert(node, self.managed.shared.name.clone());
+        let alone = self.single_member_config()?.data_dir(into);
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
             Origin::OldData { from, predecessor } => {

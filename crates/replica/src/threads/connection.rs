@@ -7,7 +7,7 @@ use super::ports::PeerOutbox;
 use super::{PeerNetwork, random};
 use crate::config::Config;
 use crate::error::StartError;
-use crate::health::{Certificates, Peers};
+use crate::health::{Certificates, ImportWait, Peers};
 use crate::local::{LocalCourier, LocalStopper};
 use crate::transport::{Deliver, Requests, Transport, TransportParts};
 
@@ -15,8 +15,8 @@ use crate::transport::{Deliver, Requests, Transport, TransportParts};
 pub(super) struct Connection {
     pub(super) post: PeerOutbox,
     pub(super) carrier: PeerWork,
-    /// The links for health reports, and the dates of the certificates, to warn of their expiry.
-    pub(super) reports: (Peers, Certificates),
+    /// The links for health reports, and the sources of the findings that only the transport knows.
+    pub(super) reports: (Peers, Certificates, ImportWait),
     /// The address on which the node listens, if it does.
     pub(super) address: Option<SocketAddr>,
     /// The channel for requests between the members' programs, outside of Raft. `None` within a process.
@@ -44,7 +44,11 @@ impl Connection {
                     post: PeerOutbox::Sockets(outbox),
                     address: Some(transport.address()),
                     requests: Some(transport.requests()),
-                    reports: (Peers::Sockets(transport.links()), transport.certificates()),
+                    reports: (
+                        Peers::Sockets(transport.links()),
+                        transport.certificates(),
+                        transport.import_wait(),
+                    ),
                     carrier: PeerWork::Sockets(Box::new(transport)),
                 }
             }
@@ -53,7 +57,7 @@ impl Connection {
                 Self {
                     post: PeerOutbox::Local(outbox),
                     carrier: PeerWork::Local(courier, stopper),
-                    reports: (Peers::Local(network), Box::new(Vec::new)),
+                    reports: (Peers::Local(network), Box::new(Vec::new), Box::new(|_| None)),
                     address: None,
                     requests: None,
                 }

@@ -69,7 +69,7 @@ use crate::codec::frame::ClusterId;
 use crate::config::{Config, FIRST_GROUP};
 use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
-use crate::health::{Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
+use crate::health::{Board, Certificates, DiskActivity, ImportWait, Peers, Sources, WatchedDisk};
 use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::metrics::Metrics;
@@ -157,7 +157,8 @@ impl<M: Machine> Running<M> {
     /// The parts of the node that health measures.
     fn sources(
         &self,
-        (peers, certificates): (Peers, Certificates),
+        (peers, certificates, import_wait): (Peers, Certificates, ImportWait),
+        engine_version: Option<String>,
         disk: Arc<DiskActivity>,
         main: &MainLoop<M>,
     ) -> Sources<ApplyWork<M>> {
@@ -171,6 +172,8 @@ impl<M: Machine> Running<M> {
             status: self.status.clone(),
             peers,
             certificates,
+            import_wait,
+            engine_version,
             disk,
             has_log_reserve: Arc::clone(&self.disk.has_log_reserve),
             snapshots: self.disk.snapshots.clone(),
@@ -299,6 +302,7 @@ pub(crate) fn start<M: Machine>(
     let (directory, lock) = lock.unzip();
     let (storage, opened) = open::open_storage(&config, &configuration, &disk, &network, &mut machine)?;
     let identity = opened.identity;
+    let engine_version = machine.embedded_store().and_then(|store| store.engine_version());
     let archiving = Archiving::open(&config, identity, machine.kind(), &disk, &storage)?;
     let hold = archiving.as_ref().map(|archiving| archiving.hold());
     let member = start_member(&config, &network, hold, &disk, (storage, opened), machine)?;
@@ -312,6 +316,7 @@ pub(crate) fn start<M: Machine>(
         members: member.node.status().configuration,
         snapshots: storage.snapshots(),
         admission: member.admission,
+        disk: storage.guard(),
         receiver: member.receiver,
         progress: storage.progress_file(),
     };
@@ -348,7 +353,7 @@ pub(crate) fn start<M: Machine>(
     workers.supervising = running.supervising(&config);
     let transport = workers.start(&config, storage, applier, member.saver, connection.carrier)?;
     let main = MainLoop::new(&config, driver, queues, status_sender);
-    let sources = running.sources(connection.reports, activity, &main);
+    let sources = running.sources(connection.reports, engine_version, activity, &main);
     let thread = NodeThread {
         health: HealthThreads::start(&config, sources, disk, &running)?,
         transport,
@@ -374,6 +379,7 @@ fn start_member<M: Machine>(
         core: core_config(config)?,
         is_managed: config.is_managed,
         reconciles: config.reconciles,
+        founders: config.founders,
         learns_timeout: config.learns_timeout(),
         snapshots: config.snapshots,
         // The log of a local node is in memory.

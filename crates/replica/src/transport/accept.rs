@@ -141,6 +141,10 @@ async fn listen_to(
             {
                 return Err(ConnectionError::Closed);
             }
+            // New members refuse each other until all have started. Health reports the missing ones.
+            Err(_) if hello.cluster == shared.identity.cluster && shared.is_origin_undecided() => {
+                return Err(ConnectionError::Closed);
+            }
             answered => answered?,
         }
         // Only after the handshake has succeeded: a refused caller still counts as unidentified.

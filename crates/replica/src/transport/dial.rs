@@ -65,24 +65,12 @@ pub(super) async fn keep_sending(
             Err(error) => (error.step(), error),
         };
         shared.links.note_down(to, step, &error);
-        if error.is_refused() {
-            shared.deliver.peer_gone(to);
-        }
-        if let Some(reason) = error.says_outdated() {
-            shared.retire(&peer, reason);
-        }
-        if error.says_removed() {
-            shared.note_removal(to);
-        }
-        if error.says_recovered() && shared.admission().on_recovered() {
-            shared
-                .deliver
-                .leave(Stopped::Recovered(contact.address.as_str().into()));
-        }
+        handle_failure(&shared, to, &contact, &error);
         // The attempt is over. If the peer knows a reason why this node must not vote, it has said so by now.
         shared.start_checks.tried(to);
-        // A managed member rejects handshakes until it has agreed on the initial membership.
-        let may_be_starting = error.is_peer_absent() || (shared.is_managed && step == LinkStep::Rejected);
+        // New members reject handshakes until they have agreed on the initial membership or data.
+        let expects_rejection = shared.is_managed || shared.is_origin_undecided();
+        let may_be_starting = error.is_peer_absent() || (expects_rejection && step == LinkStep::Rejected);
         let severity = if may_be_starting && !has_connected {
             Severity::after(down_since.elapsed())
         } else {
@@ -96,6 +84,27 @@ pub(super) async fn keep_sending(
             log_failure(severity, step, &peer, &error);
         }
         backoff.wait(&arrival).await;
+    }
+}
+
+/// Acts on what a failed connection reveals about the peer, or about this node.
+fn handle_failure(shared: &TransportContext, to: NodeId, contact: &Contact, error: &ConnectionError) {
+    if error.step() != LinkStep::Rejected {
+        shared.admission().founding.forget(to);
+    }
+    if error.is_refused() {
+        shared.deliver.peer_gone(to);
+    }
+    if let Some(reason) = error.says_outdated() {
+        shared.retire(&shared.describe_at(to, Some(contact)), reason);
+    }
+    if error.says_removed() {
+        shared.note_removal(to);
+    }
+    if error.says_recovered() && shared.admission().on_recovered() {
+        shared
+            .deliver
+            .leave(Stopped::Recovered(contact.address.as_str().into()));
     }
 }
 

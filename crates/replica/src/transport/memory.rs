@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_node::admission::{Admission, Need, Objection};
+use quorate_node::codec::Origin;
+use quorate_node::storage::origin;
 use quorate_raft::{Envelope, Message, NodeId};
 use tokio::sync::{Notify, Semaphore};
 
@@ -179,6 +181,8 @@ impl TransportContext {
                     found = Some(find_start(self, peer, &address).await);
                 }
                 Err(Objection::Need(Need::Record(seen))) => self.record(peer, seen).await?,
+                Err(Objection::Need(Need::SaveOrigin(origin))) => self.save_origin(origin).await?,
+                Err(Objection::Origin(error)) => return Err(Refusal::because(error.to_string())),
                 Err(Objection::Misdirected(refusal)) => return Err(refusal),
                 Err(Objection::Stranger(refusal)) => {
                     self.later_members.note_stranger();
@@ -213,6 +217,25 @@ impl TransportContext {
             let recorded = recorder.first_seen(peer, seen);
             recorded.map(|_| checks.admission.lock().known = recorder.clone())
         };
+        self.persist(record).await
+    }
+
+    async fn save_origin(&self, origin: Origin) -> Result<(), Refusal> {
+        let checks = Arc::clone(&self.start_checks);
+        let disk = Arc::clone(&self.disk);
+        let save = move |_: &mut KnownPeers| {
+            origin::write(disk.as_ref(), origin)?;
+            checks.admission.lock().founding.on_saved();
+            Ok(())
+        };
+        self.persist(save).await
+    }
+
+    /// Runs a write that a handshake waits for. Such writes run one at a time, and never on the loop's thread.
+    async fn persist(
+        &self,
+        record: impl FnOnce(&mut KnownPeers) -> Result<(), StorageError> + Send + 'static,
+    ) -> Result<(), Refusal> {
         Err(Refusal::because(match self.recorder.with(record).await {
             Ok(Ok(())) => return Ok(()),
             Err(error) => error.to_string(),

@@ -55,9 +55,13 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_connections::{ConnectionLimits, LogThrottle, SharedLimit};
 use quorate_node::admission::Admission;
+use quorate_node::codec::Origin;
+use quorate_node::founding::Founding;
+use quorate_node::health::import_finding;
 use quorate_node::timeouts::LOG_PERIOD;
 use quorate_node::transfer::Receiver;
 use quorate_raft::{Configuration, EntryId, Envelope, Index, NodeId, SendSnapshot, SnapshotSent, Status};
+use quorate_wal::Disk;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
@@ -113,7 +117,11 @@ pub(crate) struct Outbox {
 impl Outbox {
     /// Queues a message. It is dropped if the peer is unknown or not connected, or if its queue is full.
     pub(crate) fn send(&self, envelope: Envelope) {
-        self.lanes.send(envelope);
+        let would_ignore_import = Founding::is_empty_campaign(&envelope.message)
+            && self.start_checks.admission.lock().founding.wait().is_some();
+        if !would_ignore_import {
+            self.lanes.send(envelope);
+        }
     }
 
     /// Sends a snapshot to a peer.
@@ -188,6 +196,8 @@ struct TransportContext {
     streams: AtomicU64,
     /// The first known directory of each peer, for writing to the disk.
     recorder: OffLoop<KnownPeers>,
+    /// The data directory, for recording the origin of the cluster.
+    disk: Arc<dyn Disk>,
     /// The starts of the peers and of this node.
     start_checks: Arc<StartChecks>,
     /// Wakes the dialer of a peer that has just connected to this node.
@@ -207,6 +217,11 @@ impl TransportContext {
 
     fn admission(&self) -> MutexGuard<'_, Admission> {
         self.start_checks.admission.lock()
+    }
+
+    /// True while this node refuses its peers because it does not know whether a member has an import.
+    fn is_origin_undecided(&self) -> bool {
+        self.admission().founding.origin() == Origin::Undecided
     }
 
     fn arrival_of(&self, peer: NodeId) -> Arc<Notify> {
@@ -308,6 +323,7 @@ pub(crate) struct TransportParts {
     pub(crate) members: Arc<Configuration>,
     pub(crate) snapshots: Snapshots,
     pub(crate) admission: Admission,
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) receiver: Receiver,
     /// The progress of this node, which includes its own start.
     pub(crate) progress: ProgressFile,
@@ -431,6 +447,7 @@ impl Transport {
             observer: config.observer.clone(),
             streams: AtomicU64::new(0),
             recorder: OffLoop::new(known),
+            disk: parts.disk,
             start_checks,
             arrivals: Mutex::default(),
             lost_directories: Mutex::default(),
@@ -439,11 +456,7 @@ impl Transport {
             shared: Arc::new(shared),
             listeners,
             address,
-            most: ConnectionLimits {
-                per_address: config.max_peer_connections_per_address,
-                pending: SharedLimit::in_parts(config.max_pending_peer_connections, 4),
-                handshakes: SharedLimit::NONE,
-            },
+            most: connection_limits(config),
             lanes,
             roster: roster_sender,
             snapshots: snapshot_receiver,
@@ -477,6 +490,12 @@ impl Transport {
                 .flat_map(|security| security.validities())
                 .collect()
         })
+    }
+
+    /// Returns a function that reports whether this node is waiting for an import.
+    pub(crate) fn import_wait(&self) -> crate::health::ImportWait {
+        let checks = Arc::clone(&self.shared.start_checks);
+        Box::new(move |status| import_finding(&checks.admission.lock().founding, status))
     }
 
     /// The means to get copies of damaged records from the peers.
@@ -519,6 +538,14 @@ impl Transport {
             }
         });
         Ok(running)
+    }
+}
+
+fn connection_limits(config: &Config) -> ConnectionLimits {
+    ConnectionLimits {
+        per_address: config.max_peer_connections_per_address,
+        pending: SharedLimit::in_parts(config.max_pending_peer_connections, 4),
+        handshakes: SharedLimit::NONE,
     }
 }
 

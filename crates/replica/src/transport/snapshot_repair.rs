@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_node::admission::Admission;
+use quorate_node::founding::Founding;
 use quorate_node::timeouts::SLOW_PEER;
 use quorate_node::transfer::{Answer, Goal, Next, Outcome, Receiver, Search};
 use quorate_raft::{EntryId, Envelope, Index, NodeId, SnapshotSent};
@@ -36,11 +37,14 @@ pub(crate) fn fetch(
     repair: &SnapshotRepair,
 ) -> Result<(), StartError> {
     let directory = config.data_dir.display().to_string();
+    let mut admission = Admission::open(disk, &directory, repair.identity, &repair.progress)?;
+    admission.founding = Founding::open(disk.as_ref())?;
     let parts = TransportParts {
         identity: repair.identity,
         members: Arc::clone(&repair.members),
         snapshots: repair.snapshots.clone(),
-        admission: Admission::open(disk, &directory, repair.identity, &repair.progress)?,
+        admission,
+        disk: Arc::clone(disk),
         receiver: Receiver::new(repair.identity.node, repair.snapshots.clone())
             .with_progress(repair.progress.clone()),
         progress: repair.progress.clone(),

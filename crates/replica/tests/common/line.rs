@@ -88,6 +88,7 @@ pub(crate) fn hello() -> Hello {
         incarnation: Incarnation(2),
         stream: StreamKind::Messages,
         start: None,
+        origin: quorate_node::codec::Origin::Unrecorded,
     }
 }
 

@@ -5,6 +5,7 @@ use quorate_raft::{Configuration, NodeId};
 
 use crate::codec::DecodeError;
 use crate::codec::members::WireConfiguration;
+use crate::codec::origin::{Origin, WireOrigin};
 use crate::codec::start::{StartRecord, WireStart};
 
 /// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
@@ -49,6 +50,8 @@ pub struct Hello {
     pub stream: StreamKind,
     /// The present start of the dialer. `None` from releases that do not report it.
     pub start: Option<StartRecord>,
+    /// The data with which the dialer's cluster started.
+    pub origin: Origin,
 }
 
 /// The answer to a [`Hello`] that is accepted.
@@ -60,6 +63,8 @@ pub struct Welcome {
     pub incarnation: Incarnation,
     /// The present start of the answering node. `None` from releases that do not report it.
     pub start: Option<StartRecord>,
+    /// The data with which the answering node's cluster started.
+    pub origin: Origin,
 }
 
 /// The answer to a [`Hello`] that is not accepted. The connection is then closed.
@@ -141,6 +146,8 @@ pub(super) struct WireHello {
     stream: u32,
     #[prost(message, optional, tag = "8")]
     start: Option<WireStart>,
+    #[prost(message, optional, tag = "9")]
+    origin: Option<WireOrigin>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -151,6 +158,8 @@ pub(super) struct WireWelcome {
     incarnation: Bytes,
     #[prost(message, optional, tag = "3")]
     start: Option<WireStart>,
+    #[prost(message, optional, tag = "4")]
+    origin: Option<WireOrigin>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -212,6 +221,7 @@ impl From<&Hello> for WireHello {
                 StreamKind::Signals => STREAM_SIGNALS,
             },
             start: hello.start.as_ref().map(WireStart::from),
+            origin: hello.origin.to_wire(),
         }
     }
 }
@@ -234,6 +244,7 @@ impl TryFrom<WireHello> for Hello {
                 _ => return Err(DecodeError::Missing("supported stream type")),
             },
             start: wire.start.map(StartRecord::from),
+            origin: Origin::from_wire(wire.origin),
         })
     }
 }
@@ -244,6 +255,7 @@ impl From<&Welcome> for WireWelcome {
             version: welcome.version,
             incarnation: Bytes::copy_from_slice(&welcome.incarnation.0.to_be_bytes()),
             start: welcome.start.as_ref().map(WireStart::from),
+            origin: welcome.origin.to_wire(),
         }
     }
 }
@@ -256,6 +268,7 @@ impl TryFrom<WireWelcome> for Welcome {
             version: wire.version,
             incarnation: incarnation(&wire.incarnation)?,
             start: wire.start.map(StartRecord::from),
+            origin: Origin::from_wire(wire.origin),
         })
     }
 }

@@ -21,7 +21,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_raft::{Configuration, MemberKind, NodeId};
+use quorate_raft::{Configuration, NodeId};
 
 use super::{Assignment, Backup, JoinDecision, Joiner, ListedJoiner, Wait};
 use crate::codec::frame::ClusterId;
@@ -99,12 +99,7 @@ impl Joiner {
     /// Each restore creates its own cluster, so only one member may restore. All members have the same list, sorted
     /// by name, and so select the same one.
     fn restore_or_wait(&self, wanted: &Wanted) -> JoinDecision {
-        // A `Full` member stores data. A witness only votes, and so cannot hold the restored data.
-        let restorer = wanted
-            .members()
-            .iter()
-            .find(|listed| listed.kind == MemberKind::Full)
-            .expect("the parser rejects a members file that lists only witnesses");
+        let restorer = wanted.first_full_member();
         if restorer.name == self.name {
             JoinDecision::Restore
         } else {

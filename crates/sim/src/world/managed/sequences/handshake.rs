@@ -163,6 +163,7 @@ impl World {
             }
             Objection::Need(_)
             | Objection::Misdirected(_)
+            | Objection::Origin(_)
             | Objection::Unproven(_)
             | Objection::LostDirectory(_) => {}
         }
