@@ -14,6 +14,7 @@ mod full;
 #[path = "../../wal/tests/hooked_disk.rs"]
 mod hooked_disk;
 mod hostile;
+mod imports;
 mod local;
 mod managed;
 mod members;
