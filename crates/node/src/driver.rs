@@ -18,12 +18,13 @@ use bytes::Bytes;
 use quorate_raft::snapshot::LogBounds;
 use quorate_raft::{
     Configuration, Consistency, EntryId, Envelope, Event, Index, Input, LogReadError, Node, NodeId, Outcome,
-    Precondition, Proposal, ReadLog, Ready, Rejection, Resolved, SendSnapshot, SnapshotMeta, SnapshotSent,
-    Status, Target, Ticket, Transferee, Write, WriteSeq,
+    Precondition, Proposal, ReadLog, Ready, Rejection, Resolved, RoleKind, SendSnapshot, SnapshotMeta,
+    SnapshotSent, Status, Target, Ticket, Transferee, Write, WriteSeq,
 };
 
 use crate::apply::ApplyTask;
 use crate::clock::{ClockReading, LeaseClock, Trust};
+use crate::contract::pinned_index;
 use crate::pending_requests::PendingRequests;
 
 /// The work that the driver hands over. No method may block.
@@ -206,6 +207,9 @@ impl<P: Ports> Driver<P> {
     pub fn handle(&mut self, input: InputOf<P>) {
         match input {
             DriverInput::Propose { command, proposer } => {
+                if let Some(index) = pinned_index(&command) {
+                    return self.propose_at(index, command, proposer);
+                }
                 let ticket = self.waiting.insert(Waiting::Proposer(proposer));
                 self.proposals.push(Proposal { ticket, command });
             }
@@ -244,6 +248,20 @@ impl<P: Ports> Driver<P> {
             DriverInput::PeerBusy(peer) => self.node.peer_is_busy(peer),
             DriverInput::MembersWithoutSpace(members) => self.node.set_members_without_space(members),
             DriverInput::Restored(id) => self.node.step(Input::Restored(id)),
+        }
+    }
+
+    /// Appends a pinned entry at `index`, or rejects it. It bypasses the batch, because the log or the role could
+    /// change before the next flush.
+    #[cold]
+    fn propose_at(&mut self, index: Index, command: Bytes, proposer: P::Proposer) {
+        let view = self.node.view();
+        if view.role == RoleKind::Leader && view.last.index.next() == index {
+            let ticket = self.waiting.insert(Waiting::Proposer(proposer));
+            self.node.step(Input::Propose(vec![Proposal { ticket, command }]));
+        } else {
+            self.ports
+                .proposal_failed(proposer, Failure::Rejected(Rejection::PreconditionFailed));
         }
     }
 

@@ -25,8 +25,8 @@ pub(crate) const HEADER: usize = 64;
 pub(crate) const TRAILER: usize = 64;
 /// The length of a record before its body.
 pub(crate) const RECORD_HEADER: usize = 25;
-/// The most bytes of a record, as it is pushed.
-pub(crate) const MAX_RECORD: usize = 64 << 20;
+/// The maximum size of a record in bytes, before compression.
+pub const MAX_RECORD: usize = 64 << 20;
 /// The most bytes of a record in a file. Packing never makes one longer.
 pub(crate) const MAX_STORED: usize = MAX_RECORD + RECORD_HEADER;
 /// The most bytes of a segment.

@@ -76,6 +76,7 @@ mod write_tail;
 pub use background::{Background, Load};
 pub use directory::is_engine_file;
 pub use error::{Damage, ListError, OpenError, ReadError, SegmentsError};
+pub use layout::MAX_RECORD;
 pub use list::SegmentList;
 pub use open::OnDamage;
 pub use place::{Place, read_scattered};

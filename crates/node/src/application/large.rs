@@ -3,6 +3,8 @@
 //! The state is a serde type, as with [`StateMachine`](crate::StateMachine). Instead of each large value it has a
 //! handle of eight bytes, a [`Stored`]. The values are in segments, and snapshots do not copy them.
 
+mod overlay;
+
 use std::cell::OnceCell;
 use std::marker::PhantomData;
 use std::{fmt, io};
@@ -13,13 +15,14 @@ use quorate_segments::{Options, Position, Segments};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::overlay::Overlay;
 use crate::application::encoding::{hash_unordered, mix};
 use crate::application::state_machine::never_called;
 use crate::application::supervisor::{
     Application, Context, Effects, EncodedState, HasCommands, Publishes, Supervisor, encode_command,
 };
 use crate::application::typed::{decode_response, encode_response};
-use crate::application::{DecodeResponseError, Repeatable};
+use crate::application::{DecodeResponseError, MigrationError, Repeatable};
 use crate::contract::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError, Supervise};
 
 /// A replicated state machine that keeps large values on disk, in [`Values`].
@@ -80,6 +83,25 @@ pub trait LargeStateMachine: Default + Serialize + DeserializeOwned + Send + 'st
         Ok(())
     }
 
+    /// Like [`Self::migrate`], but can fail without stopping the node. See
+    /// [`StateMachine::try_migrate`](crate::StateMachine::try_migrate).
+    ///
+    /// A trial writes nothing to disk, so the migration can read back only the last 128 MiB of the values that it has
+    /// inserted.
+    ///
+    /// # Errors
+    /// After an error or a panic, the state, the values and the version stay as they were.
+    fn try_migrate(
+        &mut self,
+        values: &mut Values,
+        context: &mut Context<'_, Large<Self>>,
+    ) -> Result<(), MigrationError> {
+        if !context.skip_infallible_migration() {
+            LargeStateMachine::migrate(self, values, context)?;
+        }
+        Ok(())
+    }
+
     /// Returns the first version that supports `command`. See
     /// [`StateMachine::introduced_in`](crate::StateMachine::introduced_in).
     fn introduced_in(_command: &Self::Command) -> u32 {
@@ -105,6 +127,8 @@ pub struct Values {
     failure: OnceCell<io::Error>,
     /// A hash of the values that the present command has inserted.
     inserted: u64,
+    /// Set during the dry run of a migration.
+    overlay: Option<Overlay>,
 }
 
 impl Values {
@@ -115,6 +139,7 @@ impl Values {
             segments: Segments::in_memory(),
             failure: OnceCell::new(),
             inserted: 0,
+            overlay: None,
         }
     }
 
@@ -123,13 +148,17 @@ impl Values {
     /// # Errors
     /// Fails if the value cannot be serialized or exceeds 64 MiB, or if the disk has failed.
     pub fn insert<T: Serialize>(&mut self, value: &T) -> io::Result<Stored<T>> {
-        let number = self.segments.last().main + 1;
         let bytes = self.noted(rmp_serde::to_vec_named(value))?;
         self.inserted = mix(self.inserted, hash_unordered(&bytes));
-        self.noted(
-            self.segments
-                .append(Position::new(number, 0), bytes.into_boxed_slice().into()),
-        )?;
+        let bytes = Bytes::from(bytes.into_boxed_slice());
+        let number = if let Some(overlay) = &mut self.overlay {
+            let inserted = overlay.insert(bytes);
+            self.noted(inserted)?
+        } else {
+            let number = self.segments.last().main + 1;
+            self.noted(self.segments.append(Position::new(number, 0), bytes))?;
+            number
+        };
         Ok(Stored {
             number,
             value: PhantomData,
@@ -141,9 +170,13 @@ impl Values {
     /// # Errors
     /// Fails if no member has an intact copy, or if the value cannot be deserialized as `T`.
     pub fn get<T: DeserializeOwned>(&self, stored: &Stored<T>) -> io::Result<T> {
+        if let Some(overlay) = &self.overlay
+            && let Some(bytes) = self.noted(overlay.get(stored.number))?
+        {
+            return self.noted(rmp_serde::from_slice(bytes));
+        }
         let location = self.noted(self.segments.place(Position::new(stored.number, 0)))?;
-        let location =
-            self.noted(location.ok_or("the `Stored` handle refers to a value that has been removed"))?;
+        let location = self.noted(location.ok_or(REMOVED))?;
         self.noted(rmp_serde::from_slice(&self.noted(location.read())?))
     }
 
@@ -152,6 +185,10 @@ impl Values {
     /// # Errors
     /// Fails if the disk has failed.
     pub fn remove<T>(&mut self, stored: Stored<T>) -> io::Result<()> {
+        if let Some(overlay) = &mut self.overlay {
+            overlay.remove(stored.number);
+            return Ok(());
+        }
         self.noted(self.segments.remove(Position::new(stored.number, 0)))
             .map(drop)
     }
@@ -329,10 +366,22 @@ impl<S: LargeStateMachine> Application for OnDisk<S> {
 
     fn migrate(&mut self, effects: &mut Effects) -> io::Result<()> {
         self.change(effects, |state, values, effects| {
-            state.migrate(values, &mut effects.context())
+            state
+                .try_migrate(values, &mut effects.context())
+                .map_err(io::Error::other)
         })
     }
+
+    fn begin_dry_run(&mut self) {
+        self.values.overlay = Some(Overlay::after(self.values.segments.last().main));
+    }
+
+    fn end_dry_run(&mut self) {
+        self.values.overlay = None;
+    }
 }
+
+const REMOVED: &str = "the `Stored` handle refers to a value that has been removed";
 
 #[cfg(test)]
 mod tests {

@@ -94,12 +94,22 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
     /// with which a cluster is bootstrapped, except to initialize an empty [embedded store](Self::embedded_store).
     fn migrate(&mut self, _context: &mut Context<'_, Self>) {}
 
-    /// Like [`Self::migrate`], but can fail.
+    /// Like [`Self::migrate`], but can fail. Implement either this method or `migrate`.
+    ///
+    /// Every member first runs the migration as a trial and undoes it, while new commands wait. The version takes
+    /// effect only if all trials succeed. This method is therefore called several times, and must have no side effects
+    /// outside the state, the embedded store and the context.
     ///
     /// # Errors
-    /// After an error, the state and the version stay as they were.
+    /// After an error or a panic, the state and the version stay as they were, and the health status shows the error.
+    /// The migration is retried when a member restarts, or when you call `Replica::retry_migration`.
+    ///
+    /// If the embedded store does not support [`Store::rollback`], there is no trial. An error then stops the members
+    /// until you deploy a corrected build.
     fn try_migrate(&mut self, context: &mut Context<'_, Self>) -> Result<(), MigrationError> {
-        StateMachine::migrate(self, context);
+        if !context.skip_infallible_migration() {
+            StateMachine::migrate(self, context);
+        }
         Ok(())
     }
 

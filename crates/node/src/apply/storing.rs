@@ -68,6 +68,11 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         Some(self.storing.as_ref()?.synced)
     }
 
+    /// Stops using the store, because it has failed in a call that the applier did not make.
+    pub(super) fn fail_store(&mut self, error: io::Error) {
+        self.with_store::<()>(|_, _| Err(error));
+    }
+
     /// Does work on the store, unless there is none or it has failed.
     fn with_store<T>(&mut self, work: impl FnOnce(&mut Storing, &mut M) -> io::Result<T>) -> Option<T> {
         let storing = self.storing.as_mut().filter(|it| it.failure.is_none())?;
@@ -95,6 +100,9 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
             storing.owner = Mark::read(embedded_store::of(machine))?.map_or(0, |mark| mark.owner);
             storing.hashing = None;
             storing.copy = copy;
+            if let Some(supervisor) = machine.supervisor() {
+                supervisor.on_store_opened();
+            }
             Ok(())
         });
         self.check_store()?;

@@ -42,13 +42,20 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
     /// these entries: what is lost is returned again later.
     pub fn tick(&mut self, tick: &Tick<'_>) -> Vec<Bytes> {
         self.tick_store(tick.passed);
+        if self.check_store().is_err() {
+            return Vec::new();
+        }
         let members = self.members_with_state();
         match self.machine.supervisor() {
             Some(supervisor) if members.contains(&tick.node) => {
                 if self.remedies.reconciliation.is_some() {
                     supervisor.await_agreement();
                 }
-                supervisor.tick(tick, &members)
+                let entries = supervisor.tick(tick, &members);
+                if let Some(error) = supervisor.take_store_failure() {
+                    self.fail_store(error);
+                }
+                entries
             }
             _ => Vec::new(),
         }

@@ -12,7 +12,7 @@ mod query;
 mod store;
 mod supervision;
 
-pub use framing::without_stamp;
+pub use framing::{pinned_index, without_stamp};
 pub use machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotError};
 pub use query::{Cancellation, QueryTask};
 pub use store::{Checkpoint, CommandEnd, CommandStart, Durability, Image, Row, Store, Swap};
@@ -20,6 +20,6 @@ pub use supervision::{
     Difference, Effect, Pause, Program, ReadBack, Supervise, Tick, TooNew, begin_checked_snapshot,
 };
 
-pub(crate) use framing::{OWN_ENTRY_PREFIX, STAMP_BYTES, STAMP_END, is_own, split_stamp};
+pub(crate) use framing::{OWN_ENTRY_PREFIX, STAMP_BYTES, STAMP_END, is_own, pin, split_stamp};
 pub(crate) use machine::no_export;
 pub(crate) use supervision::Culprit;

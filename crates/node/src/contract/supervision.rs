@@ -47,6 +47,20 @@ pub trait Supervise {
     /// Returns the entries that this member is to propose now. `members` are those that keep the state.
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes>;
 
+    /// Reports that this member uses the machine's store, which is open. It is called before any command is proposed.
+    fn on_store_opened(&mut self);
+
+    /// Takes the error with which the store has failed during [`Self::tick`]. The store may then contain writes that
+    /// belong to no entry, so the member must stop without committing it.
+    fn take_store_failure(&mut self) -> Option<io::Error>;
+
+    /// Runs the pending migrations as if at the entry `id`, and describes the first one that fails. The machine must
+    /// be discarded afterwards.
+    ///
+    /// # Errors
+    /// If the store fails.
+    fn rehearse_migration(&mut self, id: EntryId, time_of_day: Duration) -> io::Result<Option<String>>;
+
     /// Turns comparisons off, so that a machine that runs outside a node keeps its state whatever the verdicts say.
     fn ignore_verdicts(&mut self);
 
@@ -174,7 +188,8 @@ pub struct Program {
     pub can_rewind: bool,
 }
 
-/// The error returned when a command is not applied because some members do not support it yet.
+/// The error returned when a command is not applied because some members do not support it yet, or because it must
+/// wait for a migration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the command was not applied because {reason}")]
 pub struct TooNew {

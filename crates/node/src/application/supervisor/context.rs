@@ -56,6 +56,16 @@ pub(crate) struct Effects {
     /// Hashes of the responses, timers and changes since the last check. `None` if unknown or not compared.
     pub(super) outputs: Option<Fields>,
     pub(super) cancel_results: CancelResults,
+    pub(super) migration_mode: MigrationMode,
+}
+
+/// Lets a dry run find out that an application has only an infallible `migrate`, without calling it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MigrationMode {
+    Real,
+    DryRun,
+    /// A dry run has reached the default implementation of `try_migrate`.
+    Skipped,
 }
 
 /// Records or replays the results of [`Context::cancel_timer`], the only input of a call that depends on the timers.
@@ -87,6 +97,7 @@ impl Effects {
             notices: Arc::new(Notices::new(program)),
             outputs: None,
             cancel_results: CancelResults::Ignored,
+            migration_mode: MigrationMode::Real,
         }
     }
 
@@ -202,6 +213,15 @@ impl<S> Context<'_, S> {
             CancelResults::Replaying(results) => return results.pop_front().unwrap_or(existed),
         }
         existed
+    }
+
+    /// Called by the default implementations of `try_migrate`. Returns true if they must not call `migrate`.
+    pub(crate) fn skip_infallible_migration(&mut self) -> bool {
+        let is_dry_run = self.effects.migration_mode != MigrationMode::Real;
+        if is_dry_run {
+            self.effects.migration_mode = MigrationMode::Skipped;
+        }
+        is_dry_run
     }
 
     /// Encodes a value, and adds it to the outputs. No command may stop the members, so a failure is only reported.

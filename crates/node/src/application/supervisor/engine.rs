@@ -1,7 +1,9 @@
 //! The effect of each entry on a user's state and on the supervisor's record.
 
+mod dry_run;
 mod error;
 mod hashing;
+mod proposing;
 mod redo;
 mod snapshots;
 
@@ -12,11 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, NodeId};
+use quorate_raft::{EntryId, Index, NodeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::error::{EntryError, VersionError};
+use self::proposing::Route;
 use self::redo::{Journal, Work};
 use super::REPEAT_AFTER;
 use super::comparison::{Comparison, Memory};
@@ -25,6 +28,7 @@ use super::entries::{Own, Shift, Upgrade};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::state_digest::RowsDigest;
+use super::trials::Trials;
 use super::turns::{Availability, Turns};
 use crate::application::encoding::fields::Fields;
 use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_bytes, hash_unordered};
@@ -55,6 +59,9 @@ pub(crate) trait Application {
     fn introduced_in(command: &Self::Command) -> u32;
     fn apply(&mut self, command: Self::Command, effects: &mut Effects) -> io::Result<Self::Response>;
     fn migrate(&mut self, effects: &mut Effects) -> io::Result<()>;
+    /// Until [`Self::end_dry_run`], changes to data that is neither in the state nor in the store must not be kept.
+    fn begin_dry_run(&mut self) {}
+    fn end_dry_run(&mut self) {}
 }
 
 #[derive(Debug)]
@@ -71,6 +78,11 @@ pub(crate) struct Supervisor<A> {
     /// The unfinished hash of the embedded store's rows.
     row_hash: Option<RowsDigest>,
     turns: Turns,
+    trials: Trials,
+    /// The route of the upgrade from the given version. Finding it takes a dry run.
+    route: Option<(u32, Route)>,
+    /// A failure of the store during a tick, until the applier takes it.
+    store_failure: Option<io::Error>,
     /// This member, from its first tick on.
     node: Option<NodeId>,
     commands: Shape,
@@ -126,13 +138,17 @@ impl<A: Application> Supervisor<A> {
             state: state.hash(),
             can_rewind: true,
         };
+        let effects = Effects {
+            outputs: A::COMPARES_STATES.then(Fields::default),
+            ..Effects::new(program)
+        };
         Self {
             has_store: application.embedded_store().is_some(),
             application,
-            effects: Effects {
-                outputs: A::COMPARES_STATES.then(Fields::default),
-                ..Effects::new(program)
-            },
+            trials: Trials::new(Arc::clone(&effects.notices)),
+            route: None,
+            store_failure: None,
+            effects,
             journal: Journal::default(),
             recorded: None,
             comparison: Comparison::new(Memory::default()),
@@ -159,6 +175,7 @@ impl<A: Application> Supervisor<A> {
     fn apply_command(&mut self, id: EntryId, bytes: &[u8]) -> Result<A::Response, EntryError> {
         let (command, stamp) = self.decode(bytes).map_err(EntryError::Command)?;
         self.begin(id);
+        self.trials.note_change(id.index);
         if self.effects.version == 0 {
             // A new cluster begins at the proposer's version. Commands of releases without stamps count as version 1.
             self.begin_with(stamp.version.max(1), stamp.time)?;
@@ -197,12 +214,26 @@ impl<A: Application> Supervisor<A> {
         self.effects.calls = 0;
     }
 
-    /// Moves the time on, and fires the timers that are due. Those that they set wait for the next entry.
-    fn advance(&mut self, time: u64) -> Result<(), EntryError> {
-        if time > self.effects.time && self.effects.time >= self.settles_at {
+    /// The log's time after an entry that carries `time`.
+    fn time_after(&self, time: u64) -> u64 {
+        let is_settling = self.effects.time < self.settles_at;
+        if is_settling {
+            self.effects.time
+        } else {
+            self.effects.time.max(time)
+        }
+    }
+
+    fn move_time(&mut self, time: u64) {
+        if self.time_after(time) > self.effects.time {
             self.effects.time = time;
             self.waited = Duration::ZERO;
         }
+    }
+
+    /// Moves the time on, and fires the timers that are due. Those that they set wait for the next entry.
+    fn advance(&mut self, time: u64) -> Result<(), EntryError> {
+        self.move_time(time);
         let now = self.effects.time;
         if self.effects.timers.next_due().is_none_or(|due| due > now) {
             return Ok(());
@@ -227,7 +258,8 @@ impl<A: Application> Supervisor<A> {
     fn set_version(&mut self, version: u32) -> Result<(), EntryError> {
         Self::check_version(version)?;
         self.effects.version = version;
-        self.effects.notices.upgrade().version = Some(version);
+        self.effects.notices.set_version(version);
+        self.trials.on_version(version);
         Ok(())
     }
 
@@ -253,10 +285,18 @@ impl<A: Application> Supervisor<A> {
             return Ok(Effect::None);
         }
         Self::check_version(upgrade.version)?;
+        if let Some(trial) = upgrade.trial {
+            self.begin(trial.into());
+        }
         if before == 0 {
             self.begin_with(upgrade.version, upgrade.time)?;
         }
-        self.advance(upgrade.time)?;
+        if upgrade.trial.is_some() {
+            // Timers that are due wait for the next entry, because they would change the state that has passed the trial.
+            self.move_time(upgrade.time);
+        } else {
+            self.advance(upgrade.time)?;
+        }
         self.migrate_to(upgrade.version)?;
         self.record(upgrade.commands, upgrade.state)?;
         self.comparison.note_change();
@@ -268,23 +308,32 @@ impl<A: Application> Supervisor<A> {
         })
     }
 
-    /// Puts the first version of a cluster into effect. Only an empty store needs the migrations up to it.
+    /// Puts the first version of a cluster into effect.
     fn begin_with(&mut self, version: u32, time: u64) -> Result<(), EntryError> {
         Self::check_version(version)?;
-        if let Some(store) = self.application.embedded_store()
-            && embedded_store::is_empty(store).map_err(EntryError::Store)?
-        {
+        if self.needs_migrations().map_err(EntryError::Store)? {
             self.advance(time)?;
             self.migrate_to(version)?;
         }
         self.set_version(version)
     }
 
+    /// A new cluster runs the migrations up to its first version only if it has an empty store.
+    fn needs_migrations(&mut self) -> io::Result<bool> {
+        if self.effects.version != 0 {
+            return Ok(true);
+        }
+        self.application
+            .embedded_store()
+            .map_or(Ok(false), embedded_store::is_empty)
+    }
+
     fn migrate_to(&mut self, last: u32) -> Result<(), EntryError> {
         for version in (self.effects.version..last).map(|before| before + 1) {
             self.effects.version = version;
             let culprit = || format!("`migrate` to version {version}");
-            blaming(culprit, || self.call(Work::Migration, A::migrate)).map_err(EntryError::Application)?;
+            blaming(culprit, || self.call(Work::Migration, A::migrate))
+                .map_err(|cause| EntryError::Migration { version, cause })?;
         }
         self.set_version(last)
     }
@@ -309,6 +358,9 @@ impl<A: Application> Supervisor<A> {
 
     fn apply_entry(&mut self, id: EntryId, own: Own) -> Result<Effect, EntryError> {
         self.begin(id);
+        if matches!(own, Own::Upgrade(_) | Own::Time(_) | Own::Shift(_)) {
+            self.trials.note_change(id.index);
+        }
         match own {
             Own::Upgrade(upgrade) => return self.upgrade(upgrade),
             Own::Shift(Shift { from, .. }) if self.effects.time < from => {}
@@ -336,6 +388,10 @@ impl<A: Application> Supervisor<A> {
                 return Ok(effect);
             }
             Own::Turn(turn) => self.turns.on_turn(turn, self.node, self.turn_availability()),
+            Own::Trial(trial) if trial.upgrade.version <= self.effects.version => {}
+            Own::Trial(trial) => self.trials.on_trial(id, trial),
+            Own::Report(report) => self.trials.on_report(report),
+            Own::Abandon(trial) => self.trials.abandon(Index(trial)),
         }
         Ok(Effect::None)
     }
@@ -352,44 +408,6 @@ impl<A: Application> Supervisor<A> {
         self.recorded
             .as_ref()
             .is_some_and(|it| it.program == self.program())
-    }
-
-    /// Notes which members run another program. Returns the entry that records this one, if they all run it or a later
-    /// version.
-    fn due_upgrade(&self, tick: &Tick<'_>, members: &[NodeId]) -> Option<Own> {
-        let program = self.program();
-        let mut upgrade = self.effects.notices.upgrade();
-        let peers = || members.iter().copied().filter(|member| *member != tick.node);
-        let differs = |it: &Program| {
-            Program {
-                can_rewind: true,
-                ..*it
-            } != program
-        };
-        let is_other = |member: &NodeId| tick.programs.get(member).is_some_and(differs);
-        let can_rewind = |member: &NodeId| tick.programs.get(member).is_some_and(|it| it.can_rewind);
-        upgrade.without_rewind = peers().filter(|member| !can_rewind(member)).collect();
-        upgrade.others = peers().filter(is_other).collect();
-        upgrade.unheard = peers()
-            .filter(|member| !tick.programs.contains_key(member))
-            .collect();
-
-        let is_later = |member: &NodeId| tick.programs[member].version > program.version;
-        // A leader with a later version does not know the shapes of this one.
-        let may_propose = tick.is_leader || (!upgrade.others.is_empty() && !tick.time_of_day.is_zero());
-        // Queries wait for the tables of a new store, and no earlier release has stores.
-        let is_urgent = self.has_store && self.effects.version == 0;
-        let is_oldest = (is_urgent || upgrade.unheard.is_empty()) && upgrade.others.iter().all(is_later);
-        if !may_propose || !is_oldest || self.has_program_in_effect() {
-            return None;
-        }
-
-        Some(Own::Upgrade(Upgrade {
-            version: program.version,
-            commands: self.commands.encode(),
-            state: self.state.encode(),
-            time: self.effects.time.max(micros(tick.time_of_day)),
-        }))
     }
 
     /// The entry that moves the time on, if a timer needs it or no stamp can.
@@ -485,21 +503,19 @@ impl<A: Application> Supervise for Supervisor<A> {
 
     fn tick(&mut self, tick: &Tick<'_>, members: &[NodeId]) -> Vec<Bytes> {
         let mut entries: Vec<Own> = Vec::new();
-        let upgrade = self.due_upgrade(tick, members);
         // Followers call this too, because it measures how long the timers have waited.
         let time = self.due_time(tick);
         self.effects.notices.set_log_time(self.effects.time);
         self.timeout = self.timeout.saturating_sub(tick.passed);
-        if self.timeout.is_zero() {
-            entries.extend(upgrade);
-            if tick.is_leader {
-                entries.extend(time);
-            }
-            self.timeout = if entries.is_empty() {
-                Duration::ZERO
-            } else {
-                REPEAT_AFTER
-            };
+        // A timer that fires would invalidate the reports of a trial.
+        let may_move_time = tick.is_leader && self.timeout.is_zero() && !self.trials.is_under_way();
+        let upgrade = self.tick_upgrade(tick, members).unwrap_or_else(|error| {
+            self.store_failure = Some(error);
+            None
+        });
+        if may_move_time && let Some(time) = time {
+            entries.push(time);
+            self.timeout = REPEAT_AFTER;
         }
 
         self.node = Some(tick.node);
@@ -524,7 +540,23 @@ impl<A: Application> Supervise for Supervisor<A> {
             Availability::Blocked
         };
         entries.extend(self.turns.tick(tick, members, availability).map(Own::Turn));
-        entries.into_iter().map(Own::into_entry).collect()
+        // The upgrade comes first, because it may be pinned to the next index.
+        let others = entries.into_iter().map(Own::into_entry);
+        upgrade.into_iter().chain(others).collect()
+    }
+
+    fn on_store_opened(&mut self) {
+        if self.effects.version == 0 && self.can_undo() {
+            self.effects.notices.await_schema();
+        }
+    }
+
+    fn take_store_failure(&mut self) -> Option<io::Error> {
+        self.store_failure.take()
+    }
+
+    fn rehearse_migration(&mut self, id: EntryId, time_of_day: Duration) -> io::Result<Option<String>> {
+        self.rehearse(id, time_of_day)
     }
 
     fn ignore_verdicts(&mut self) {

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate_raft::{EntryId, Index, NodeId, Term};
 
 use super::state_digest::StateDigest;
 use crate::contract::OWN_ENTRY_PREFIX;
@@ -31,6 +32,64 @@ pub(super) enum Own {
     /// A member asks for the turn to pause, or gives it back.
     #[prost(message, tag = "7")]
     Turn(Turn),
+    /// Each member is to run the migrations of an upgrade, and undo them.
+    #[prost(message, tag = "8")]
+    Trial(Trial),
+    /// One member's result of a trial.
+    #[prost(message, tag = "9")]
+    Report(Report),
+    /// The trial at this index has timed out.
+    #[prost(uint64, tag = "10")]
+    Abandon(u64),
+    // Tag 15 is reserved for `contract::pin`.
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Trial {
+    #[prost(message, required, tag = "1")]
+    pub(super) upgrade: Upgrade,
+    /// The proposer's cluster time in microseconds since 1970. The upgrade's time may be ahead of it.
+    #[prost(uint64, tag = "2")]
+    pub(super) proposed_at: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Report {
+    /// The index of the trial.
+    #[prost(uint64, tag = "1")]
+    pub(super) trial: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) member: u64,
+    /// The last entry in the state on which the migrations ran.
+    #[prost(uint64, tag = "3")]
+    pub(super) applied: u64,
+    /// `None` if they passed.
+    #[prost(string, optional, tag = "4")]
+    pub(super) error: Option<String>,
+}
+
+/// The ID of a [`Trial`] entry.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct TrialId {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+}
+
+impl From<EntryId> for TrialId {
+    fn from(id: EntryId) -> Self {
+        Self {
+            index: id.index.0,
+            term: id.term.0,
+        }
+    }
+}
+
+impl From<TrialId> for EntryId {
+    fn from(id: TrialId) -> Self {
+        Self::new(Index(id.index), Term(id.term))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -64,6 +123,9 @@ pub(super) struct Upgrade {
     /// The encoded shape of the state.
     #[prost(bytes = "vec", tag = "4")]
     pub(super) state: Vec<u8>,
+    /// The trial that has passed, if there was one. The migrations get its index, term and seed again.
+    #[prost(message, optional, tag = "5")]
+    pub(super) trial: Option<TrialId>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -87,7 +149,7 @@ pub(super) struct Found {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Wire {
-    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Own", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     own: Option<Own>,
 }
 
@@ -95,7 +157,11 @@ impl Own {
     pub(super) fn into_entry(self) -> Bytes {
         // Release 0.2.0 stops at an entry of which it knows nothing, and ignores a `Found` of an unknown check. Of two fields of
         // one `oneof`, a reader takes the last that it knows.
-        let filler = matches!(self, Self::Turn(_)).then(|| Self::Found(Found::default()));
+        let is_optional = matches!(
+            self,
+            Self::Turn(_) | Self::Trial(_) | Self::Report(_) | Self::Abandon(_)
+        );
+        let filler = is_optional.then(|| Self::Found(Found::default()));
         let filler = Wire { own: filler }.encode_to_vec();
         let body = Wire { own: Some(self) }.encode_to_vec();
         [&[OWN_ENTRY_PREFIX, FORMAT][..], &filler, &body].concat().into()
@@ -123,6 +189,19 @@ pub(crate) fn describe(entry: &[u8]) -> Option<String> {
         Own::Verdict(found) => format!("result of the state comparison at entry {}", found.check),
         Own::Turn(turn) if turn.begins => "a member requested a pause to take a snapshot".to_owned(),
         Own::Turn(_) => "a member resumed after a pause".to_owned(),
+        Own::Trial(trial) => format!(
+            "start a trial of the migration to version {}",
+            trial.upgrade.version
+        ),
+        Own::Report(report) => {
+            let member = NodeId(report.member);
+            let result = report.error.as_deref().unwrap_or("passed");
+            format!(
+                "result of the migration trial at entry {} on {member}: {result}",
+                report.trial
+            )
+        }
+        Own::Abandon(trial) => format!("the migration trial at entry {trial} timed out"),
     })
 }
 

@@ -1,7 +1,7 @@
 //! What a supervisor shows to the other threads of its member.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ use crate::contract::{Machine, Pause, Program, Supervise, Tick, TooNew};
 pub struct Notices {
     program: Program,
     log_time: AtomicU64,
+    /// True if `upgrade.hold` holds anything back, so that proposals usually need no lock.
+    is_holding: AtomicBool,
+    awaits_schema: AtomicBool,
     // No user's code runs under these locks, so a panic leaves nothing half done.
     upgrade: Mutex<Upgrade>,
     changes: Mutex<ChangeLog>,
@@ -49,6 +52,19 @@ pub(super) struct Upgrade {
     pub(super) unheard: Vec<NodeId>,
     /// The members in `unheard`, and those whose release would stop at an entry that rewinds the time.
     pub(super) without_rewind: Vec<NodeId>,
+    /// See [`Notices::migration_failure`]. This member starts no trial while it is set.
+    pub(super) failure: Option<String>,
+    hold: Hold,
+}
+
+/// The proposals that this member holds back for the trial of a migration. Their callers retry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Hold {
+    #[default]
+    Nothing,
+    /// The application's commands. Sessions are still kept alive.
+    Commands,
+    Everything,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,8 +74,10 @@ pub(super) enum Trouble {
     /// A timer or a published change was dropped, because it could not be encoded and read back.
     Unwritable,
     Outputs,
-    /// Some or all of the state is not compared. This is the only trouble that a correct machine can have.
+    Migration,
+    /// Some or all of the state is not compared. A correct machine can have this trouble and the following one.
     NotCompared,
+    SlowTrial,
 }
 
 impl Notices {
@@ -67,6 +85,8 @@ impl Notices {
         Self {
             program,
             log_time: AtomicU64::new(0),
+            is_holding: AtomicBool::new(false),
+            awaits_schema: AtomicBool::new(false),
             upgrade: Mutex::default(),
             changes: Mutex::default(),
             troubles: Mutex::default(),
@@ -91,6 +111,40 @@ impl Notices {
     #[must_use]
     pub fn version(&self) -> Option<u32> {
         self.upgrade().version
+    }
+
+    /// The error of the latest migration attempt. `None` if there is none, or if another attempt is pending.
+    #[must_use]
+    pub fn migration_failure(&self) -> Option<String> {
+        self.upgrade().failure.clone()
+    }
+
+    /// Makes this member try a failed migration once more.
+    pub fn retry_migration(&self) {
+        self.upgrade().failure = None;
+    }
+
+    /// True while requests must wait for the first version of a store whose migration can be undone.
+    #[must_use]
+    pub fn awaits_schema(&self) -> bool {
+        self.awaits_schema.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn await_schema(&self) {
+        self.awaits_schema.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes the version in effect, which is zero if there is none yet.
+    pub(super) fn set_version(&self, version: u32) {
+        self.upgrade().version = (version != 0).then_some(version);
+        if version != 0 {
+            self.awaits_schema.store(false, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn set_hold(&self, hold: Hold) {
+        self.upgrade().hold = hold;
+        self.is_holding.store(hold != Hold::Nothing, Ordering::Relaxed);
     }
 
     /// The time since 1970 that the applied entries had reached at the last tick. Health warns if it is far ahead.
@@ -131,8 +185,10 @@ impl Notices {
     /// Writes the time and this member's program into an encoded command of `M`, before it is proposed.
     ///
     /// # Errors
-    /// If the command is of a later version, and there may be members that would not skip it.
+    /// If the command is of a later version, and there may be members that would not skip it. Also if the
+    /// command must wait for a migration.
     pub fn stamp<M: Machine>(&self, command: Bytes, time_of_day: Duration) -> Result<Bytes, TooNew> {
+        self.check_hold::<M>(&command)?;
         let Some((_, mut stamp)) = M::inner_command(&command).and_then(Stamp::split) else {
             return Ok(command);
         };
@@ -147,6 +203,28 @@ impl Notices {
         let start = command.len() - Stamp::BYTES;
         stamp.write(&mut command[start..]);
         Ok(command.freeze())
+    }
+
+    fn check_hold<M: Machine>(&self, command: &[u8]) -> Result<(), TooNew> {
+        // The first command of a new cluster would run the first migration without a trial.
+        if !self.is_holding.load(Ordering::Relaxed) && !self.awaits_schema() {
+            return Ok(());
+        }
+        let is_about_sessions = M::inner_command(command).is_none();
+        let upgrade = self.upgrade();
+        if is_about_sessions && upgrade.hold != Hold::Everything {
+            return Ok(());
+        }
+        Err(match &upgrade.failure {
+            Some(failure) if self.awaits_schema() => TooNew {
+                reason: format!("the embedded store is not initialized: {failure}; deploy a corrected build"),
+                may_pass_soon: false,
+            },
+            Some(_) | None => TooNew {
+                reason: "the cluster is waiting for a state machine migration; retry later".to_owned(),
+                may_pass_soon: true,
+            },
+        })
     }
 
     /// The number of the last change that was published. Zero if there was none.
@@ -187,6 +265,18 @@ impl Notices {
     #[must_use]
     pub fn not_compared(&self) -> Option<String> {
         self.troubles.lock().get(&Trouble::NotCompared).cloned()
+    }
+
+    /// The latest failure of a migration in the log, in the same form. It is also one of [`Self::troubles`].
+    #[must_use]
+    pub fn migration_trouble(&self) -> Option<String> {
+        self.troubles.lock().get(&Trouble::Migration).cloned()
+    }
+
+    /// The timeout that has postponed a migration, in the same form.
+    #[must_use]
+    pub fn slow_trial(&self) -> Option<String> {
+        self.troubles.lock().get(&Trouble::SlowTrial).cloned()
     }
 
     /// The pause of this member. It lasts until the entries that have waited meanwhile are applied.
@@ -254,6 +344,12 @@ impl Upgrade {
     }
 
     pub(super) fn refusal(&self, cause: &str) -> TooNew {
+        if let Some(failure) = &self.failure {
+            return TooNew {
+                reason: format!("{cause}; {failure}"),
+                may_pass_soon: false,
+            };
+        }
         let remedy = match (self.others.as_slice(), self.unheard.as_slice()) {
             ([], []) => "retry after all members have been upgraded".to_owned(),
             ([], unheard) => format!(

@@ -14,6 +14,7 @@ use prost::Message as _;
 
 use super::changes::Change;
 use super::comparison::Memory;
+use super::trials::History;
 use crate::application::encoding::fields::Field;
 use crate::contract::SnapshotError;
 
@@ -50,6 +51,9 @@ pub(super) struct Record {
     /// writer's program was not the one in effect, so that a rollback stays possible.
     #[prost(message, repeated, tag = "10")]
     pub(super) fields: Vec<Field>,
+    /// The trials of a version that is not in effect yet.
+    #[prost(message, optional, tag = "11")]
+    pub(super) trials: Option<History>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -25,7 +25,13 @@ pub(super) enum EntryError {
     Version(#[from] VersionError),
     #[error("failed to read the embedded store: {0}")]
     Store(io::Error),
-    /// The application's `apply` or `migrate` failed.
+    #[error(
+        "the migration to state machine version {version} failed after the upgrade was committed: {cause}. No \
+         data was lost. If the cause is not a local storage failure, restart this member with a build in which \
+         the migration succeeds"
+    )]
+    Migration { version: u32, cause: io::Error },
+    /// The application's `apply` failed.
     #[error(transparent)]
     Application(io::Error),
 }

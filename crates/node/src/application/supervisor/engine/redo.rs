@@ -71,6 +71,12 @@ impl<A: Application> Supervisor<A> {
         let end = self.store().end_command();
         let inputs = self.effects.end_recording();
         if !is_journaled {
+            if end != CommandEnd::Completed {
+                // Acknowledged writes are gone, and only a restart can apply them again.
+                return Err(io::Error::other(
+                    "the embedded store rolled back its transaction, but does not implement `Store::transaction_number`",
+                ));
+            }
             return result;
         }
 

@@ -157,6 +157,7 @@ impl<A: Application> Supervisor<A> {
             forgotten_changes: changes.forgotten,
             changes: changes.kept.iter().cloned().collect(),
             comparison: self.comparison.memory.clone(),
+            trials: self.trials.history(),
             fields,
         }
     }
@@ -164,7 +165,7 @@ impl<A: Application> Supervisor<A> {
     fn take_record(&mut self, record: Record) -> Result<(), InvalidSnapshot> {
         self.effects.version = record.version;
         self.effects.time = record.time;
-        self.effects.notices.upgrade().version = (record.version != 0).then_some(record.version);
+        self.effects.notices.set_version(record.version);
         self.recorded = None;
         self.waited = Duration::ZERO;
         self.settles_at = record.settles_at;
@@ -177,6 +178,8 @@ impl<A: Application> Supervisor<A> {
         }
         *self.effects.notices.changes() = ChangeLog::new(record.forgotten_changes, record.changes);
         self.comparison = Comparison::new(record.comparison);
+        self.trials.reset(record.trials);
+        self.route = None;
         self.effects.outputs = None;
         Ok(())
     }
