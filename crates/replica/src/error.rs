@@ -50,6 +50,10 @@ pub enum Stopped {
     /// queries were queued or the node installed a snapshot. The node is still running.
     #[error("the query was aborted because the node is overloaded or installed a snapshot; retry the query")]
     QueryAborted,
+    /// The call was waiting for a state machine version whose migration failed. The node is still running.
+    /// Contains the error message.
+    #[error("{0}; the node is still running")]
+    MigrationFailed(Arc<str>),
 }
 
 impl Stopped {

@@ -21,6 +21,10 @@ impl<M: Machine> Replica<M> {
         deadline: Option<Instant>,
         claim: Option<StartClaim>,
     ) -> Result<M::Answer, ReadError> {
+        match deadline {
+            Some(deadline) => self.wait_for_schema_until(deadline).await?,
+            None => self.wait_for_schema().await?,
+        }
         let expiry = deadline.map(Instant::into_std);
         let has_expired = || expiry.is_some_and(|expiry| expiry <= std::time::Instant::now());
         let mut retry = None;

@@ -287,6 +287,7 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// Returns an error if the node has stopped, the query panics, or a background query is aborted.
     pub async fn read_local(&self, query: M::Query) -> Result<M::Answer, Stopped> {
+        self.wait_for_schema().await?;
         match self.begin_query(query, Consistency::Local, None, None).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(NoAnswer::Panicked)) => Err(Stopped::QueryPanicked),

@@ -16,12 +16,12 @@ use quorate_node::health::{Span, TICK};
 use quorate_node::timeouts::MAX_SKEW;
 use quorate_raft::{NodeId, Rejection};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 
 use crate::blocking::in_runtime;
 use crate::clock::ClusterTime;
 use crate::driver::Failure;
-use crate::error::{ProposeError, Stopped};
+use crate::error::{ProposeError, ReadError, Stopped};
 use crate::health::{Cause, Effect, Finding};
 use crate::machine::Machine;
 use crate::replica::Replica;
@@ -55,8 +55,10 @@ impl Supervision {
     /// Wakes those who wait, if a batch of entries has changed the version or published something.
     pub(crate) fn announce(&self) {
         let now = (self.notices.version(), self.notices.last_change());
+        // A retry can begin and fail between two calls, so a failure always counts as news.
+        let has_failed = self.notices.migration_failure().is_some();
         self.progress
-            .send_if_modified(|shown| std::mem::replace(shown, now) != now);
+            .send_if_modified(|shown| std::mem::replace(shown, now) != now || has_failed);
     }
 
     pub(crate) fn findings(&self, node: NodeId) -> impl Iterator<Item = Finding> {
@@ -64,7 +66,8 @@ impl Supervision {
             .notices
             .troubles()
             .into_iter()
-            .chain(self.notices.not_compared());
+            .chain(self.notices.not_compared())
+            .chain(self.notices.slow_trial());
         let troubles =
             troubles.map(move |detail| Finding::new(node, Cause::StateMachine, Effect::Warning, detail));
         troubles.chain(self.time_behind_log().map(|time| {
@@ -98,8 +101,57 @@ impl<M: Machine> Replica<M> {
     ///
     /// # Errors
     /// Returns an error if the node stops before that version becomes active.
+    ///
+    /// Returns [`Stopped::MigrationFailed`] if the migration fails on any member. Keep the node running in that case:
+    /// it still serves the previous version, and a corrected migration needs all members.
     pub async fn wait_for_version(&self, version: u32) -> Result<(), Stopped> {
-        self.wait_for_progress(|(now, _)| *now >= Some(version)).await
+        let mut failure = None;
+        let is_decided = |(active, _): &(Option<u32>, u64)| {
+            if *active >= Some(version) {
+                return true;
+            }
+            failure = self.notices().and_then(Notices::migration_failure);
+            failure.is_some()
+        };
+        self.wait_for_progress(is_decided).await?;
+        failure.map_or(Ok(()), |error| Err(Stopped::MigrationFailed(error.into())))
+    }
+
+    /// Retries a failed migration, and waits until this build's `VERSION` is active. Call this method on any one member
+    /// after fixing the data that made `try_migrate` fail. The attempt starts when all members run the new version.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::wait_for_version`].
+    pub async fn retry_migration(&self) -> Result<(), Stopped> {
+        let Some(notices) = self.notices() else {
+            return Ok(());
+        };
+        notices.retry_migration();
+        self.wait_for_version(notices.program().version).await
+    }
+
+    /// Waits for the first migration of a new store. If it fails, a query gets its error instead of waiting forever.
+    pub(crate) async fn wait_for_schema(&self) -> Result<(), Stopped> {
+        if self.notices().is_some_and(Notices::awaits_schema) {
+            Box::pin(self.wait_for_version(1)).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::wait_for_schema`], with a deadline.
+    pub(crate) async fn wait_for_schema_until(
+        &self,
+        deadline: tokio::time::Instant,
+    ) -> Result<(), ReadError> {
+        if self.notices().is_some_and(Notices::awaits_schema) {
+            let waited = in_runtime(|| timeout_at(deadline, self.wait_for_schema())).await;
+            waited.map_err(|_elapsed| ReadError::TimedOut)??;
+        }
+        Ok(())
+    }
+
+    fn notices(&self) -> Option<&Notices> {
+        Some(&self.shared.supervision.as_ref()?.notices)
     }
 
     /// Moves the replicated time ([`Context::now`](crate::Context::now)) back to match the system clocks of a

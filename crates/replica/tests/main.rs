@@ -18,6 +18,7 @@ mod imports;
 mod local;
 mod managed;
 mod members;
+mod migrations;
 mod mistakes;
 mod peers;
 mod queries;

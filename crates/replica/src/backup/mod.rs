@@ -21,6 +21,7 @@
 mod file;
 mod import;
 mod offline;
+mod rehearsal;
 mod restore;
 mod save;
 pub(crate) mod staging;
@@ -36,6 +37,7 @@ use quorate_raft::EntryId;
 pub use crate::compat::save_directory;
 pub(crate) use offline::read_stopped;
 pub use offline::{Entries, describe_entry};
+pub use rehearsal::{Rehearsal, RehearsalError};
 pub(crate) use restore::Succession;
 pub use restore::verify;
 #[doc(hidden)]

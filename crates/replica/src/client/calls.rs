@@ -143,6 +143,7 @@ async fn propose<M: Repeatable>(
         Ok(Reply::Refused(refusal)) => Answer::Reply(Reply::Refused(refusal)),
         Err(ProposeError::Unknown | ProposeError::Stopped(_)) => Answer::Unknown,
         Err(ProposeError::Rejected(rejection)) => rejected(rejection),
+        Err(error) if error.is_retryable() => Answer::Later(error.to_string()),
         Err(error) => Answer::Never(error.to_string()),
     }
 }

@@ -224,7 +224,10 @@ impl Managed {
             Stopped::DirectoryReplaced(_) => return true,
             Stopped::Removed(_) => Stop::Removed,
             Stopped::Recovered(address) => Stop::Recovered(address.to_string()),
-            Stopped::Failed(_) | Stopped::QueryPanicked | Stopped::QueryAborted => Stop::Failed,
+            Stopped::Failed(_)
+            | Stopped::QueryPanicked
+            | Stopped::QueryAborted
+            | Stopped::MigrationFailed(_) => Stop::Failed,
         };
         slot.as_mut()
             .is_some_and(|bound| bound.lifecycle.on_stopped(stop, &self.wanted()))

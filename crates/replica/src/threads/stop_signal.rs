@@ -47,7 +47,10 @@ impl<M: Machine> StopSignal<M> {
         };
         if self.cause.set(cause).is_ok() {
             match &reason {
-                Stopped::Shutdown | Stopped::QueryPanicked | Stopped::QueryAborted => {
+                Stopped::Shutdown
+                | Stopped::QueryPanicked
+                | Stopped::QueryAborted
+                | Stopped::MigrationFailed(_) => {
                     tracing::info!("shutting down node")
                 }
                 Stopped::Failed(why) | Stopped::DirectoryReplaced(why) => {

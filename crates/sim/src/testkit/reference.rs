@@ -130,6 +130,7 @@ impl<'a> Reference<'a> {
         self.new
             .apply(entry)
             .or_else(|error| cannot_apply("Your state machine", &what, &error))?;
+        self.check_trial()?;
         let is_users_command = matches!(
             self.response(Release::New, entry.id.index),
             Some(Outcome::Text(_))
@@ -143,6 +144,17 @@ impl<'a> Reference<'a> {
             Some(_) | None => {}
         }
         self.check_new_state(&format!("after {what}")).map(|()| true)
+    }
+
+    /// Checks that no member has reported a failure of `try_migrate`.
+    fn check_trial(&self) -> Result<(), Problem> {
+        let Some(trouble) = self.new.process.notices().migration_trouble() else {
+            return Ok(());
+        };
+        let state = text::show(&self.new.state().bytes);
+        Kind::Migration.found(format!(
+            "`try_migrate` failed on the state {state}.\nThe cluster {trouble}."
+        ))
     }
 
     /// Checks that the entry of the upgrade leads to the same state, whichever release has applied those before it.
