@@ -168,6 +168,10 @@ impl Managed {
                     predecessor: cluster.map(|cluster| Predecessor { cluster, end: None }),
                 }
             }
+            #[cfg_attr(
+                not(feature = "archive"),
+                allow(unused_variables, reason = "no backup can be configured")
+            )]
             Next::Restore => {
                 tracing::warn!("no member has any data; restoring the cluster from the continuous backup");
                 let progress = self.shared.progress(&cancel_on_drop);
