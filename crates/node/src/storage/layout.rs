@@ -111,7 +111,7 @@ pub(crate) fn names_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<Stri
     }
 }
 
-const SMALL_FILES: [&str; 8] = [
+const SMALL_FILES: [&str; 9] = [
     archived::FILE,
     identity::FILE,
     kind::FILE,
