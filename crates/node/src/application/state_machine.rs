@@ -104,8 +104,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + Send + 'static 
     /// After an error or a panic, the state and the version stay as they were, and the health status shows the error.
     /// The migration is retried when a member restarts, or when you call `Replica::retry_migration`.
     ///
-    /// If the embedded store does not support [`Store::rollback`], there is no trial. An error then stops the members
-    /// until you deploy a corrected build.
+    /// An embedded store must support [`Store::rollback`]. Otherwise the upgrade is refused.
     fn try_migrate(&mut self, context: &mut Context<'_, Self>) -> Result<(), MigrationError> {
         if !context.skip_infallible_migration() {
             StateMachine::migrate(self, context);

@@ -164,6 +164,10 @@ impl<S: StateMachine> Application for InMemory<S> {
         Ok(self.0.apply_with(command, &mut effects.context()))
     }
 
+    fn probe_migration(effects: &mut Effects) {
+        let _ = S::default().try_migrate(&mut effects.context());
+    }
+
     fn migrate(&mut self, effects: &mut Effects) -> io::Result<()> {
         self.0
             .try_migrate(&mut effects.context())

@@ -105,7 +105,7 @@ impl<const VERSION: u32, const BUILD: u8, const HAS_STORE: bool> Publishes
 
 /// Rewrites one file at each commit.
 #[derive(Default)]
-struct ListStore {
+pub(super) struct ListStore<const CAN_ROLL_BACK: bool = true> {
     file: PathBuf,
     rows: Vec<u8>,
     committed: Committed,
@@ -119,7 +119,7 @@ struct Committed {
     mark: Option<Vec<u8>>,
 }
 
-impl Store for ListStore {
+impl<const CAN_ROLL_BACK: bool> Store for ListStore<CAN_ROLL_BACK> {
     fn open(&mut self, folder: &Path) -> io::Result<()> {
         self.file = folder.join("list");
         if self.file.exists() {
@@ -170,7 +170,7 @@ impl Store for ListStore {
     }
 
     fn transaction_number(&self) -> Option<u64> {
-        Some(self.commits)
+        CAN_ROLL_BACK.then_some(self.commits)
     }
 
     fn rollback(&mut self) -> io::Result<()> {

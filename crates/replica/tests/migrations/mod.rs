@@ -2,6 +2,7 @@
 
 mod app;
 mod seeded;
+mod stores;
 
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -59,6 +59,8 @@ pub(crate) trait Application {
     fn introduced_in(command: &Self::Command) -> u32;
     fn apply(&mut self, command: Self::Command, effects: &mut Effects) -> io::Result<Self::Response>;
     fn migrate(&mut self, effects: &mut Effects) -> io::Result<()>;
+    /// Like [`Self::migrate`], but on a default state whose store is not open. The result is discarded.
+    fn probe_migration(_effects: &mut Effects) {}
     /// Until [`Self::end_dry_run`], changes to data that is neither in the state nor in the store must not be kept.
     fn begin_dry_run(&mut self) {}
     fn end_dry_run(&mut self) {}

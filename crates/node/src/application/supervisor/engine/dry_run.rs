@@ -39,8 +39,7 @@ impl<A: Application> Supervisor<A> {
             return Ok(DryRun::NothingToMigrate);
         }
         if !self.can_undo() {
-            let error = "this member's embedded store does not support rollback";
-            return Ok(DryRun::Failed(error.to_owned()));
+            return Ok(self.probe(upgrade));
         }
         let copy = match self.copy_state() {
             Ok(copy) => copy,
@@ -51,7 +50,12 @@ impl<A: Application> Supervisor<A> {
             version: self.effects.version,
             time: self.time_after(upgrade.time),
             timers: self.effects.timers.clone(),
-            migration_mode: MigrationMode::DryRun,
+            // A schema change can always fail, so with a store even a panic in `migrate` must be caught by the trial.
+            migration_mode: if self.has_store {
+                MigrationMode::Real
+            } else {
+                MigrationMode::DryRun
+            },
             ..Effects::new(self.program())
         };
 
@@ -72,6 +76,23 @@ impl<A: Application> Supervisor<A> {
             None if scratch.migration_mode == MigrationMode::Skipped => DryRun::Infallible,
             None => DryRun::Passed,
         })
+    }
+
+    /// Refuses a migration that can fail, for a store in which it could not be undone. The store is not touched.
+    fn probe(&self, upgrade: &Upgrade) -> DryRun {
+        let mut effects = Effects {
+            version: upgrade.version,
+            migration_mode: MigrationMode::DryRun,
+            ..Effects::new(self.program())
+        };
+        // Unwind safe: only the mode is read. The application's own `try_migrate` may panic without an open store.
+        let _ = catch_unwind(AssertUnwindSafe(|| A::probe_migration(&mut effects)));
+        if effects.migration_mode == MigrationMode::Skipped {
+            return DryRun::Infallible;
+        }
+        let error = "`try_migrate` requires an embedded store that implements `Store::rollback`, such as \
+                     quorate-sqlite";
+        DryRun::Failed(error.to_owned())
     }
 
     /// See [`Supervise::rehearse_migration`](crate::contract::Supervise::rehearse_migration).

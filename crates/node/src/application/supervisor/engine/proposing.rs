@@ -16,7 +16,7 @@ use crate::contract::{Program, Tick, pin};
 /// The way in which an upgrade enters the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Route {
-    /// No migration can fail, or a failure could not be undone.
+    /// No migration can fail, or a new store that cannot roll back gets its first tables.
     Direct,
     /// The cluster seems new, with nothing to migrate. But this member may not have applied the whole log yet.
     IfStillNew,
@@ -116,8 +116,11 @@ impl<A: Application> Supervisor<A> {
 
     fn route(&mut self, tick: &Tick<'_>) -> io::Result<Route> {
         let from = self.effects.version;
-        if from == A::VERSION || !self.can_undo() {
+        if from == A::VERSION || (from == 0 && !self.can_undo()) {
             return Ok(Route::Direct);
+        }
+        if self.has_store && self.can_undo() && self.needs_migrations()? {
+            return Ok(Route::AfterTrial);
         }
         if let Some((_, route)) = self.route.filter(|(version, _)| *version == from) {
             return Ok(route);
