@@ -1,5 +1,6 @@
 //! Opens connections. Every connection gets the application's functions, collations and settings.
 
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use crate::native;
 
 type OnConnect = dyn Fn(&Connection) -> rusqlite::Result<()> + Send + Sync;
 
+/// All paths must be absolute, because SQLite would interpret a relative one such as `file:a` or `:memory:`.
 #[derive(Clone, Default)]
 pub(crate) struct Connector {
     pub(crate) on_connect: Vec<Arc<OnConnect>>,
@@ -42,9 +44,18 @@ impl Connector {
         Ok(db)
     }
 
+    /// Opens a database without locking it or creating files beside it. Reads are valid only if it does not change.
+    pub(crate) fn immutable(&self, path: &Path) -> Result<Connection, StorageError> {
+        let bytes = path.as_os_str().as_bytes();
+        let escaped: String = bytes.iter().map(|byte| format!("%{byte:02x}")).collect();
+        let uri = format!("file:{escaped}?immutable=1");
+        self.open(
+            Path::new(&uri),
+            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI,
+        )
+    }
+
     fn open(&self, path: &Path, access: OpenFlags) -> Result<Connection, StorageError> {
-        // SQLite would interpret a relative path such as `file:a` or `:memory:`.
-        let path = std::path::absolute(path)?;
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut db = Connection::open_with_flags_and_vfs(path, flags, native::vfs_name())?;
         db.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
@@ -83,9 +94,8 @@ fn authorize_on_connect(context: AuthContext<'_>) -> Authorization {
             pragma_value,
         } => match pragma_name.to_ascii_lowercase().as_str() {
             "journal_mode" | "synchronous" | "fullfsync" | "locking_mode" | "auto_vacuum"
-            | "incremental_vacuum" | "wal_checkpoint" | "optimize" | "analysis_limit" | "max_page_count" => {
-                Authorization::Ignore
-            }
+            | "incremental_vacuum" | "wal_checkpoint" | "optimize" | "analysis_limit" | "max_page_count"
+            | "count_changes" => Authorization::Ignore,
             "user_version" | "application_id" | "schema_version" if pragma_value.is_some() => {
                 Authorization::Deny
             }

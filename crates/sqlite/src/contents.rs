@@ -73,17 +73,22 @@ impl Output {
                 self.add_rows(db, name, &select(&table.rowid_and_columns(db)?.join(", "), name))
             }
             (TableKind::Internal, "sequence" | "stat1") => self.add_rows(db, name, &select("*", name)),
-            // An R-tree is represented by its visible rows, and an FTS5 index by its vocabulary.
+            // An R-tree is represented by its visible rows, and a full-text index by its vocabulary.
             (TableKind::Shadow, "node") => self.add_rows(db, owner, &select("*", owner)),
             (TableKind::Shadow, "idx") => {
-                db.execute_batch(&format!(
-                    "DROP TABLE IF EXISTS temp.terms; CREATE VIRTUAL TABLE temp.terms USING fts5vocab(main, {}, row)",
-                    quoted(owner)
-                ))?;
-                self.add_rows(db, owner, "SELECT * FROM temp.terms")
+                self.add_terms(db, owner, &format!("fts5vocab(main, {}, row)", quoted(owner)))
+            }
+            (TableKind::Shadow, "segdir") => {
+                self.add_terms(db, owner, &format!("fts4aux(main, {})", quoted(owner)))
             }
             _ => Ok(()),
         }
+    }
+
+    fn add_terms(&mut self, db: &Connection, table: &str, module: &str) -> rusqlite::Result<()> {
+        db.execute_batch("DROP TABLE IF EXISTS temp.terms")?;
+        db.execute_batch(&format!("CREATE VIRTUAL TABLE temp.terms USING {module}"))?;
+        self.add_rows(db, table, "SELECT * FROM temp.terms")
     }
 
     fn add_rows(&mut self, db: &Connection, table: &str, select: &str) -> rusqlite::Result<()> {

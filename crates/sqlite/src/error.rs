@@ -42,7 +42,16 @@ impl From<rusqlite::Error> for SqlError {
     fn from(error: rusqlite::Error) -> Self {
         use rusqlite::Error::{QueryReturnedNoRows, SqlInputError, SqliteFailure};
 
-        if let SqliteFailure(cause, _) | SqlInputError { error: cause, .. } = &error {
+        if let SqlInputError {
+            error: cause, msg, ..
+        } = error
+        {
+            // A member that has the statement in its cache reports the same error without the SQL text.
+            Self::Sqlite {
+                extended_code: cause.extended_code,
+                message: msg,
+            }
+        } else if let SqliteFailure(cause, _) = &error {
             Self::Sqlite {
                 extended_code: cause.extended_code,
                 message: error.to_string(),
@@ -61,10 +70,10 @@ impl From<rusqlite::Error> for SqlError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     #[error(
-        "BEGIN, COMMIT and ROLLBACK are not allowed, because each `Sqlite::write` is already a \
+        "ROLLBACK and `unchecked_transaction` are not allowed, because each `Sqlite::write` is already a \
          transaction; return an error to roll back, or use SAVEPOINT"
     )]
-    Transaction,
+    Rollback,
     #[error("ATTACH is not allowed, because only the main database is replicated")]
     Attach,
     #[error(
@@ -103,6 +112,16 @@ pub(crate) enum Rejection {
          returns"
     )]
     TemporaryObject(String),
+    #[error(
+        "a temporary table cannot use AUTOINCREMENT, because its sequence table would remain until a \
+         member restarts; use INTEGER PRIMARY KEY alone"
+    )]
+    TemporarySequence,
+    #[error(
+        "the automerge option of the FTS3 or FTS4 table `{0}` depends on when each member commits; set \
+         'automerge=0' and use the 'merge' command, or use FTS5"
+    )]
+    Automerge(String),
     #[error(
         "an earlier statement rolled back the transaction, so this command cannot continue to use the \
          database; return that statement's error, or use ABORT instead of ROLLBACK"

@@ -139,8 +139,10 @@ pub(crate) fn verify(
 /// Fails if a b-tree or the list of free pages is corrupt.
 ///
 /// `quick_check` reports those first, with a fixed prefix. Its other findings can be caused by data that every member
-/// has, such as a full-text index that does not match its content table.
+/// has. The connection cannot use virtual tables afterward.
 pub(crate) fn check_structure(db: &Connection) -> Result<(), StorageError> {
+    // A virtual table that cannot be opened would prevent the whole check. Shadow tables are still checked.
+    native::drop_modules(db);
     match db.query_row("PRAGMA main.quick_check(1)", [], |row| row.get::<_, String>(0)) {
         Ok(report) => match report.strip_prefix("*** in database main ***") {
             Some(problem) => Err(StorageError::Corrupt(problem.trim().to_owned())),

@@ -1,6 +1,8 @@
 //! Copies an existing database for `Setup::bootstrap`, and checks that it can be replicated.
 
+use std::io;
 use std::path::Path;
+use std::time::SystemTime;
 
 use rusqlite::Connection;
 
@@ -9,7 +11,7 @@ use crate::error::{Rejection, StorageError};
 use crate::files::Files;
 use crate::schema::{self, Table, TableKind, quoted};
 use crate::writer::{Access, Writer};
-use crate::{image, mark, vacuum};
+use crate::{full_text, image, mark, vacuum};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
@@ -17,6 +19,8 @@ pub(crate) enum ImportError {
     Storage(#[from] StorageError),
     #[error("the database has no tables; check the path, or start the cluster without an import")]
     Empty,
+    #[error("the database changed while it was copied; stop the application that uses it, and try again")]
+    Changed,
     #[error("`{object}` cannot be replicated: {reason}")]
     Rejected { object: String, reason: String },
     #[error("{0}; register it in `Sqlite::on_connect`")]
@@ -35,9 +39,36 @@ impl From<rusqlite::Error> for ImportError {
 
 /// Copies `source`, including the commits in its WAL, without modifying it.
 pub(crate) fn copy(source: &Path, files: &Files, connector: &Connector) -> Result<(), ImportError> {
-    // The operating system explains a wrong path better than SQLite does.
-    source.metadata().map_err(StorageError::Io)?;
-    let db = connector.read_only(source)?;
+    let source = source.canonicalize().map_err(StorageError::Io)?;
+    let Some(version) = idle_version(&source).map_err(StorageError::Io)? else {
+        return check_and_copy(|| connector.read_only(&source), files);
+    };
+    // In WAL mode, even a read-only connection would create two files, or fail if the directory is read-only.
+    let result = check_and_copy(|| connector.immutable(&source), files);
+    if idle_version(&source).map_err(StorageError::Io)? != Some(version) {
+        return Err(ImportError::Changed);
+    }
+    result
+}
+
+/// Returns the modification time and size of a database, or `None` if it has a journal that SQLite must read.
+fn idle_version(database: &Path) -> io::Result<Option<(SystemTime, u64)>> {
+    for suffix in ["-wal", "-journal"] {
+        let mut journal = database.as_os_str().to_owned();
+        journal.push(suffix);
+        if Path::new(&journal).try_exists()? {
+            return Ok(None);
+        }
+    }
+    let metadata = database.metadata()?;
+    Ok(Some((metadata.modified()?, metadata.len())))
+}
+
+fn check_and_copy(
+    connect: impl Fn() -> Result<Connection, StorageError>,
+    files: &Files,
+) -> Result<(), ImportError> {
+    let db = connect()?;
     if schema::tables(&db)?.is_empty() {
         return Err(ImportError::Empty);
     }
@@ -48,7 +79,7 @@ pub(crate) fn copy(source: &Path, files: &Files, connector: &Connector) -> Resul
     {
         return Err(rejected(mark::TABLE, Rejection::ReservedName(mark::TABLE)));
     }
-    image::check_structure(&db)?;
+    image::check_structure(&connect()?)?;
     Ok(vacuum::copy_compacted(&db, &files.database())?)
 }
 
@@ -71,6 +102,22 @@ pub(crate) fn validate(writer: &Writer) -> Result<(), ImportError> {
             return Err(rejected(&table.name, Rejection::LargestRowid(table.name.clone())));
         }
         check_statements(writer, &table)?;
+    }
+    check_full_text_tables(db)
+}
+
+fn check_full_text_tables(db: &Connection) -> Result<(), ImportError> {
+    if let Some(table) = full_text::table_with_automerge(db)? {
+        return Err(rejected(&table, Rejection::Automerge(table.clone())));
+    }
+    for table in full_text::fts5_tables(db)? {
+        // FTS5 loads a tokenizer only when it is used.
+        let search = format!("SELECT 1 FROM {}('a')", quoted(&table));
+        if let Err(error) = db.query_row(&search, [], |_| Ok(()))
+            && is_unregistered(&error)
+        {
+            return Err(rejected(&table, ImportError::from(error)));
+        }
     }
     Ok(())
 }

@@ -54,6 +54,7 @@ mod contents;
 mod database;
 mod error;
 mod files;
+mod full_text;
 mod image;
 mod import;
 mod mark;

@@ -77,7 +77,7 @@ impl Readers {
         let cancellation = cancellation.clone();
         let must_stop =
             move || readers.interruptions.load(Relaxed) != interruptions || cancellation.is_cancelled();
-        reader.db.prepare_cached("BEGIN")?.execute([])?;
+        reader.db.prepare_cached("SAVEPOINT quorate_query")?.execute([])?;
         reader
             .db
             .progress_handler(STEPS_BETWEEN_CHECKS, Some(must_stop))?;
@@ -148,7 +148,10 @@ impl Readers {
 impl Reader {
     fn end_query(&mut self) -> rusqlite::Result<()> {
         self.db.progress_handler(0, None::<fn() -> bool>)?;
-        self.db.prepare_cached("COMMIT")?.execute([]).map(drop)
+        self.db
+            .prepare_cached("RELEASE quorate_query")?
+            .execute([])
+            .map(drop)
     }
 }
 
@@ -156,6 +159,8 @@ impl Reader {
 #[allow(clippy::wildcard_enum_match_arm, reason = "`query_only` prevents all writes")]
 fn authorize_query(context: AuthContext<'_>) -> Authorization {
     match context.action {
+        // The application's own transactions become part of the query's, which a savepoint holds open.
+        AuthAction::Transaction { .. } => Authorization::Ignore,
         AuthAction::Attach { .. }
         | AuthAction::Unknown {
             code: ffi::SQLITE_ATTACH,

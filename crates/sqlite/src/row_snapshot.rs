@@ -21,8 +21,13 @@ pub(crate) struct RowLoader {
 
 impl RowLoader {
     pub(crate) fn new(db: Connection) -> Result<Self, StorageError> {
-        // A row may precede the row that it references.
-        db.execute_batch("PRAGMA auto_vacuum = INCREMENTAL; PRAGMA foreign_keys = OFF; BEGIN")?;
+        // A row may precede the row that it references, and a CHECK constraint may no longer hold for an old row.
+        db.execute_batch(
+            "PRAGMA auto_vacuum = INCREMENTAL;
+             PRAGMA foreign_keys = OFF;
+             PRAGMA ignore_check_constraints = ON;
+             BEGIN",
+        )?;
         Ok(Self {
             db,
             table: None,
@@ -53,7 +58,19 @@ impl RowLoader {
     }
 
     pub(crate) fn finish(self) -> Result<(), StorageError> {
+        // If the snapshot has sequences, they are its last table.
+        if self.table.as_deref() != Some(SEQUENCES) {
+            self.clear_sequences()?;
+        }
         Ok(self.db.execute_batch("COMMIT")?)
+    }
+
+    /// Removes the sequences that inserting into the other tables has added.
+    fn clear_sequences(&self) -> rusqlite::Result<()> {
+        if self.db.table_exists(None, SEQUENCES)? {
+            self.db.execute_batch("DELETE FROM sqlite_sequence")?;
+        }
+        Ok(())
     }
 
     fn begin_table(&self, name: &str) -> Result<Option<String>, StorageError> {
@@ -61,9 +78,8 @@ impl RowLoader {
             .into_iter()
             .find(|table| table.name == name);
         let table = table.ok_or(StorageError::InvalidSnapshot)?;
-        if name == "sqlite_sequence" {
-            // Inserting into the other tables has added rows here.
-            self.db.execute_batch("DELETE FROM sqlite_sequence")?;
+        if name == SEQUENCES {
+            self.clear_sequences()?;
         }
         let columns = table.rowid_and_columns(&self.db)?;
         let placeholders = vec!["?"; columns.len()].join(", ");
@@ -101,3 +117,5 @@ fn decode(mut bytes: &[u8]) -> Option<Vec<ValueRef<'_>>> {
     }
     Some(values)
 }
+
+const SEQUENCES: &str = "sqlite_sequence";

@@ -21,8 +21,11 @@ pub(crate) struct Scope {
     pub(crate) rejection: Option<Rejection>,
     /// The first failure of this member's disk or memory.
     pub(crate) storage_failure: Option<String>,
-    /// True if SQLite rolled back the whole transaction.
+    /// True if the whole transaction is lost.
     pub(crate) is_rolled_back: bool,
+    /// True if a statement failed for a reason other than a constraint.
+    pub(crate) may_have_tokenizer_error: bool,
+    pub(crate) may_have_enabled_automerge: bool,
     /// True if a statement may have changed what the connection caches: the schema, statistics or a setting.
     pub(crate) needs_reset: bool,
     /// The names of the tables and triggers that were created.
@@ -60,6 +63,20 @@ impl Scope {
 
         let outer = CURRENT.replace(Some(std::mem::take(self)));
         let _exit = Exit { scope: self, outer };
+        code()
+    }
+
+    /// Runs `code` without a current scope.
+    pub(crate) fn suspend<T>(code: impl FnOnce() -> T) -> T {
+        struct Resume(Option<Scope>);
+
+        impl Drop for Resume {
+            fn drop(&mut self) {
+                CURRENT.set(self.0.take());
+            }
+        }
+
+        let _resume = Resume(CURRENT.take());
         code()
     }
 

@@ -70,6 +70,7 @@ impl Sqlite {
     }
 
     /// Runs `change` as one transaction of a command or a migration. If it returns an error, it has no effect.
+    /// Inside it, `BEGIN` and `COMMIT` do nothing, while `ROLLBACK` and `unchecked_transaction` are rejected.
     ///
     /// SQL functions for the current time and for random values use the time and seed of the log entry. The random
     /// values are predictable, so do not use them as secrets.

@@ -19,6 +19,12 @@ pub(crate) fn reset_last_insert_rowid(db: &Connection) {
     unsafe { ffi::sqlite3_set_last_insert_rowid(db.handle(), 0) };
 }
 
+/// Unregisters all virtual table modules from the connection.
+pub(crate) fn drop_modules(db: &Connection) {
+    // SAFETY: the connection is open and used only by this thread. A null list means that no module is kept.
+    unsafe { ffi::sqlite3_drop_modules(db.handle(), ptr::null_mut()) };
+}
+
 /// Returns true if a commit would fail because of a deferred foreign key constraint.
 pub(crate) fn has_deferred_violations(db: &Connection) -> bool {
     let mut current = 0;

@@ -20,6 +20,11 @@ pub(crate) fn install_error_log() {
         tracing::trace!(code, "{message}");
         Scope::current(|scope| {
             scope.reject_if_rolled_back();
+            let is_routine = matches!(
+                code & 0xff,
+                ffi::SQLITE_CONSTRAINT | ffi::SQLITE_SCHEMA | ffi::SQLITE_WARNING
+            );
+            scope.may_have_tokenizer_error |= !is_routine;
             if is_storage_failure(code) {
                 record_storage_failure(scope, code);
             }

@@ -3,7 +3,7 @@
 //! SQLite does not call the authorizer again for a cached statement, and members have different caches. A verdict must
 //! therefore depend only on the statement, or else set `needs_reset`, which empties the cache after the write.
 
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 
 use crate::error::Rejection;
 use crate::mark;
@@ -31,7 +31,11 @@ pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
 fn check(context: AuthContext<'_>, scope: &mut Scope) -> Result<Authorization, Rejection> {
     match context.action {
         AuthAction::Select | AuthAction::Function { .. } | AuthAction::Recursive => {}
-        AuthAction::Transaction { .. } => return Err(Rejection::Transaction),
+        AuthAction::Transaction {
+            operation: TransactionOperation::Rollback,
+        } => return Err(Rejection::Rollback),
+        // Existing migration scripts contain BEGIN and COMMIT. The write already makes them atomic.
+        AuthAction::Transaction { .. } => return Ok(Authorization::Ignore),
         // rusqlite reports an ATTACH as unknown if its file name is an expression.
         AuthAction::Attach { .. }
         | AuthAction::Unknown {
@@ -44,11 +48,11 @@ fn check(context: AuthContext<'_>, scope: &mut Scope) -> Result<Authorization, R
             pragma_value,
         } => {
             let name = pragma_name.to_ascii_lowercase();
-            // FTS5 runs `PRAGMA 'main'.data_version` internally, to validate its cache.
-            let is_from_fts5 = name == "data_version" && context.database_name.is_some();
-            if !is_from_fts5 {
-                check_pragma(name, pragma_value, scope)?;
+            // FTS5 runs `PRAGMA 'main'.data_version` to notice other writers. There are none, so it needs no result.
+            if name == "data_version" && context.database_name.is_some() {
+                return Ok(Authorization::Ignore);
             }
+            check_pragma(name, pragma_value, scope)?;
         }
         AuthAction::Read { table_name, .. } => check_name(table_name)?,
         AuthAction::Insert { table_name }
@@ -96,7 +100,7 @@ fn check_schema_change(action: AuthAction<'_>, scope: &mut Scope) -> Result<(), 
 
 /// Checks the name of a table, a virtual table module or a savepoint.
 fn check_name(name: &str) -> Result<(), Rejection> {
-    for reserved in [mark::TABLE, super::SAVEPOINT] {
+    for reserved in [mark::TABLE, super::savepoint::NAME] {
         if name.eq_ignore_ascii_case(reserved) {
             return Err(Rejection::ReservedName(reserved));
         }

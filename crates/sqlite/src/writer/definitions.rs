@@ -24,6 +24,7 @@ pub(super) fn check(mut sql: &str, rejected_functions: &BTreeSet<String>) -> Res
                 }
                 enclosing.push(previous);
             }
+            "dbstat" if previous == "using" => return Err(Rejection::FileLayout),
             ")" => {
                 enclosing.pop();
             }

@@ -20,7 +20,8 @@ pub(super) fn install(db: &Connection) -> rusqlite::Result<BTreeSet<String>> {
         let is_safe = if built_in.contains(&function) {
             !MEMBER_SPECIFIC.contains(&function.name.as_str())
         } else {
-            function.is_deterministic
+            // `PRAGMA case_sensitive_like` registers SQLite's own function again, without the flag.
+            function.is_deterministic || function.name == "like"
         };
         if is_safe {
             continue;

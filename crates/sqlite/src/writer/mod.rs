@@ -10,18 +10,21 @@
 mod authorizer;
 mod definitions;
 mod functions;
+mod guards;
+mod savepoint;
+mod validation;
 
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
 use quorate::store::{CommandEnd, CommandStart};
-use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_FKEY};
-use rusqlite::hooks::Action;
-use rusqlite::{Connection, OptionalExtension, ffi};
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+use rusqlite::{Connection, ffi};
 
+use self::savepoint::Savepoint;
 use crate::error::{Rejection, StorageError, sqlite_error};
 use crate::scope::{ForeignKeys, Scope};
-use crate::{mark, native, schema};
+use crate::{mark, schema};
 
 pub(crate) struct Writer {
     db: Connection,
@@ -29,6 +32,7 @@ pub(crate) struct Writer {
     foreign_keys: ForeignKeys,
     rejected_functions: BTreeSet<String>,
     command: Cell<Option<Command>>,
+    has_savepoint: Cell<bool>,
     has_virtual_tables: Cell<bool>,
     /// True if the schema or the statistics may have changed in the open transaction.
     has_schema_changes: Cell<bool>,
@@ -67,7 +71,7 @@ impl Writer {
         )?;
         mark::create_table(&db)?;
         let rejected_functions = functions::install(&db)?;
-        install_guards(&mut db)?;
+        guards::install(&mut db)?;
         let is_enforced = db.db_config(SQLITE_DBCONFIG_ENABLE_FKEY)?;
         Ok(Self {
             foreign_keys: if is_enforced {
@@ -77,6 +81,7 @@ impl Writer {
             },
             rejected_functions,
             command: Cell::new(None),
+            has_savepoint: Cell::new(false),
             has_virtual_tables: Cell::new(schema::has_virtual_tables(&db)?),
             has_schema_changes: Cell::new(false),
             failure: OnceCell::new(),
@@ -142,25 +147,13 @@ impl Writer {
         access: Access,
         code: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut scope = self.new_scope(access)?;
-        self.open_savepoint(access, &scope)
-            .map_err(|error| self.fail(error))?;
-        // The savepoint must be closed after a panic too, because a node survives a panic in a query or a migration.
-        let mut savepoint = Savepoint {
-            writer: self,
-            access,
-            scope: &mut scope,
-            is_kept: false,
-        };
-        let mut result = savepoint.scope.enter(|| code(&self.db));
-        if result.is_ok()
-            && let Err(error) = self.validate(savepoint.scope)
-        {
-            result = Err(error.into());
+        if self.has_savepoint.get() {
+            // Only reads can be nested, because a write borrows the store exclusively.
+            return code(&self.db);
         }
-        savepoint.is_kept = result.is_ok() && savepoint.scope.rejection.is_none();
-        drop(savepoint);
-
+        let mut scope = self.new_scope(access)?;
+        // The caller may be inside a closure of another store, for example to compare two members.
+        let result = Scope::suspend(|| Savepoint::open(self, access, &mut scope)?.run(code));
         self.check()?;
         match scope.rejection {
             Some(rejection) => Err(rusqlite::Error::from(rejection).into()),
@@ -198,96 +191,11 @@ impl Writer {
         Ok(scope)
     }
 
-    fn open_savepoint(&self, access: Access, scope: &Scope) -> rusqlite::Result<()> {
-        native::install_error_log();
-        native::reset_last_insert_rowid(&self.db);
-        self.db.set_db_config(
-            SQLITE_DBCONFIG_ENABLE_FKEY,
-            scope.foreign_keys == ForeignKeys::Enforced,
-        )?;
-        if self.db.changes() != 0 {
-            self.execute(RESET_CHANGES)?;
-        }
-        if access == Access::Read {
-            self.db.execute_batch("PRAGMA query_only = ON")?;
-        }
-        self.execute(OPEN_SAVEPOINT)
-    }
-
-    /// Does the work of a commit that can fail because of data, while the write can still be undone.
-    fn validate(&self, scope: &mut Scope) -> rusqlite::Result<()> {
-        if scope.reject_if_rolled_back() {
-            return Ok(());
-        }
-        if self.has_virtual_tables.get() || scope.needs_reset {
-            // A new savepoint makes full-text indexes write their buffered changes.
-            scope.enter(|| self.execute("SAVEPOINT quorate_flush"))?;
-        }
-        if native::has_deferred_violations(&self.db) {
-            return Err(sqlite_error(
-                ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
-                "FOREIGN KEY constraint failed",
-            ));
-        }
-        if scope.foreign_keys == ForeignKeys::Suspended && self.foreign_keys == ForeignKeys::Enforced {
-            scope.enter(|| self.check_all_foreign_keys())?;
-        }
-        if scope.needs_reset {
-            let created = std::mem::take(&mut scope.created);
-            scope.enter(|| self.validate_schema(&created))?;
-        }
-        Ok(())
-    }
-
-    fn check_all_foreign_keys(&self) -> rusqlite::Result<()> {
-        // The order of the pragma's rows depends on the connection, and the message must not.
-        let sql = r#"SELECT min("table") FROM pragma_foreign_key_check"#;
-        match self
-            .db
-            .query_row(sql, [], |row| row.get::<_, Option<String>>(0))?
-        {
-            Some(table) => Err(sqlite_error(
-                ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
-                format!("FOREIGN KEY constraint failed in table `{table}`"),
-            )),
-            None => Ok(()),
-        }
-    }
-
-    fn validate_schema(&self, created: &[String]) -> rusqlite::Result<()> {
-        let temporary = "SELECT name FROM temp.sqlite_schema WHERE name NOT GLOB 'sqlite_*'";
-        if let Some(name) = self.db.query_row(temporary, [], |row| row.get(0)).optional()? {
-            return Err(Rejection::TemporaryObject(name).into());
-        }
-        // Such a foreign key would make writing the mark fail.
-        let references =
-            r#"SELECT 1 FROM sqlite_schema AS s, pragma_foreign_key_list(s.name) WHERE lower("table") = ?"#;
-        if self.db.prepare(references)?.exists([mark::TABLE])? {
-            return Err(Rejection::ReservedName(mark::TABLE).into());
-        }
-
-        let mut definitions = self.db.prepare("SELECT sql FROM sqlite_schema WHERE name = ?")?;
-        // In CREATE TABLE AS, SQLite numbers the first few duplicates of a column name, and then uses random numbers.
-        let mut random_names = self
-            .db
-            .prepare("SELECT 1 FROM pragma_table_info(?) WHERE name GLOB '*:[0-9][0-9][0-9]*'")?;
-        for name in created {
-            for sql in definitions.query_map([name], |row| row.get::<_, String>(0))? {
-                self.check_definition(&sql?)?;
-            }
-            if random_names.exists([name])? {
-                return Err(Rejection::RandomColumnNames(name.clone()).into());
-            }
-        }
-        Ok(())
-    }
-
     /// Makes the connection equivalent to that of a member that has just restarted. In particular, the query planner
     /// must use the stored statistics, because the plan determines the order in which a statement visits rows.
     fn reset_connection(&self) -> rusqlite::Result<()> {
         self.db.flush_prepared_statement_cache();
-        self.db
-            .execute_batch("PRAGMA defer_foreign_keys = OFF; PRAGMA writable_schema = RESET")?;
+        self.db.execute_batch("PRAGMA writable_schema = RESET")?;
         self.has_virtual_tables.set(schema::has_virtual_tables(&self.db)?);
         Ok(())
     }
@@ -308,84 +216,3 @@ impl Writer {
         sqlite_error(ffi::SQLITE_IOERR, self.failure.get_or_init(|| cause.to_string()))
     }
 }
-
-/// The open savepoint of a write. Dropping it ends the write.
-struct Savepoint<'a> {
-    writer: &'a Writer,
-    access: Access,
-    scope: &'a mut Scope,
-    is_kept: bool,
-}
-
-impl Savepoint<'_> {
-    fn close(&self) -> rusqlite::Result<()> {
-        let writer = self.writer;
-        if !self.is_kept {
-            writer.execute(UNDO_SAVEPOINT)?;
-        }
-        writer.execute(RELEASE_SAVEPOINT)?;
-        if self.access == Access::Read {
-            writer.db.execute_batch("PRAGMA query_only = OFF")?;
-        }
-        if self.scope.needs_reset {
-            writer.reset_connection()?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Savepoint<'_> {
-    fn drop(&mut self) {
-        let writer = self.writer;
-        let scope = &*self.scope;
-        writer
-            .has_schema_changes
-            .update(|earlier| earlier || scope.needs_reset);
-        if let Some(mut command) = writer.command.get() {
-            command.random_state = scope.random_state;
-            command.is_rolled_back = scope.is_rolled_back;
-            command.completed += u64::from(!scope.is_rolled_back);
-            writer.command.set(Some(command));
-        }
-
-        if let Some(failure) = &scope.storage_failure {
-            writer.fail(failure);
-        } else if scope.is_rolled_back {
-            // The savepoint no longer exists. The node calls `rollback` when the command has ended.
-        } else if let Err(error) = self.close() {
-            writer.fail(error);
-        }
-    }
-}
-
-fn install_guards(db: &mut Connection) -> Result<(), StorageError> {
-    // Prevents SQL from corrupting the database, for example by writing to the schema or to a shadow table.
-    db.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
-    db.authorizer(Some(authorizer::authorize))?;
-    native::watch_for_rollback(db);
-    // After a rollback, the connection is in autocommit mode. Nothing may be committed without a mark.
-    db.commit_hook(Some(|| Scope::current(|_| ()).is_some()))?;
-    db.update_hook(Some(|action, _database: &str, table: &str, rowid| {
-        if rowid == i64::MAX && action != Action::SQLITE_DELETE {
-            Scope::current(|scope| scope.reject(Rejection::LargestRowid(table.to_owned())));
-        }
-    }))?;
-
-    native::install_time_zone_guard();
-    let conversion = Scope::default().enter(|| db.execute_batch("SELECT date('now', 'localtime')"));
-    if conversion.is_ok() || rusqlite::version_number() < OLDEST_SQLITE {
-        return Err(StorageError::UnsupportedSqlite(rusqlite::version()));
-    }
-    Ok(())
-}
-
-/// Before 3.51.3, a checkpoint on a second connection could corrupt the database.
-const OLDEST_SQLITE: i32 = 3_051_003;
-
-const SAVEPOINT: &str = "quorate_write";
-// The application shares the statement cache, which bypasses the authorizer. The comments keep these entries separate.
-const OPEN_SAVEPOINT: &str = "/* quorate */ SAVEPOINT quorate_write";
-const UNDO_SAVEPOINT: &str = "/* quorate */ ROLLBACK TO quorate_write";
-const RELEASE_SAVEPOINT: &str = "/* quorate */ RELEASE quorate_write";
-/// Sets `changes()` to zero, for which SQLite has no function.
-const RESET_CHANGES: &str = "/* quorate */ DELETE FROM quorate_mark WHERE rowid = NULL";
