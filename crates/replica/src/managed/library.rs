@@ -24,6 +24,7 @@ use crate::setup::Setup;
 use crate::storage;
 use crate::storage::predecessor::Predecessor;
 use crate::threads::{Backend, random};
+use crate::transport::inquiry::cluster_of_peers;
 
 impl Managed {
     /// Initializes this member's data directory for a new cluster, using the contents of the state machine in `setup`
@@ -32,8 +33,12 @@ impl Managed {
     /// Call it before the first [`Self::start`], and only on the member whose name sorts first, not counting witnesses.
     /// The other members start with empty data directories, in any order, and receive a copy.
     ///
+    /// Run the import as a one-time step, and not whenever the data directory is empty. A member that has lost its disk
+    /// and cannot reach its peers would otherwise create a second cluster from the outdated database.
+    ///
     /// # Errors
-    /// Returns the same errors as [`Setup::bootstrap`]. Also fails on any other member, and on a `LocalNetwork`.
+    /// Returns the same errors as [`Setup::bootstrap`]. Also fails on any other member, on a `LocalNetwork`, and if
+    /// a listed member is already running in a cluster.
     pub fn bootstrap<M: Machine>(&self, setup: Setup<M>) -> Result<(), StartError> {
         if self.shared.local.get().is_some() {
             let problem = "cannot bootstrap a member on a `LocalNetwork` with initial data";
@@ -56,7 +61,27 @@ impl Managed {
             machine: (),
         };
         let config = library.single_member_config()?;
+        // A directory that is in use gets the same error as in an unmanaged cluster.
+        if !storage::is_used(&config.data_dir) {
+            self.refuse_running_cluster(&config)?;
+        }
         Setup { config, ..setup }.bootstrap()
+    }
+
+    /// The importing member is the only voter of its new cluster, so it would accept writes next to an existing one.
+    fn refuse_running_cluster(&self, config: &Config) -> Result<(), StartError> {
+        let wanted = self.wanted();
+        let others = wanted.members().iter().filter(|it| it.name != self.shared.name);
+        // The inquiry uses only the addresses, so the IDs are placeholders.
+        let peers = (1_u64..).zip(others.map(|it| it.address.clone()));
+        let Some(cluster) = cluster_of_peers(&config.clone().peers(peers)) else {
+            return Ok(());
+        };
+        let problem = format!(
+            "the other members are already running cluster {cluster}, and an import would create a second \
+             cluster; start this member without the import to receive a copy of their data"
+        );
+        Err(StartError::config("state", problem))
     }
 }
 

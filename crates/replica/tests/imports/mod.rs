@@ -211,6 +211,8 @@ async fn managed_cluster_imports_on_its_first_member_and_replaces_it_after_a_wip
     all_hold(&cluster, b"a").await;
 
     wipe(&mut cluster, 1).await;
+    let repeated = member(1).bootstrap(cluster.config(1).machine(App::importing(b"outdated")));
+    assert_says(repeated.unwrap_err(), &["would create a second cluster"]);
     let replacement = launch(cluster.config(1)).await.unwrap();
     assert_eq!(replacement.read_local(()).await.unwrap(), b"a");
 }
