@@ -162,6 +162,7 @@ impl ProgressFile {
         };
         file.change(|progress| *progress = begun)?;
         file.raise_watermark()?;
+        file.remove_stale_marker();
         // On a full disk this is the previous start once more, with the log as it is now.
         let start = StartRecord {
             last: stored.last,
@@ -284,6 +285,15 @@ impl ProgressFile {
         match written.watermark(self.incarnation).write(self.disk.as_ref()) {
             Err(error) if error.is_full() => Ok(()),
             raised => raised,
+        }
+    }
+
+    /// Release 0.2.1 leaves the marker behind when it sets disputed data aside. If this file were lost later, the new
+    /// data would count as disputed. After a failure, the next start retries the removal.
+    fn remove_stale_marker(&self) {
+        let disk = self.disk.as_ref();
+        if self.disputed().is_none() && has_dispute_marker(disk).unwrap_or(false) {
+            let _ = remove_if_present(disk, Path::new(DISPUTE_MARKER));
         }
     }
 
@@ -576,6 +586,18 @@ mod tests {
 
         assert_eq!(begin(&disk, 9).disputed(), Some(Index(9)));
         assert_eq!(disputed_after_corruption(&disk), [true; 3]);
+    }
+
+    #[test]
+    fn marker_left_by_an_earlier_release_does_not_dispute_new_data() {
+        let disk = MemDisk::new();
+        begin(&disk, 9);
+        create_dispute_marker(&disk).unwrap();
+
+        begin(&disk, 9);
+        assert_eq!(disputed_after_corruption(&disk), [false; 3]);
+        disk.remove(Path::new(FILE)).unwrap();
+        assert_eq!(begin(&disk, 9).disputed(), None);
     }
 
     #[test]
