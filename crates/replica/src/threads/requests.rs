@@ -96,14 +96,12 @@ impl<M: Machine> Asker<M> {
         claim: Option<StartClaim>,
     ) -> (Self, oneshot::Receiver<Answered<M>>) {
         let (sender, receiver) = oneshot::channel();
-        (
-            Self {
-                sender,
-                deadline,
-                claim,
-            },
-            receiver,
-        )
+        let asker = Self {
+            sender,
+            deadline,
+            claim,
+        };
+        (asker, receiver)
     }
 
     /// True if the caller has dropped its future, or its deadline has passed.

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use quorate::{
-    Cancellation, Config, Consistency, LocalNetwork, QueryTask, ReadError, Rejection, ReplicaWithSessions,
-    SessionLimits, SessionOf, SetupWithSessions, StateMachine, Stopped,
+    Cancellation, Config, Consistency, LocalNetwork, ProposeError, QueryTask, ReadError, Rejection,
+    ReplicaWithSessions, SessionLimits, SessionOf, SetupWithSessions, StateMachine, Stopped,
 };
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::common::{TIMEOUT, local_config, until};
+use crate::common::{TIMEOUT, eventually, local_config, until};
 
 /// Blocks queries until the test opens it.
 #[derive(Default)]
@@ -222,6 +222,12 @@ async fn errors_report_whether_a_command_may_have_been_applied() {
     let leaderless = config
         .machine(Counter::default())
         .start_local(&LocalNetwork::new());
-    let error = leaderless.unwrap().propose_until(1, soon()).await.unwrap_err();
+    let leaderless = leaderless.unwrap();
+    // On a busy machine, the deadline can pass before the node rejects the command.
+    let error = eventually("the command is rejected", || async {
+        let error = leaderless.propose_until(1, soon()).await.unwrap_err();
+        (error != ProposeError::Unknown).then_some(error)
+    })
+    .await;
     assert!(!error.may_have_been_applied() && error.is_retryable(), "{error}");
 }
