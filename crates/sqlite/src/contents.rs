@@ -72,7 +72,8 @@ impl Output {
             (TableKind::Ordinary, _) | (TableKind::Shadow, "content" | "docsize" | "config") => {
                 self.add_rows(db, name, &select(&table.rowid_and_columns(db)?.join(", "), name))
             }
-            (TableKind::Internal, "sequence" | "stat1") => self.add_rows(db, name, &select("*", name)),
+            (TableKind::Internal, "sequence") => self.add_rows(db, name, &select("*", name)),
+            (TableKind::Internal, "stat1") => self.add_rows(db, name, STATISTICS),
             // An R-tree is represented by its visible rows, and a full-text index by its vocabulary.
             (TableKind::Shadow, "node") => self.add_rows(db, owner, &select("*", owner)),
             (TableKind::Shadow, "idx") => {
@@ -151,6 +152,10 @@ const SCHEMA: &str = "
     SELECT sql FROM sqlite_schema
     WHERE name != 'quorate_mark' AND name NOT GLOB 'sqlite_*'
     AND name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow')";
+/// The `sqlite.rs` example of release 0.2.1 also analyzes the mark, and its snapshots restructure shadow tables.
+const STATISTICS: &str = "
+    SELECT * FROM main.sqlite_stat1
+    WHERE tbl != 'quorate_mark' AND tbl NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow')";
 const HEADER: &str = "
     SELECT user_version, application_id FROM pragma_user_version, pragma_application_id
     WHERE user_version != 0 OR application_id != 0";
