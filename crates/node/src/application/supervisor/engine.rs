@@ -6,6 +6,7 @@ mod hashing;
 mod proposing;
 mod redo;
 mod snapshots;
+mod versions;
 
 use std::any::Any;
 use std::io;
@@ -24,20 +25,19 @@ use self::redo::{Journal, Work};
 use super::REPEAT_AFTER;
 use super::comparison::{Comparison, Memory};
 use super::context::Effects;
-use super::entries::{Own, Shift, Upgrade};
+use super::entries::{Own, Shift};
 use super::notices::{Notices, Trouble};
 use super::stamp::Stamp;
 use super::state_digest::RowsDigest;
 use super::trials::Trials;
 use super::turns::{Availability, Turns};
 use crate::application::encoding::fields::Fields;
-use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_bytes, hash_unordered};
+use crate::application::encoding::{self, DecodeError, Shape, Summary, hash_unordered};
 use crate::clock::micros;
 use crate::contract::{
     ApplyError, Checkpoint, Culprit, Effect, EncodeError, Pause, Program, ReadBack, Store, Supervise, Tick,
     TooNew,
 };
-use crate::embedded_store;
 use crate::timeouts::MAX_SKEW;
 
 /// A user's machine, whichever of the traits it implements.
@@ -253,108 +253,6 @@ impl<A: Application> Supervisor<A> {
                     .map_err(EntryError::Application)?;
             }
         }
-        Ok(())
-    }
-
-    /// Puts a version into effect, if this program has its rules.
-    fn set_version(&mut self, version: u32) -> Result<(), EntryError> {
-        Self::check_version(version)?;
-        self.effects.version = version;
-        self.effects.notices.set_version(version);
-        self.trials.on_version(version);
-        Ok(())
-    }
-
-    fn check_version(version: u32) -> Result<(), VersionError> {
-        if version > A::VERSION {
-            return Err(VersionError::TooNew {
-                version,
-                newest: A::VERSION,
-            });
-        }
-        if version < A::OLDEST_VERSION {
-            return Err(VersionError::TooOld {
-                version,
-                oldest: A::OLDEST_VERSION,
-            });
-        }
-        Ok(())
-    }
-
-    fn upgrade(&mut self, upgrade: Upgrade) -> Result<Effect, EntryError> {
-        let before = self.effects.version;
-        if upgrade.version < before.max(1) {
-            return Ok(Effect::None);
-        }
-        Self::check_version(upgrade.version)?;
-        if let Some(trial) = upgrade.trial {
-            self.begin(trial.into());
-        }
-        if before == 0 {
-            self.begin_with(upgrade.version, upgrade.time)?;
-        }
-        if upgrade.trial.is_some() {
-            // Timers that are due wait for the next entry, because they would change the state that has passed the trial.
-            self.move_time(upgrade.time);
-        } else {
-            self.advance(upgrade.time)?;
-        }
-        self.migrate_to(upgrade.version)?;
-        self.record(upgrade.commands, upgrade.state)?;
-        self.comparison.note_change();
-        self.comparison.doubts.on_upgrade();
-        Ok(if before != 0 && before < upgrade.version {
-            Effect::Upgraded
-        } else {
-            Effect::None
-        })
-    }
-
-    /// Puts the first version of a cluster into effect.
-    fn begin_with(&mut self, version: u32, time: u64) -> Result<(), EntryError> {
-        Self::check_version(version)?;
-        if self.needs_migrations().map_err(EntryError::Store)? {
-            self.advance(time)?;
-            self.migrate_to(version)?;
-        }
-        self.set_version(version)
-    }
-
-    /// A new cluster runs the migrations up to its first version only if it has an empty store.
-    fn needs_migrations(&mut self) -> io::Result<bool> {
-        if self.effects.version != 0 {
-            return Ok(true);
-        }
-        self.application
-            .embedded_store()
-            .map_or(Ok(false), embedded_store::is_empty)
-    }
-
-    fn migrate_to(&mut self, last: u32) -> Result<(), EntryError> {
-        for version in (self.effects.version..last).map(|before| before + 1) {
-            self.effects.version = version;
-            let culprit = || format!("`migrate` to version {version}");
-            blaming(culprit, || self.call(Work::Migration, A::migrate))
-                .map_err(|cause| EntryError::Migration { version, cause })?;
-        }
-        self.set_version(last)
-    }
-
-    fn record(&mut self, encoded: Vec<u8>, encoded_state: Vec<u8>) -> Result<(), VersionError> {
-        let shape = encoding::decode(&encoded).map_err(|_| VersionError::NewerRelease)?;
-        let program = Program {
-            state: hash_bytes(&encoded_state),
-            version: self.effects.version,
-            commands: hash_bytes(&encoded),
-            can_rewind: true,
-        };
-        self.recorded = Some(Recorded {
-            program,
-            shape,
-            encoded,
-            encoded_state,
-        });
-        self.effects.notices.upgrade().is_recorded = true;
         Ok(())
     }
 
