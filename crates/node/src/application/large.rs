@@ -372,6 +372,10 @@ impl<S: LargeStateMachine> Application for OnDisk<S> {
         })
     }
 
+    fn probe_migration(effects: &mut Effects) {
+        let _ = S::default().try_migrate(&mut Values::in_memory(), &mut effects.context());
+    }
+
     fn begin_dry_run(&mut self) {
         self.values.overlay = Some(Overlay::after(self.values.segments.last().main));
     }

@@ -113,6 +113,68 @@ fn a_member_that_dies_or_never_reports_does_not_block_commands() {
     assert_eq!(std::fs::read_to_string(golden).unwrap(), text);
 }
 
+#[test]
+fn repeated_timeouts_do_not_hold_commands_back_for_longer() {
+    let mut cluster = Cluster::new(0);
+    cluster.members = [(); 3].map(|()| member::<2, CORRECTED>()).into();
+    cluster.members[2].is_stuck = true;
+    for period in 0..40 {
+        assert!(cluster.run(100) > 0, "no command was accepted in period {period}");
+    }
+    assert!(cluster.count("timed out") > 4);
+}
+
+#[test]
+fn late_reports_extend_the_timeout_until_a_slow_member_passes() {
+    let mut cluster = Cluster::new(0);
+    cluster.members = [(); 3].map(|()| member::<2, CORRECTED>()).into();
+    let is_slow = |entry: &mut Bytes| describe(entry).contains("on n3: passed");
+    let mut delayed = BTreeMap::new();
+    for tick in 0..4000 {
+        cluster.run(1);
+        let reports = Vec::from_iter(cluster.in_flight.extract_if(.., is_slow));
+        delayed.insert(tick + 160, reports);
+        cluster.log.extend(delayed.remove(&tick).unwrap_or_default());
+    }
+    assert!(cluster.count("timed out") > 0);
+    assert_eq!(cluster.version(), Some(2));
+}
+
+#[test]
+fn migrate_can_repair_a_state_that_cannot_be_deserialized() {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Unreadable {
+        /// Deserialization fails while the list is empty, because the field is then missing.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        numbers: Vec<u8>,
+    }
+
+    impl StateMachine for Unreadable {
+        type Command = Command;
+        type Response = ();
+        type Query = ();
+        type Answer = Vec<u8>;
+
+        const VERSION: u32 = 2;
+
+        fn apply(&mut self, _: Command) {}
+
+        fn query(&self, (): ()) -> Vec<u8> {
+            self.numbers.clone()
+        }
+
+        fn migrate(&mut self, _: &mut quorate::Context<'_, Self>) {
+            self.numbers.push(1);
+        }
+    }
+
+    let mut cluster = Cluster::new(0);
+    cluster.members = [(); 3].map(|()| member_of::<Unreadable>()).into();
+    cluster.run(100);
+    assert_eq!(cluster.version(), Some(2));
+    assert_eq!(cluster.members[0].build.numbers(), [1]);
+}
+
 /// What the tests need of any build.
 trait Build {
     fn supervise(&mut self) -> &mut dyn Supervise;
@@ -143,7 +205,11 @@ struct Member {
 }
 
 fn member<const VERSION: u32, const BUILD: u8>() -> Member {
-    let mut build = Box::new(Typed::<App<VERSION, BUILD>>::default());
+    member_of::<App<VERSION, BUILD>>()
+}
+
+fn member_of<S: StateMachine<Query = (), Answer = Vec<u8>>>() -> Member {
+    let mut build = Box::new(Typed::<S>::default());
     // Comparing stores takes an applier.
     build.supervise().ignore_verdicts();
     Member {

@@ -85,3 +85,20 @@ async fn a_panic_in_migrate_is_undone_if_the_store_can_roll_back() {
 async fn try_migrate_is_refused_if_the_store_cannot_roll_back() {
     check_upgrade_fails_safely::<WithoutRollback<1>, WithoutRollback<2>>("`Store::rollback`").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rehearsal_refuses_try_migrate_if_the_store_cannot_roll_back() {
+    let cluster = prepare(1);
+    let node = cluster.config(1).start::<WithoutRollback<1>>().unwrap();
+    node.propose(()).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    node.backup(&file).await.unwrap();
+    node.shutdown().await;
+
+    let setup = cluster.config(1).machine(WithoutRollback::<2>::default());
+    assert_says(
+        setup.rehearse_migration(&file).unwrap_err(),
+        &["`Store::rollback`"],
+    );
+}

@@ -40,8 +40,12 @@ pub(super) struct Trials {
     catching_up_to: Option<Index>,
     /// The time until this member may start a trial.
     start_in: Duration,
-    /// The time allowed for a trial, in addition to a multiple of this member's own run. It doubles after a timeout.
+    /// The time allowed for a trial, in addition to a multiple of this member's own run.
     patience: Duration,
+    /// The latest trial that has timed out, until a late report arrives.
+    timed_out: Option<Index>,
+    /// The minimum pause after the next timeout. It doubles each time.
+    backoff: Duration,
 }
 
 /// What a snapshot keeps of the trials. Safety does not depend on it, because older releases drop it.
@@ -107,6 +111,8 @@ impl Trials {
             catching_up_to: None,
             start_in: Duration::ZERO,
             patience: FIRST_PATIENCE,
+            timed_out: None,
+            backoff: FIRST_BACKOFF,
         }
     }
 
@@ -146,6 +152,8 @@ impl Trials {
     pub(super) fn on_version(&mut self, version: u32) {
         if self.history.as_ref().is_some_and(|it| it.version <= version) {
             self.reset(None);
+            // A restart may replay the timeouts of this upgrade, which must not delay the next one.
+            self.start_in = self.start_in.min(REPEAT_AFTER);
         }
     }
 
@@ -166,6 +174,14 @@ impl Trials {
     }
 
     pub(super) fn on_report(&mut self, report: Report) {
+        // Only a late report shows that more time would help. A member that never reports must not make the other
+        // members hold commands back for longer and longer.
+        let is_late = self.timed_out.is_some_and(|trial| report.trial <= trial.0);
+        if is_late {
+            self.timed_out = None;
+            self.patience = (self.patience * 2).min(MOST_PATIENCE);
+        }
+
         // This also applies to a failure, because the latest command may have fixed the data.
         let is_stale = self
             .round
@@ -208,8 +224,9 @@ impl Trials {
             return;
         };
         self.end_round();
-        self.start_in = round.age.unwrap_or_default().saturating_mul(3);
-        self.patience = (self.patience * 2).min(MOST_PATIENCE);
+        self.start_in = round.age.unwrap_or_default().saturating_mul(3).max(self.backoff);
+        self.backoff = (self.backoff * 2).min(MOST_BACKOFF);
+        self.timed_out = Some(trial);
 
         let finished = if round.passed.is_empty() {
             "none".to_owned()
@@ -368,5 +385,32 @@ impl Round {
 /// Shorter than the default request timeout, so that commands that are held back by a stuck trial still succeed.
 const FIRST_PATIENCE: Duration = Duration::from_secs(3);
 const MOST_PATIENCE: Duration = Duration::from_secs(600);
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const MOST_BACKOFF: Duration = Duration::from_secs(60);
 /// Keeps a report small, however long the application's error is.
 const MOST_ERROR_CHARS: usize = 500;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::supervisor::record::Record;
+    use crate::golden::check_golden;
+
+    #[test]
+    fn the_history_in_a_snapshot_matches_the_golden_file() {
+        let record = Record {
+            version: 1,
+            trials: Some(History {
+                version: 2,
+                undecided: Some(7),
+                proposed_at: 300,
+                failure: Some("no".to_owned()),
+            }),
+            ..Record::default()
+        };
+        let mut snapshot = Vec::new();
+        record.append_to(&mut snapshot);
+        assert_eq!(Record::split(&snapshot).unwrap().1, record);
+        check_golden("supervisor-trial-history-v1.txt", [&bytes::Bytes::from(snapshot)]);
+    }
+}

@@ -38,12 +38,10 @@ impl<A: Application> Supervisor<A> {
         if !self.needs_migrations()? {
             return Ok(DryRun::NothingToMigrate);
         }
-        if !self.can_undo() {
-            return Ok(self.probe(upgrade));
-        }
-        let copy = match self.copy_state() {
+        let copy = match self.state_for_trial() {
             Ok(copy) => copy,
-            Err(error) => return Ok(DryRun::Failed(format!("failed to copy the state: {error}"))),
+            Err(_) if self.needs_no_trial() => return Ok(DryRun::Infallible),
+            Err(obstacle) => return Ok(DryRun::Failed(obstacle)),
         };
         let scratch = Effects {
             id: upgrade.trial.map_or(self.effects.id, EntryId::from),
@@ -78,27 +76,46 @@ impl<A: Application> Supervisor<A> {
         })
     }
 
-    /// Refuses a migration that can fail, for a store in which it could not be undone. The store is not touched.
-    fn probe(&self, upgrade: &Upgrade) -> DryRun {
+    /// Returns a copy of the in-memory state, or the reason why no trial can run.
+    fn state_for_trial(&mut self) -> Result<A::State, String> {
+        if !self.can_undo() {
+            return Err(NO_ROLLBACK.to_owned());
+        }
+        // Unwind safe: the state is only read.
+        let error = match catch_unwind(AssertUnwindSafe(|| self.copy_state())) {
+            Ok(Ok(copy)) => return Ok(copy),
+            Ok(Err(error)) => error.to_string(),
+            Err(payload) => describe_panic(&*payload),
+        };
+        Err(format!(
+            "failed to copy the state by serializing and deserializing it: {error}"
+        ))
+    }
+
+    /// True if the application has only `migrate`, and no store that can roll back. Its data is not touched.
+    fn needs_no_trial(&mut self) -> bool {
+        if self.has_store && self.can_undo() {
+            return false;
+        }
         let mut effects = Effects {
-            version: upgrade.version,
+            version: A::VERSION,
             migration_mode: MigrationMode::DryRun,
             ..Effects::new(self.program())
         };
-        // Unwind safe: only the mode is read. The application's own `try_migrate` may panic without an open store.
+        // Unwind safe: only the mode is read. The application's own `try_migrate` may panic on a default state.
         let _ = catch_unwind(AssertUnwindSafe(|| A::probe_migration(&mut effects)));
-        if effects.migration_mode == MigrationMode::Skipped {
-            return DryRun::Infallible;
-        }
-        let error = "`try_migrate` requires an embedded store that implements `Store::rollback`, such as \
-                     quorate-sqlite";
-        DryRun::Failed(error.to_owned())
+        effects.migration_mode == MigrationMode::Skipped
     }
 
     /// See [`Supervise::rehearse_migration`](crate::contract::Supervise::rehearse_migration).
     pub(super) fn rehearse(&mut self, id: EntryId, time_of_day: Duration) -> io::Result<Option<String>> {
         if !self.needs_migrations()? {
             return Ok(None);
+        }
+        // A rehearsal must not pass if the cluster would refuse the upgrade.
+        let is_upgrade = (1..A::VERSION).contains(&self.effects.version);
+        if is_upgrade && !self.can_undo() && !self.needs_no_trial() {
+            return Ok(Some(NO_ROLLBACK.to_owned()));
         }
         self.begin(id);
         self.move_time(micros(time_of_day));
@@ -150,3 +167,6 @@ fn describe_panic(payload: &(dyn Any + Send)) -> String {
     let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied());
     format!("panicked: {}", message.unwrap_or("no message"))
 }
+
+const NO_ROLLBACK: &str =
+    "`try_migrate` requires an embedded store that implements `Store::rollback`, such as quorate-sqlite";
