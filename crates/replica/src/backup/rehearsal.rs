@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_node::application::supervisor::Notices;
 use quorate_raft::EntryId;
+use quorate_wal::{Disk, OsDisk};
 use tempfile::TempDir;
 
 use super::{BackupError, read_stopped};
@@ -60,6 +61,7 @@ impl<M: Machine> Setup<M> {
     /// Returns an error if a migration fails or panics, or if the backup cannot be loaded.
     pub fn rehearse_migration(self, file: impl AsRef<Path>) -> Result<Rehearsal, RehearsalError> {
         let scratch = TempDir::with_prefix("quorate-rehearsal-")?;
+        check_space(file.as_ref(), OsDisk::open(scratch.path())?.free()?)?;
         rehearse(self.machine, file.as_ref(), &scratch.path().join("data"))
     }
 }
@@ -71,7 +73,7 @@ fn rehearse<M: Machine>(mut machine: M, file: &Path, directory: &Path) -> Result
     let config = Config::new(1).peers([(1, "localhost:1")]).data_dir(directory);
     config.restore(file)?;
     store::open(&mut machine, directory)?;
-    let (mut replay, _cluster) = read_stopped(directory, machine).map_err(|error| blame(file, error))?;
+    let (mut replay, _cluster) = read_stopped(directory, machine).map_err(|error| explain(file, error))?;
 
     let last = replay.last();
     let id = EntryId::new(last.index.next(), last.term);
@@ -87,11 +89,41 @@ fn rehearse<M: Machine>(mut machine: M, file: &Path, directory: &Path) -> Result
     }
 }
 
-/// Names the backup file instead of the temporary directory, which the caller does not know.
-fn blame(file: &Path, error: BackupError) -> BackupError {
-    let BackupError::Directory { problem, .. } = error else {
+/// Refuses a backup that would fill the temporary directory, which other processes share.
+fn check_space(file: &Path, free: u64) -> Result<(), RehearsalError> {
+    let metadata = file.metadata().map_err(|error| BackupError::file(file, error))?;
+    let needed = metadata.len().saturating_mul(2);
+    if free < needed {
+        let problem = format!("at least {needed} bytes are needed, but only {free} are free");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, problem).into());
+    }
+    Ok(())
+}
+
+/// Explains an error in the temporary directory. The backup has passed its checksum, so it is not reported as invalid.
+fn explain(file: &Path, error: BackupError) -> BackupError {
+    let BackupError::Directory { path, problem } = error else {
         return error;
     };
-    let path = file.to_owned();
-    BackupError::Invalid { path, problem }
+    let problem = format!(
+        "failed to load a temporary copy of {} in `TMPDIR`: {problem}",
+        file.display()
+    );
+    BackupError::Directory { path, problem }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rehearsal_requires_space_for_two_copies() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(100).unwrap();
+        assert!(matches!(
+            check_space(file.path(), 199),
+            Err(RehearsalError::Scratch(_))
+        ));
+        check_space(file.path(), 200).unwrap();
+    }
 }
