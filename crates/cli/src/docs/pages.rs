@@ -59,6 +59,7 @@ pub(super) static PAGES: &[Page] = &[
     page!("library", "docs/", "4-library/README.md"),
     page!("library-clients", "docs/", "4-library/clients.md"),
     page!("library-operating", "docs/", "4-library/operating.md"),
+    page!("library-sqlite", "docs/", "4-library/sqlite.md"),
     page!("library-stores", "docs/", "4-library/stores.md"),
     page!("library-testing", "docs/", "4-library/testing.md"),
     page!("library-upgrading", "docs/", "4-library/upgrading.md"),
