@@ -23,6 +23,8 @@ struct State<T> {
     batches: u64,
     /// True while the consumer works on a batch: from one `take` until it calls the next.
     is_in_work: bool,
+    /// The number of items that the last call of `prune` kept, since the last `take`.
+    pruned_length: usize,
 }
 
 /// The state of the queue after taking items.
@@ -42,6 +44,7 @@ impl<T> Queue<T> {
                 closed: false,
                 batches: 0,
                 is_in_work: false,
+                pruned_length: 0,
             }),
             filled: Condvar::new(),
         }
@@ -63,6 +66,16 @@ impl<T> Queue<T> {
         }
         state.items.push(item);
         Ok(())
+    }
+
+    /// Removes obsolete items, so that they do not accumulate while the taker is stuck. It scans the queue only after
+    /// that has doubled, so it can be called before every push.
+    pub(crate) fn prune(&self, is_obsolete: impl Fn(&T) -> bool) {
+        let mut state = self.state.lock();
+        if state.items.len() > 2 * state.pruned_length {
+            state.items.retain(|item| !is_obsolete(item));
+            state.pruned_length = state.items.len();
+        }
     }
 
     /// Wakes the taker.
@@ -87,6 +100,7 @@ impl<T> Queue<T> {
         }
         std::mem::swap(&mut state.items, batch);
         state.batches += 1;
+        state.pruned_length = 0;
         state.is_in_work = true;
         match state.closed && batch.is_empty() {
             true => Taken::Closed,
@@ -121,6 +135,18 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn obsolete_items_do_not_accumulate() {
+        let queue = Queue::new();
+        for item in 0..1000 {
+            queue.prune(|item| item % 500 != 0);
+            queue.push(item).unwrap();
+        }
+        let mut batch = Vec::new();
+        queue.take(&mut batch, None);
+        assert!(batch.starts_with(&[0, 500]) && batch.len() <= 5, "{batch:?}");
+    }
 
     #[test]
     fn everything_that_waits_is_taken_in_order() {

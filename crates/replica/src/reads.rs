@@ -65,6 +65,12 @@ impl<M: Machine> Replica<M> {
             Consistency::Linearizable => quorate_raft::Consistency::Linearizable,
             Consistency::Lease => quorate_raft::Consistency::Lease,
             Consistency::Local => {
+                if deadline.is_some() {
+                    // Callers that time out keep retrying while the apply thread is stuck.
+                    self.shared
+                        .apply
+                        .prune(|work| matches!(work, ApplyWork::Local(read) if read.responder.has_left()));
+                }
                 let _ = self.shared.apply.push(ApplyWork::Local(reading));
                 return receiver;
             }

@@ -105,7 +105,7 @@ impl<M: Machine> Asker<M> {
     }
 
     /// True if the caller has dropped its future, or its deadline has passed.
-    pub(super) fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.sender.is_closed() || self.deadline.is_some_and(|deadline| deadline <= Instant::now())
     }
 
