@@ -221,7 +221,8 @@ impl<S: StateMachine, Old: StateMachine> Simulation<S, Old> {
     /// repeatedly to add several invariants.
     ///
     /// In an upgrade test or with an embedded store, invariants are checked only once the state has been migrated to
-    /// the new version. See [`InvariantResult`] for the supported return types.
+    /// the new version. With an embedded store, they are also checked on every member at the end of each run.
+    /// See [`InvariantResult`] for the supported return types.
     #[track_caller]
     pub fn invariant<R: InvariantResult>(mut self, invariant: impl Fn(&S) -> R + 'static) -> Self {
         let invariant = Box::new(move |state: &S| invariant(state).into_result());

@@ -134,13 +134,33 @@ impl Cluster<'_> {
         self.record.has_reached_end = true;
         let since = *self.ending.since.get_or_insert(now);
         match self.unfinished()? {
-            None => self.ending.is_over = true,
+            None => {
+                self.check_stores()?;
+                self.ending.is_over = true;
+            }
             Some(reason) if now > since + TIMEOUT => {
                 return Kind::Stuck.found(format!(
                     "The cluster did not recover within {TIMEOUT:?} after fault injection ended: {reason}."
                 ));
             }
             Some(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Checks the invariants on every member that has a store, because only in-memory state is compared with the
+    /// reference replica's.
+    fn check_stores(&self) -> Result<(), Problem> {
+        for (node, member) in &self.members {
+            let running = member.running.as_ref().expect("all members run at the end");
+            if running.process.store_synced().is_some()
+                && let Err((location, message)) = running.process.check_invariants()
+            {
+                return Kind::Invariant.found(format!(
+                    "The invariant defined at {location} was violated on {} at the end of the run: {message}",
+                    self.name(*node)
+                ));
+            }
         }
         Ok(())
     }
@@ -178,7 +198,7 @@ impl Cluster<'_> {
             self.restart_and_ask(node)?;
             return Ok(Some("client requests are not completing".to_owned()));
         }
-        // Only the members' own comparison looks into a store.
+        // Only the members' own comparison covers all of a store.
         let now = self.now();
         let has_store = self.reference.process(Release::New).store_synced().is_some();
         if has_store && now < *self.ending.compared_at.get_or_insert(now + COMPARISON) {
