@@ -1,1 +1,12 @@
 //! Integration tests of the SQLite store.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
+
+mod cluster;
+mod differential;
+/// The `sqlite.rs` example of release 0.2.1, unchanged.
+#[rustfmt::skip]
+#[allow(dead_code, clippy::all, clippy::restriction, clippy::pedantic, reason = "the file is frozen")]
+#[path = "../../../tests/released/programs/shop/sqlite.rs"]
+mod old_adapter;
+mod store;
