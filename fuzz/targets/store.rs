@@ -11,7 +11,14 @@ use quorate_node::contract::{Durability, Store};
 use quorate_node::embedded_store::{Copying, resume};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let mut machine = Typed::<Tables>::default();
+    assert_ne!(install_and_copy::<redb::Redb>(data), Some(false));
+    // An image is installed without parsing all pages, so copying it again may find corruption.
+    install_and_copy::<quorate_sqlite::Sqlite>(data);
+});
+
+/// Returns `None` if the data is rejected, and otherwise whether the store can be copied again.
+fn install_and_copy<S: Store + Default>(data: &[u8]) -> Option<bool> {
+    let mut machine = Typed::<Tables<S>>::default();
     let folder = tempfile::tempdir().unwrap();
     let store = machine.embedded_store().unwrap();
     store.open(folder.path()).unwrap();
@@ -20,18 +27,17 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         store.commit(&mark, Durability::Unsynced).unwrap();
     }
     let mut chunks = data.chunks(7).map(|chunk| Ok(chunk.to_vec().into()));
-    if resume(&mut machine, RESTORED, &mut chunks).is_ok() {
-        assert!(Copying::of(&mut machine).unwrap().all(|chunk| chunk.is_ok()));
-    }
-});
-
-#[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Tables {
-    #[serde(skip)]
-    db: redb::Redb,
+    resume(&mut machine, RESTORED, &mut chunks).ok()?;
+    Some(Copying::of(&mut machine).is_ok_and(|mut copy| copy.all(|chunk| chunk.is_ok())))
 }
 
-impl StateMachine for Tables {
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Tables<S: Default> {
+    #[serde(skip)]
+    db: S,
+}
+
+impl<S: Store + Default> StateMachine for Tables<S> {
     type Command = ();
     type Response = ();
     type Query = ();
