@@ -304,6 +304,7 @@ fn setting_label(setting: &str) -> &str {
     match setting {
         MEMBERS_SETTING => "member list",
         RECOVERY_SETTING => "quorum loss recovery",
+        "state" => "initial data",
         BACKUP_SETTING => "continuous backup",
         other => other,
     }

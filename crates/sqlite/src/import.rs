@@ -40,6 +40,9 @@ impl From<rusqlite::Error> for ImportError {
 /// Copies `source`, including the commits in its WAL, without modifying it.
 pub(crate) fn copy(source: &Path, files: &Files, connector: &Connector) -> Result<(), ImportError> {
     let source = source.canonicalize().map_err(StorageError::Io)?;
+    if source.is_dir() {
+        return Err(StorageError::Io(io::ErrorKind::IsADirectory.into()).into());
+    }
     let Some(version) = idle_version(&source).map_err(StorageError::Io)? else {
         return check_and_copy(|| connector.read_only(&source), files);
     };
@@ -92,9 +95,17 @@ pub(crate) fn validate(writer: &Writer) -> Result<(), ImportError> {
     while let Some(row) = definitions.next()? {
         let name: String = row.get(0)?;
         let sql = row.get_ref(1)?.as_bytes().map_err(rusqlite::Error::from)?;
+        let sql = String::from_utf8_lossy(sql).to_ascii_lowercase();
         writer
-            .check_definition(&String::from_utf8_lossy(sql))
+            .check_definition(&sql)
             .map_err(|reason| rejected(&name, reason))?;
+        if sql.contains("random(") || sql.contains("randomblob(") {
+            tracing::warn!(
+                object = name,
+                "the schema uses random values, which are predictable in a replicated database; if they are \
+                 secrets, generate them in the application instead"
+            );
+        }
     }
 
     for table in schema::tables(db)? {

@@ -42,11 +42,8 @@ pub enum StorageError {
         /// The API to use to start the correct type of state machine.
         start: &'static str,
     },
-    /// The directory contains a nested data directory or the files of another data store.
-    #[error(
-        "{directory} is not a Quorate data directory: it contains {found}, which is a nested data \
-         directory or belongs to another data store; correct the path, or move that data elsewhere"
-    )]
+    /// The directory contains a nested data directory, the files of another data store or, at a bootstrap, a node's data.
+    #[error("{directory} {}", describe_not_empty(found))]
     NotEmpty {
         /// The data directory path.
         directory: String,
@@ -391,6 +388,16 @@ pub fn disk_full_advice(error: &(dyn std::error::Error + 'static)) -> &'static s
         }
         false => "",
     }
+}
+
+fn describe_not_empty(found: &str) -> String {
+    if found == super::identity::FILE {
+        return "already contains node data; start the node without bootstrapping it again, or use a new directory".to_owned();
+    }
+    format!(
+        "is not a Quorate data directory: it contains {found}, which is a nested data directory or belongs to \
+         another data store; correct the path, or move that data elsewhere"
+    )
 }
 
 #[cfg(test)]

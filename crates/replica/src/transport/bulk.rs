@@ -50,7 +50,11 @@ pub(super) async fn send(shared: Arc<TransportContext>, request: SendSnapshot) {
                 .complaints
                 .is_due((Some(to), format!("snapshot: {why}")), Instant::now())
             {
-                tracing::warn!(%peer, %id, %why, "failed to send snapshot");
+                if why.awaits_store_copy() {
+                    tracing::info!(%peer, "copying the embedded store in order to send a snapshot");
+                } else {
+                    tracing::warn!(%peer, %id, %why, "failed to send snapshot");
+                }
             }
         }
     }

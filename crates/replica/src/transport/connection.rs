@@ -119,6 +119,15 @@ impl ConnectionError {
         matches!(self, Self::Transfer(TransferError::Damaged(_)))
     }
 
+    /// True if the snapshot has no copy of the embedded store yet. That is routine: copies are made on demand.
+    pub(super) fn awaits_store_copy(&self) -> bool {
+        let Self::Transfer(TransferError::Damaged(error)) = self else {
+            return false;
+        };
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        matches!(cause, Some(crate::storage::StorageError::NoCopy { .. }))
+    }
+
     /// The peer's reason, if it says that this node's data directory is an older copy.
     pub(super) fn says_outdated(&self) -> Option<&str> {
         match self {
