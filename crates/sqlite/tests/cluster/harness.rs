@@ -231,7 +231,6 @@ pub(super) fn assert_contains(text: impl ToString, part: &str) {
 }
 
 pub(super) const IDS: [u64; 3] = [1, 2, 3];
-/// A member that restarts during its turn to take a snapshot can delay comparisons by two minutes.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(150);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 /// Enough for a member to catch up from the log after a restart.
 const RETAINED_ENTRIES: u64 = 60;

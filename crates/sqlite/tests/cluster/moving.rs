@@ -124,3 +124,16 @@ fn old_member_stops_at_the_snapshot_of_a_new_one_until_it_is_moved() {
     cluster.await_comparison();
     cluster.contents();
 }
+
+#[test]
+fn old_member_does_not_decide_between_new_members_that_differ() {
+    let mut cluster = old_cluster_whose_third_member_differs();
+    cluster.start::<New>(3);
+    cluster.start::<New>(2);
+    cluster.write(1, ADD_NOTE);
+    cluster.await_finding(2, "waiting for state hashes");
+    assert_eq!(IDS.map(|id| cluster.select(id, COUNT_NOTES)), ["2"; 3]);
+
+    cluster.start::<New>(1);
+    assert_contains(cluster.await_failure(3), "differs in");
+}

@@ -399,7 +399,12 @@ impl Round {
         let (digest, supporters) = supported.rev().max_by_key(|(_, supporters)| supporters.len())?;
         let is_complete = members.iter().all(|member| self.has(*member));
         let is_majority = supporters.len() * 2 > members.len();
-        (is_complete || is_majority).then_some((digest, supporters))
+        // A member with another row format has abstained. It can break a tie once it has been upgraded.
+        let has_abstentions = self
+            .found
+            .iter()
+            .any(|(_, other)| other.row_format != digest.row_format);
+        ((is_complete && !has_abstentions) || is_majority).then_some((digest, supporters))
     }
 }
 

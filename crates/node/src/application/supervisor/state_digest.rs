@@ -28,6 +28,9 @@ pub(super) struct StateDigest {
     /// The work of hashing the rows of a store, for which no member pauses.
     #[prost(uint64, tag = "6")]
     pub(super) rows_work: u64,
+    /// The store's row format. Members with different formats cannot compare their rows.
+    #[prost(uint64, tag = "7")]
+    pub(super) row_format: u64,
 }
 
 /// The hash of each table of a store. The order of the rows does not count.
@@ -82,13 +85,15 @@ impl StateDigest {
         self.fields.sort_by_key(|field| field.id);
         self.digest.content = mix(self.digest.content, rows.sum);
         self.layout ^= rows.format;
+        self.row_format = rows.format;
         self.rows_work = rows.work;
         self
     }
 
     /// True if the two can be compared, and do not differ.
     pub(super) fn supports(&self, other: &Self) -> bool {
-        self.equals(other) || (self.has_fields_like(other) && self.difference(other).is_none())
+        let is_comparable = self.row_format == other.row_format && self.has_fields_like(other);
+        self.equals(other) || (is_comparable && self.difference(other).is_none())
     }
 
     /// The words that name the field in which the two differ, if they do. They are empty if no field is known.
@@ -112,6 +117,8 @@ impl StateDigest {
         }
         if other.fields.is_empty() {
             Some("because that member has different fields and runs Quorate 0.2.0".to_owned())
+        } else if self.row_format != other.row_format {
+            Some("because that member uses a different implementation of the embedded store".to_owned())
         } else {
             fields::unmatched(&self.fields, &other.fields).map(|name| {
                 format!("for the field `{name}`, which is missing or has a different type on that member")
@@ -124,6 +131,7 @@ impl StateDigest {
         let is_known = |field: &&Field| in_effect.fields.iter().any(|known| known.id == field.id);
         Self {
             digest: self.digest,
+            row_format: self.row_format,
             fields: self.fields.iter().filter(is_known).cloned().collect(),
             ..Self::default()
         }

@@ -16,6 +16,8 @@ pub(super) struct Turns {
     /// The member that has the turn, and the time since it has got it.
     holder: Option<(NodeId, Duration)>,
     stage: Stage,
+    /// True if the other members may believe that this one has the turn.
+    may_be_holder: bool,
     /// True if another member with the state was heard at the last tick. If not, this one pauses without a turn.
     has_peers: bool,
     /// The time until this member proposes again what may have been lost.
@@ -53,6 +55,12 @@ impl Turns {
         may
     }
 
+    /// Gives the turn back after a restart. A snapshot is taken during a turn, so the entry that began the turn is not
+    /// replayed, and the other members would wait until it expires.
+    pub(super) fn release_after_restart(&mut self) {
+        self.may_be_holder = true;
+    }
+
     pub(super) fn is_wanted(&self) -> bool {
         self.stage != Stage::Idle
     }
@@ -86,6 +94,9 @@ impl Turns {
     ) -> Option<Turn> {
         self.has_peers = tick.heard(members).len() > 1;
         self.repeat_in = self.repeat_in.saturating_sub(tick.passed);
+        if self.has_peers && self.holder.is_none() && std::mem::take(&mut self.may_be_holder) {
+            self.holder = Some((tick.node, Duration::ZERO));
+        }
         if let Some((holder, age)) = &mut self.holder {
             *age += tick.passed;
             if *age >= LONGEST_PAUSE || !tick.hears(*holder) {
@@ -121,3 +132,45 @@ impl Turns {
 
 /// A member whose entries are not committed for this long saves its snapshot without a turn.
 const WITHOUT_ANSWER: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use quorate_raft::Index;
+
+    use super::*;
+    use crate::contract::Program;
+
+    #[test]
+    fn restarted_member_gives_its_turn_back() {
+        let members = [NodeId(1), NodeId(2)];
+        let mut peer = Turns::default();
+        peer.on_turn(
+            Turn {
+                member: 1,
+                begins: true,
+            },
+            Some(NodeId(2)),
+            Availability::Free,
+        );
+        assert!(peer.is_taken());
+
+        let mut restarted = Turns::default();
+        restarted.release_after_restart();
+        let tick = Tick {
+            node: NodeId(1),
+            is_leader: false,
+            time_of_day: Duration::ZERO,
+            passed: REPEAT_AFTER,
+            applied: Index::ZERO,
+            committed: Index::ZERO,
+            programs: &BTreeMap::from([(NodeId(2), Program::default())]),
+        };
+        let release = restarted.tick(&tick, &members, Availability::Free).unwrap();
+        peer.on_turn(release, Some(NodeId(2)), Availability::Free);
+        restarted.on_turn(release, Some(NodeId(1)), Availability::Free);
+        assert!(!peer.is_taken());
+        assert!(restarted.tick(&tick, &members, Availability::Free).is_none());
+    }
+}

@@ -171,6 +171,9 @@ impl<A: Application> Supervisor<A> {
         self.settles_at = record.settles_at;
         if !record.commands.is_empty() {
             self.record(record.commands, record.state)?;
+            if self.has_store {
+                self.turns.release_after_restart();
+            }
         }
         self.effects.timers = Timers::default();
         for timer in record.timers {
