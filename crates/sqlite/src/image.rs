@@ -143,7 +143,8 @@ pub(crate) fn verify(
 pub(crate) fn check_structure(db: &Connection) -> Result<(), StorageError> {
     // A virtual table that cannot be opened would prevent the whole check. Shadow tables are still checked.
     native::drop_modules(db);
-    match db.query_row("PRAGMA main.quick_check(1)", [], |row| row.get::<_, String>(0)) {
+    let check = || db.query_row("PRAGMA main.quick_check(1)", [], |row| row.get::<_, String>(0));
+    match native::with_backward_read_ahead(check) {
         Ok(report) => match report.strip_prefix("*** in database main ***") {
             Some(problem) => Err(StorageError::Corrupt(problem.trim().to_owned())),
             None => Ok(()),

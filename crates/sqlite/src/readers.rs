@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use quorate::Cancellation;
@@ -75,8 +75,14 @@ impl Readers {
         let interruptions = self.interruptions.load(Relaxed);
         let readers = Arc::clone(self);
         let cancellation = cancellation.clone();
-        let must_stop =
-            move || readers.interruptions.load(Relaxed) != interruptions || cancellation.is_cancelled();
+        let start = Instant::now();
+        let must_stop = move || {
+            if start.elapsed() >= YIELD_AFTER {
+                // Otherwise, a thread that handles a command can wait for this query's whole time slice.
+                std::thread::yield_now();
+            }
+            readers.interruptions.load(Relaxed) != interruptions || cancellation.is_cancelled()
+        };
         reader.db.prepare_cached("SAVEPOINT quorate_query")?.execute([])?;
         reader
             .db
@@ -177,3 +183,5 @@ fn authorize_query(context: AuthContext<'_>) -> Authorization {
 /// SQLite executes this many instructions in well under a millisecond.
 const STEPS_BETWEEN_CHECKS: i32 = 2000;
 const WAIT_BETWEEN_CHECKS: Duration = Duration::from_millis(50);
+/// Queries that run for longer than this give way to other threads when all CPUs are busy.
+const YIELD_AFTER: Duration = Duration::from_millis(100);

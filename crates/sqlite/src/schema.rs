@@ -64,9 +64,24 @@ impl Table {
     }
 }
 
-pub(crate) fn has_virtual_tables(db: &Connection) -> rusqlite::Result<bool> {
-    db.prepare("SELECT 1 FROM sqlite_schema WHERE type = 'table' AND rootpage = 0")?
+/// The features of a schema that require extra work after each write.
+#[derive(Clone, Copy)]
+pub(crate) struct Features {
+    pub(crate) has_virtual_tables: bool,
+    pub(crate) may_defer_foreign_keys: bool,
+}
+
+pub(crate) fn features(db: &Connection) -> rusqlite::Result<Features> {
+    let any_table = |condition: &str| {
+        db.prepare(&format!(
+            "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND {condition}"
+        ))?
         .exists([])
+    };
+    Ok(Features {
+        has_virtual_tables: any_table("rootpage = 0")?,
+        may_defer_foreign_keys: any_table("instr(lower(sql), 'deferred')")?,
+    })
 }
 
 /// Returns true for the lowercase name of a pragma that only reads the schema or the data, whatever its argument is.

@@ -3,6 +3,8 @@
 #![allow(unsafe_code, reason = "rusqlite does not wrap these functions")]
 
 mod process_hooks;
+mod read_ahead;
+mod statement;
 mod vfs;
 
 use std::ffi::{c_int, c_void};
@@ -11,6 +13,8 @@ use std::ptr;
 use rusqlite::{Connection, ffi};
 
 pub(crate) use self::process_hooks::{install_error_log, install_time_zone_guard};
+pub(crate) use self::read_ahead::with_backward_read_ahead;
+pub(crate) use self::statement::OwnedStatement;
 pub(crate) use self::vfs::vfs_name;
 use crate::scope::Scope;
 

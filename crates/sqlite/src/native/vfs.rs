@@ -11,6 +11,7 @@ use std::time::UNIX_EPOCH;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use super::process_hooks::record_storage_failure;
+use super::read_ahead;
 use crate::scope::Scope;
 
 /// Registers the VFS on the first call, and returns its name. If registration fails, so does opening a connection.
@@ -96,10 +97,18 @@ unsafe extern "C" fn open(
 }
 
 unsafe extern "C" fn read(file: *mut sqlite3_file, buffer: *mut c_void, length: c_int, offset: i64) -> c_int {
-    // SAFETY: `open` has set `pMethods` to a `Methods`, and the arguments are passed on unchanged.
+    // SAFETY: `open` has set `pMethods` to a `Methods`, and the arguments are passed on unchanged. A prefetch
+    // passes the length of its own buffer.
     unsafe {
         let methods = (*file).pMethods.cast::<Methods>();
         let read = (*methods).default.xRead.expect("every file can be read");
+        if let Some(range) = read_ahead::before_read(offset) {
+            // Only the effect on the operating system's cache matters, so errors are ignored too.
+            let mut discarded = vec![0_u8; PREFETCH_BYTES.into()];
+            for start in range.step_by(discarded.len()) {
+                read(file, discarded.as_mut_ptr().cast(), PREFETCH_BYTES.into(), start);
+            }
+        }
         recorded(read(file, buffer, length, offset))
     }
 }
@@ -126,6 +135,7 @@ fn recorded(code: c_int) -> c_int {
     code
 }
 
+const PREFETCH_BYTES: u16 = 32 << 10;
 const NAME: &CStr = c"quorate";
 /// 1970-01-01 is Julian day 2,440,587.5.
 const UNIX_EPOCH_IN_JULIAN_MILLIS: i64 = 2_440_587 * 86_400_000 + 43_200_000;

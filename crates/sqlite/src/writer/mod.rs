@@ -27,13 +27,15 @@ use crate::scope::{ForeignKeys, Scope};
 use crate::{mark, schema};
 
 pub(crate) struct Writer {
+    /// Declared before `db`, so that they are dropped first.
+    statements: savepoint::Statements,
     db: Connection,
     /// The application's setting, which is either `Enforced` or `Disabled`.
     foreign_keys: ForeignKeys,
     rejected_functions: BTreeSet<String>,
     command: Cell<Option<Command>>,
     has_savepoint: Cell<bool>,
-    has_virtual_tables: Cell<bool>,
+    features: Cell<schema::Features>,
     /// True if the schema or the statistics may have changed in the open transaction.
     has_schema_changes: Cell<bool>,
     failure: OnceCell<String>,
@@ -82,9 +84,10 @@ impl Writer {
             rejected_functions,
             command: Cell::new(None),
             has_savepoint: Cell::new(false),
-            has_virtual_tables: Cell::new(schema::has_virtual_tables(&db)?),
+            features: Cell::new(schema::features(&db)?),
             has_schema_changes: Cell::new(false),
             failure: OnceCell::new(),
+            statements: savepoint::Statements::prepare(&db)?,
             db,
         })
     }
@@ -196,12 +199,8 @@ impl Writer {
     fn reset_connection(&self) -> rusqlite::Result<()> {
         self.db.flush_prepared_statement_cache();
         self.db.execute_batch("PRAGMA writable_schema = RESET")?;
-        self.has_virtual_tables.set(schema::has_virtual_tables(&self.db)?);
+        self.features.set(schema::features(&self.db)?);
         Ok(())
-    }
-
-    fn execute(&self, sql: &str) -> rusqlite::Result<()> {
-        self.db.prepare_cached(sql)?.execute([]).map(drop)
     }
 
     fn check(&self) -> rusqlite::Result<()> {

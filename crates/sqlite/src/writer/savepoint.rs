@@ -5,7 +5,7 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 
 use super::{Access, Writer};
 use crate::error::Rejection;
-use crate::native;
+use crate::native::{self, OwnedStatement};
 use crate::scope::{ForeignKeys, Scope};
 
 /// The open savepoint of a write. Dropping it ends the write, because a node survives a panic in a query or a migration.
@@ -55,13 +55,15 @@ impl<'a> Savepoint<'a> {
 
         let is_kept = self.has_succeeded && self.scope.rejection.is_none();
         if !is_kept {
-            writer.execute(UNDO_SAVEPOINT)?;
+            writer.statements.undo.execute()?;
         }
-        writer.execute(RELEASE_SAVEPOINT)?;
+        writer.statements.release.execute()?;
         // Repairing old foreign key violations can make SQLite's count of deferred ones negative, which would hide a
         // later violation or fail the commit. Preparing this pragma resets the count and the setting. It is not
         // executed, because that would invalidate all cached statements.
-        writer.db.prepare("PRAGMA defer_foreign_keys = OFF")?;
+        if writer.features.get().may_defer_foreign_keys || self.scope.needs_reset {
+            writer.db.prepare("PRAGMA defer_foreign_keys = OFF")?;
+        }
         if self.scope.needs_reset {
             writer.reset_connection()?;
         }
@@ -101,18 +103,33 @@ fn begin(writer: &Writer, access: Access, foreign_keys: ForeignKeys) -> rusqlite
     native::reset_last_insert_rowid(db);
     db.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, foreign_keys == ForeignKeys::Enforced)?;
     if db.changes() != 0 {
-        writer.execute(RESET_CHANGES)?;
+        writer.statements.reset_changes.execute()?;
     }
     if access == Access::Read {
         db.execute_batch("PRAGMA query_only = ON")?;
     }
-    writer.execute(OPEN_SAVEPOINT)
+    writer.statements.open.execute()
+}
+
+/// The statements around each write. They are not in the statement cache, whose lookups cost more than running them,
+/// and through which the application could bypass the authorizer.
+pub(super) struct Statements {
+    open: OwnedStatement,
+    undo: OwnedStatement,
+    release: OwnedStatement,
+    /// Sets `changes()` to zero, for which SQLite has no function.
+    reset_changes: OwnedStatement,
+}
+
+impl Statements {
+    pub(super) fn prepare(db: &Connection) -> rusqlite::Result<Self> {
+        Ok(Self {
+            open: OwnedStatement::prepare(db, c"SAVEPOINT quorate_write")?,
+            undo: OwnedStatement::prepare(db, c"ROLLBACK TO quorate_write")?,
+            release: OwnedStatement::prepare(db, c"RELEASE quorate_write")?,
+            reset_changes: OwnedStatement::prepare(db, c"DELETE FROM quorate_mark WHERE rowid = NULL")?,
+        })
+    }
 }
 
 pub(super) const NAME: &str = "quorate_write";
-// The application shares the statement cache, which bypasses the authorizer. The comments keep these entries separate.
-const OPEN_SAVEPOINT: &str = "/* quorate */ SAVEPOINT quorate_write";
-const UNDO_SAVEPOINT: &str = "/* quorate */ ROLLBACK TO quorate_write";
-const RELEASE_SAVEPOINT: &str = "/* quorate */ RELEASE quorate_write";
-/// Sets `changes()` to zero, for which SQLite has no function.
-const RESET_CHANGES: &str = "/* quorate */ DELETE FROM quorate_mark WHERE rowid = NULL";

@@ -15,7 +15,7 @@ impl Writer {
         }
         if self.may_have_virtual_tables(scope) {
             // A new savepoint makes full-text indexes write their buffered changes.
-            scope.enter(|| self.execute("SAVEPOINT quorate_flush"))?;
+            scope.enter(|| self.db.prepare_cached("SAVEPOINT quorate_flush")?.execute([]))?;
         }
         if native::has_deferred_violations(&self.db) {
             return Err(sqlite_error(
@@ -50,7 +50,7 @@ impl Writer {
     }
 
     fn may_have_virtual_tables(&self, scope: &Scope) -> bool {
-        self.has_virtual_tables.get() || scope.needs_reset
+        self.features.get().has_virtual_tables || scope.needs_reset
     }
 
     fn check_all_foreign_keys(&self) -> rusqlite::Result<()> {
