@@ -85,7 +85,7 @@ step_long_tests() {
         check "long tests of the core" cargo test --no-fail-fast --profile long-tests "${core[@]}" --tests -- --include-ignored
     check "long tests of the server" cargo test --no-fail-fast --test api --test e2e -- --ignored
     QUORATE_SEEDS=400 check "stores lose their unsynced writes" cargo test --test replica stores::a_store_that_loses -- --nocapture
-    QUORATE_SEEDS=40 check "a cluster matches plain SQLite" cargo test --test sqlite differential -- --nocapture
+    QUORATE_SEEDS=40 check "long tests of SQLite" cargo test --test sqlite -- --include-ignored
     check "tests of the tools" cargo test --no-fail-fast -p quorate-diff -p quorate-mutants -p quorate-rig
 }
 

@@ -121,7 +121,7 @@ impl Output {
 
 /// Each value is a type tag, an 8-byte number and, for text or a blob, that many bytes.
 fn encode(row: &rusqlite::Row<'_>) -> rusqlite::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(TYPICAL_ROW_BYTES);
     let mut put = |tag: u8, number: u64, data: &[u8]| {
         bytes.push(tag);
         bytes.extend_from_slice(&number.to_le_bytes());
@@ -159,6 +159,7 @@ const STATISTICS: &str = "
 const HEADER: &str = "
     SELECT user_version, application_id FROM pragma_user_version, pragma_application_id
     WHERE user_version != 0 OR application_id != 0";
+const TYPICAL_ROW_BYTES: usize = 256;
 const BATCH_BYTES: usize = 256 << 10;
 /// More than the node hashes in one tick, so that it rarely waits for the disk.
 const QUEUED_BATCHES: usize = 16;

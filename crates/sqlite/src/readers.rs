@@ -47,6 +47,8 @@ pub(crate) enum Admission {
 
 struct Reader {
     db: Connection,
+    /// Tells the connection's hooks when the running query must stop. `None` between queries.
+    stop: Arc<Mutex<Option<Cancellation>>>,
     generation: u64,
 }
 
@@ -71,7 +73,7 @@ impl Readers {
         cancellation: &Cancellation,
         query: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut reader = self.take(cancellation)?;
+        let reader = self.take(cancellation)?;
         let interruptions = self.interruptions.load(Relaxed);
         let readers = Arc::clone(self);
         let cancellation = cancellation.clone();
@@ -84,11 +86,19 @@ impl Readers {
             readers.interruptions.load(Relaxed) != interruptions || cancellation.is_cancelled()
         };
         reader.db.prepare_cached("SAVEPOINT quorate_query")?.execute([])?;
-        reader
-            .db
-            .progress_handler(STEPS_BETWEEN_CHECKS, Some(must_stop))?;
+        *reader.stop.lock() = Some(Cancellation::when(must_stop));
 
-        let result = query(&reader.db);
+        let mut result = query(&reader.db);
+        if result.is_err()
+            && reader
+                .stop
+                .lock()
+                .as_ref()
+                .is_some_and(Cancellation::is_cancelled)
+        {
+            // The authorizer's error would not explain why the query was stopped.
+            result = Err(interrupted().into());
+        }
 
         // After an error here, or a panic above, the connection is closed instead of reused.
         if reader.end_query().is_ok() {
@@ -122,7 +132,7 @@ impl Readers {
         let mut pool = self.pool.lock();
         while pool.admission == Admission::Wait {
             if cancellation.is_cancelled() {
-                return Err(sqlite_error(ffi::SQLITE_INTERRUPT, "interrupted"));
+                return Err(interrupted());
             }
             self.admission_changed.wait_for(&mut pool, WAIT_BETWEEN_CHECKS);
         }
@@ -136,29 +146,43 @@ impl Readers {
         let generation = pool.generation;
         let _opening = self.opening.read();
         drop(pool);
-        let db = self
-            .connect()
-            .map_err(|error| sqlite_error(ffi::SQLITE_CANTOPEN, error))?;
-        Ok(Reader { db, generation })
+        self.connect(generation)
+            .map_err(|error| sqlite_error(ffi::SQLITE_CANTOPEN, error))
     }
 
-    fn connect(&self) -> Result<Connection, StorageError> {
+    fn connect(&self, generation: u64) -> Result<Reader, StorageError> {
         let mut db = self.connector.read_only(&self.path)?;
         // A read-only connection could still create temporary tables, which later queries would see.
         db.execute_batch("PRAGMA query_only = ON")?;
-        db.authorizer(Some(authorize_query))?;
-        Ok(db)
+
+        let stop = Arc::new(Mutex::new(None));
+        let watched = Arc::clone(&stop);
+        let must_stop = move || watched.lock().as_ref().is_some_and(Cancellation::is_cancelled);
+        db.progress_handler(STEPS_BETWEEN_CHECKS, Some(must_stop.clone()))?;
+        // Steps are counted per statement, so a loop that prepares short statements never reaches the progress handler.
+        db.authorizer(Some(move |context: AuthContext<'_>| {
+            if context.action == AuthAction::Select && must_stop() {
+                Authorization::Deny
+            } else {
+                authorize_query(context)
+            }
+        }))?;
+        Ok(Reader { db, stop, generation })
     }
 }
 
 impl Reader {
-    fn end_query(&mut self) -> rusqlite::Result<()> {
-        self.db.progress_handler(0, None::<fn() -> bool>)?;
+    fn end_query(&self) -> rusqlite::Result<()> {
+        *self.stop.lock() = None;
         self.db
             .prepare_cached("RELEASE quorate_query")?
             .execute([])
             .map(drop)
     }
+}
+
+fn interrupted() -> rusqlite::Error {
+    sqlite_error(ffi::SQLITE_INTERRUPT, "interrupted")
 }
 
 /// Denies statements that would change the connection for later queries.

@@ -76,7 +76,8 @@ impl Scope {
             }
         }
 
-        let _resume = Resume(CURRENT.take());
+        let is_in_scope = CURRENT.with_borrow(Option::is_some);
+        let _resume = is_in_scope.then(|| Resume(CURRENT.take()));
         code()
     }
 

@@ -18,6 +18,7 @@ pub(crate) fn install_error_log() {
         // SAFETY: SQLite passes a C string that is valid during the call.
         let message = unsafe { CStr::from_ptr(message) }.to_string_lossy();
         tracing::trace!(code, "{message}");
+        let is_local_failure = is_storage_failure(code) && !is_allocation_limit(code, &message);
         Scope::current(|scope| {
             scope.reject_if_rolled_back();
             let is_routine = matches!(
@@ -25,7 +26,7 @@ pub(crate) fn install_error_log() {
                 ffi::SQLITE_CONSTRAINT | ffi::SQLITE_SCHEMA | ffi::SQLITE_WARNING
             );
             scope.may_have_tokenizer_error |= !is_routine;
-            if is_storage_failure(code) {
+            if is_local_failure {
                 record_storage_failure(scope, code);
             }
         });
@@ -34,6 +35,19 @@ pub(crate) fn install_error_log() {
     let callback: unsafe extern "C" fn(_, _, _) = on_error;
     // SAFETY: since SQLite 3.42, this option may be set at any time. The arguments have the documented types.
     unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_LOG, callback, ptr::null_mut::<c_void>()) };
+}
+
+/// Returns true if this message does not show a real shortage of memory.
+///
+/// SQLite refuses allocations of 2 GiB or more on every member, with the same result code. Only a real shortage makes
+/// the allocator log its own message first, unless the application has set a heap limit.
+fn is_allocation_limit(code: c_int, message: &str) -> bool {
+    // The order matters: the allocator logs while it holds the mutex that protects the limit.
+    if code != ffi::SQLITE_NOMEM || message.starts_with("failed ") {
+        return false;
+    }
+    // SAFETY: a negative argument only reads the limit.
+    unsafe { ffi::sqlite3_hard_heap_limit64(-1) == 0 }
 }
 
 /// Records only the result code, because SQLite's log message can contain the text of a statement.

@@ -86,3 +86,15 @@ fn failed_file_write_stops_the_member() {
     assert_eq!(member.query("SELECT a FROM t"), "1");
     assert_eq!(member.db().mark().unwrap().unwrap(), b"committed");
 }
+
+#[test]
+#[ignore = "needs 3 GB of memory"]
+fn allocation_limit_fails_only_its_command() {
+    let mut member = Member::with("CREATE TABLE t (a)");
+    member.write(&fill(25, 1));
+    assert_eq!(member.apply("DELETE FROM t WHERE rowid = 1"), "ok");
+    let response = member.apply("SELECT length(jsonb_group_array(printf('%.*c', 100000000, 'x'))) FROM t");
+    assert!(response.contains("out of memory"), "{response}");
+    member.commit();
+    assert_eq!(member.query("SELECT count(*) FROM t"), "24");
+}

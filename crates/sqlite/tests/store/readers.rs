@@ -99,6 +99,19 @@ fn cancellation_interrupts_only_its_own_query() {
 }
 
 #[test]
+fn cancellation_interrupts_a_loop_of_short_statements() {
+    let mut member = Member::new();
+    let task = member
+        .db()
+        .query(|db| (0..1000).try_for_each(|_| db.query_row("SELECT 1", [], |_| Ok(()))));
+    let QueryTask::Background(work) = task else {
+        panic!("queries run in the background");
+    };
+    let error = work(&Cancellation::when(|| true)).unwrap_err();
+    assert_eq!(error.sqlite_error_code(), Some(ErrorCode::OperationInterrupted));
+}
+
+#[test]
 fn query_fails_after_the_store_has_closed() {
     let mut member = Member::new();
     let task = query(member.db(), "SELECT 1");
