@@ -10,6 +10,7 @@
 //! - The journal is bounded like the transaction, and is not persisted: a restart replays the Raft log instead.
 
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{Application, Supervisor};
@@ -23,6 +24,8 @@ pub(super) struct Journal {
     /// The transaction to which `steps` belong. `None` if the store cannot roll back, in which case nothing is recorded.
     transaction: Option<u64>,
     steps: Vec<Step>,
+    /// The encoded commands of all calls, in one buffer to avoid an allocation for each.
+    commands: Vec<u8>,
 }
 
 /// The application code that a call runs.
@@ -42,8 +45,8 @@ enum Step {
 
 #[derive(Debug)]
 struct Call {
-    /// `None` for a migration.
-    command: Option<Vec<u8>>,
+    /// The location in [`Journal::commands`], or `None` for a migration.
+    command: Option<Range<usize>>,
     inputs: CallInputs,
     /// Set if this call caused a rollback, which redo must not cause again.
     write_limit: Option<u64>,
@@ -85,7 +88,11 @@ impl<A: Application> Supervisor<A> {
             CommandEnd::RolledBack { earlier_writes } => Some(earlier_writes),
         };
         let command = match work {
-            Work::Command(bytes) => Some(bytes.to_vec()),
+            Work::Command(bytes) => {
+                let commands = &mut self.journal.commands;
+                commands.extend_from_slice(bytes);
+                Some(commands.len() - bytes.len()..commands.len())
+            }
             Work::Migration => None,
         };
         self.journal.steps.push(Step::Call(Call {
@@ -113,6 +120,7 @@ impl<A: Application> Supervisor<A> {
         if transaction != self.journal.transaction {
             self.journal.transaction = transaction;
             self.journal.steps.clear();
+            self.journal.commands.clear();
             self.journal_state()?;
         }
         Ok(Some(UndoPoint(self.journal.steps.len())))
@@ -149,7 +157,10 @@ impl<A: Application> Supervisor<A> {
         if call.write_limit == Some(0) {
             return Ok(());
         }
-        let decoded = call.command.as_ref().map(|bytes| self.decode(bytes));
+        let decoded = call
+            .command
+            .clone()
+            .map(|range| self.decode(&self.journal.commands[range]));
         let decoded = decoded.transpose().map_err(io::Error::other)?;
         let mut effects = Effects::for_redo(&call.inputs, self.program());
         let start = CommandStart {
