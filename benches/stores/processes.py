@@ -45,6 +45,8 @@ class Cluster(contextlib.ExitStack):
 
     def __init__(self, system: str) -> None:
         super().__init__()
+        # The previous run's unsynced writes and deletions must not slow this one down.
+        os.sync()
         self.system = system
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="quorate-stores-")))
         self.log_file = self.enter_context((self.directory / "log").open("a"))
