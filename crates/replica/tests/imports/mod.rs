@@ -247,7 +247,7 @@ fn used_directory_is_refused_before_the_database_is_read() {
     app.store.on_import = Some(Box::new(|_| panic!("the import has started")));
     assert_says(
         alone(root.path()).machine(app).bootstrap().unwrap_err(),
-        &["IDENTITY"],
+        &["already contains node data"],
     );
 }
 
