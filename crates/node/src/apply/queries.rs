@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_raft::Index;
+use sync_wrapper::SyncWrapper;
 
 use super::{Applier, ApplyFailure, Reading, Respond};
 use crate::contract::{Cancellation, Durability, Machine, QueryTask};
@@ -71,8 +72,8 @@ impl<T> BackgroundWork<T> {
 #[derive(derive_more::Debug)]
 #[debug("HeldQueries")]
 pub(super) struct HeldQueries<T, A> {
-    /// In the order in which the queries started.
-    queries: Vec<(Work<T>, A)>,
+    /// In the order in which the queries started. The wrapper keeps the public types that contain an applier `Sync`.
+    queries: Vec<(SyncWrapper<Work<T>>, A)>,
     /// The number of queries at the front that need no further commit.
     ready: usize,
     /// Shared with all work that was released since the last installation of a snapshot.
@@ -106,6 +107,7 @@ impl<T, A> HeldQueries<T, A> {
         let ready = self.queries.drain(..std::mem::take(&mut self.ready));
         Vec::from_iter(ready.map(|(work, responder)| {
             let is_interrupted = Arc::clone(&self.is_interrupted);
+            let work = work.into_inner();
             (BackgroundWork { work, is_interrupted }, responder)
         }))
     }
@@ -180,7 +182,7 @@ impl<M: Machine, A: Respond<M::Answer>> Applier<M, A> {
         match catch_unwind(AssertUnwindSafe(|| self.machine.start_query(query))) {
             Ok(QueryTask::Ready(answer)) => responder.respond(answer),
             Ok(QueryTask::Background(work)) => {
-                self.held.queries.push((work, responder));
+                self.held.queries.push((SyncWrapper::new(work), responder));
                 if self.storing.as_ref().is_none_or(|it| it.uncommitted == 0) {
                     self.held.note_commit();
                 }
