@@ -92,6 +92,7 @@ pub mod machine;
 pub mod maintenance;
 pub mod managed;
 pub mod member;
+pub mod recovery;
 pub mod replay;
 pub mod roster;
 pub mod saver;

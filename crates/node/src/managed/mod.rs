@@ -47,6 +47,7 @@ mod planner;
 mod process_status;
 mod reconciler;
 mod recovery;
+mod site;
 #[cfg(test)]
 mod tests;
 
@@ -64,6 +65,7 @@ pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_intact};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
+pub use site::Site;
 
 /// True for this node itself and, on a leader, for each member that it has had contact with within an election timeout.
 /// A new leader presumes that all members are active. `progress` is the leader's replication state for its peers.

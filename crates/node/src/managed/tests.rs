@@ -303,7 +303,7 @@ fn crash_while_installing_new_data_rolls_back_or_keeps_both_copies() {
             write_node_files(&disk, "", "old");
             write_node_files(&disk, Directory::NEW_DATA, "new");
             disk.fail_nth(op, nth);
-            let is_done = directory(&disk).install_new_data().is_ok();
+            let is_done = directory(&disk).install(Directory::NEW_DATA).is_ok();
             disk.clear_faults();
             crash(&disk);
             directory(&disk).finish_interrupted_moves().unwrap();

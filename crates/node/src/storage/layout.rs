@@ -14,8 +14,8 @@ use quorate_wal::Disk;
 
 use super::watermark::Watermark;
 use super::{
-    SEGMENTS_DIR, SNAPSHOTS_DIR, WAL_DIR, archived, file_copy, identity, kind, origin, peers, predecessor,
-    progress, snapshots, starts,
+    SEGMENTS_DIR, SNAPSHOTS_DIR, WAL_DIR, ancestry, archived, file_copy, identity, kind, origin, peers,
+    predecessor, progress, snapshots, starts,
 };
 
 /// The subdirectories that can hold both a node's files and foreign ones.
@@ -111,7 +111,8 @@ pub(crate) fn names_in(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<Stri
     }
 }
 
-const SMALL_FILES: [&str; 9] = [
+const SMALL_FILES: [&str; 10] = [
+    ancestry::FILE,
     archived::FILE,
     identity::FILE,
     kind::FILE,

@@ -26,6 +26,7 @@
 //!
 //! If the log and the newest snapshot do not fit together at a start, a table in `recovery` decides what happens.
 
+pub mod ancestry;
 pub mod archived;
 mod backlog;
 mod bootstrap;
@@ -56,7 +57,7 @@ mod snapshots;
 mod space_manager;
 mod starts;
 mod watermark;
-mod whole_file;
+pub(crate) mod whole_file;
 
 use std::path::Path;
 use std::sync::Arc;

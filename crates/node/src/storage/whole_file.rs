@@ -11,7 +11,7 @@ use super::StorageError;
 
 /// Reads the first `most` bytes of a file. `None` if it does not exist. One that the disk cannot read is empty, and
 /// so counts as damaged.
-pub(super) fn read(disk: &dyn Disk, name: &str, most: usize) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read(disk: &dyn Disk, name: &str, most: usize) -> Result<Option<Vec<u8>>, StorageError> {
     let text = disk.open(Path::new(name), OpenMode::Read).and_then(|file| {
         // A longer file loses its last line, the checksum, and is then refused.
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
@@ -29,7 +29,7 @@ pub(super) fn read(disk: &dyn Disk, name: &str, most: usize) -> Result<Option<Ve
 }
 
 /// Replaces a file durably.
-pub(super) fn replace(disk: &dyn Disk, name: &str, text: &str) -> Result<(), StorageError> {
+pub(crate) fn replace(disk: &dyn Disk, name: &str, text: &str) -> Result<(), StorageError> {
     let at = |error| StorageError::io(name, error);
     let unfinished = format!("{name}.tmp");
     let unfinished = Path::new(&unfinished);
@@ -46,14 +46,23 @@ pub(super) fn replace(disk: &dyn Disk, name: &str, text: &str) -> Result<(), Sto
     disk.sync_dir(Path::new("")).map_err(at)
 }
 
+/// Removes a file durably, if it exists.
+pub(crate) fn remove(disk: &dyn Disk, name: &str) -> Result<(), StorageError> {
+    let at = |error| StorageError::io(name, error);
+    match disk.remove(Path::new(name)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(error)),
+        Ok(()) | Err(_) => disk.sync_dir(Path::new("")).map_err(at),
+    }
+}
+
 /// Appends the checksum to the lines.
-pub(super) fn sealed(lines: String) -> String {
+pub(crate) fn sealed(lines: String) -> String {
     let checksum = crc32c::crc32c(lines.as_bytes());
     format!("{lines}crc32c {checksum:08x}\n")
 }
 
 /// The one bit that keeps a file from agreeing with its checksum, if there is one.
-pub(super) fn flipped_bit(text: &[u8]) -> Option<Bit> {
+pub(crate) fn flipped_bit(text: &[u8]) -> Option<Bit> {
     const LAST_LINE: usize = "crc32c 1a2b3c4d\n".len();
     let (lines, last) = text.split_at(text.len().checked_sub(LAST_LINE)?);
     let right = format!("crc32c {:08x}\n", crc32c::crc32c(lines));
@@ -140,7 +149,7 @@ impl ParseError {
 }
 
 /// Verifies a file, and returns the lines between the first two, which name its kind and format, and the checksum.
-pub(super) fn unsealed<'a>(
+pub(crate) fn unsealed<'a>(
     text: &'a [u8],
     title: &'static str,
     format: u32,
@@ -177,7 +186,7 @@ pub(super) fn unsealed<'a>(
 }
 
 /// The rest of the line that begins with `name` and a space.
-pub(super) fn field<'a>(lines: &[&'a str], name: &str) -> Option<&'a str> {
+pub(crate) fn field<'a>(lines: &[&'a str], name: &str) -> Option<&'a str> {
     lines
         .iter()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))

@@ -62,11 +62,11 @@ impl Directory {
         self.move_out(|| self.create_durably(ABANDONING))
     }
 
-    /// Sets the current data aside and replaces it with [`Self::NEW_DATA`], which must be complete and durable.
-    pub(crate) fn install_new_data(&self) -> Result<(), StorageError> {
+    /// Sets the current data aside and replaces it with the data at `path`, which must be complete and durable.
+    pub(crate) fn install(&self, path: &str) -> Result<(), StorageError> {
         self.move_out(|| {
             // This rename is the commit point of the recovery or restore.
-            self.rename(Self::NEW_DATA, RECOVERED)?;
+            self.rename(path, RECOVERED)?;
             self.delete_atomically(Self::SCRATCH)
         })
     }
@@ -89,6 +89,12 @@ impl Directory {
     pub(crate) fn discard_scratch(&self) -> Result<(), StorageError> {
         let _lock = (self.lock)()?;
         self.delete_set_aside(&[])
+    }
+
+    /// Deletes a build at `path` in `set-aside` that will not be installed. A node may be running, and never uses it.
+    pub(crate) fn discard(&self, path: &str) -> Result<(), StorageError> {
+        self.remove_all(Path::new(path))
+            .map_err(|error| self.storage_error(error))
     }
 
     /// Makes [`Self::SCRATCH`] an empty directory.

@@ -69,7 +69,7 @@ impl Directory {
     }
 
     /// Returns the cluster and member ID of the current data, if the identity file is readable.
-    pub(super) fn owner(&self) -> Option<Identity> {
+    pub(crate) fn owner(&self) -> Option<Identity> {
         identity::owner(self.disk.as_ref())
     }
 
@@ -158,7 +158,11 @@ impl Directory {
             .sum()
     }
 
-    pub(super) fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    pub(crate) fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
         Folder::of(&self.disk, path)
     }
 

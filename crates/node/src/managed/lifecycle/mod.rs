@@ -245,7 +245,7 @@ impl Lifecycle {
         // A failed build leaves incomplete files. Discarding a result loses nothing, because its source is kept.
         let is_allowed = self.may_install(&source, wanted, answers);
         if is_made && is_allowed {
-            self.directory.install_new_data()?;
+            self.directory.install(Directory::NEW_DATA)?;
             Ok(true)
         } else {
             self.directory.discard_scratch()?;

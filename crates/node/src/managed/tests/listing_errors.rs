@@ -14,7 +14,9 @@ use crate::storage::{StorageError, refuse_data_store};
 
 #[test]
 fn listing_error_while_installing_new_data_keeps_both_copies() {
-    check_each_listing_error(Directory::NEW_DATA, Directory::install_new_data);
+    check_each_listing_error(Directory::NEW_DATA, |directory| {
+        directory.install(Directory::NEW_DATA)
+    });
 }
 
 #[test]

@@ -1,0 +1,394 @@
+//! Executes a confirmed plan, by deriving the next instructions from each new survey. Performs no I/O.
+//!
+//! ```text
+//! Fencing ──> Building ──> Joining ──> Switching ──> done
+//!    └──(the cluster continues)──^
+//! ```
+//!
+//! # Invariants
+//!
+//! - The plan is computed again once all participants are fenced, because they may have accepted writes until then.
+//!   The result may use newer data than the operator has confirmed, but never older data or another history.
+//! - Every participant records the builder before the build starts. A later attempt therefore knows where a new cluster
+//!   may exist.
+//! - A member gives up its ID only after the cluster that it joins is durable.
+
+use std::collections::BTreeSet;
+
+use quorate_raft::Configuration;
+
+use super::{
+    Action, Activity, Build, BuildInput, Instruction, MemberReport, Plan, PlanError, Rebuild, Site, SourceId,
+    Survey, plan,
+};
+use crate::codec::frame::ClusterId;
+use crate::storage::ancestry::Attempt;
+
+/// One attempt to execute a plan. The caller alternates between surveying the members and sending instructions, and
+/// decides how long to wait.
+#[derive(Debug)]
+pub struct Coordinator {
+    attempt: Attempt,
+    plan: Plan,
+    stage: Stage,
+    /// The members that an earlier attempt had fenced. Canceling this attempt must not release them.
+    fenced_earlier: BTreeSet<String>,
+}
+
+/// How far a recovery has progressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stage {
+    /// The participants are stopping their nodes.
+    Fencing,
+    /// The builder is creating the new cluster.
+    Building,
+    /// The members are joining this cluster.
+    Joining(ClusterId),
+    /// The votes of this cluster are moving to this site.
+    Switching(ClusterId, Site),
+    /// All running members belong to this cluster. Stopped members complete their part when they are started.
+    Done(ClusterId),
+}
+
+/// What the caller does before the next survey.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Step {
+    /// The instructions to send, with the names of their recipients.
+    pub send: Vec<(String, Instruction)>,
+    /// The members that have not completed the current stage.
+    pub waiting_for: BTreeSet<String>,
+}
+
+/// The reason why a recovery cannot continue.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Aborted {
+    /// The confirmed plan no longer fits the members' data.
+    #[error("the cluster has changed since the plan was made; run the recovery again to get a new plan")]
+    Changed,
+    /// The fenced members allow no plan at all.
+    #[error("the cluster has changed since the plan was made: {0}")]
+    NoPlan(PlanError),
+    /// A later attempt has fenced this member.
+    #[error("another recovery has taken over member {0:?}")]
+    Superseded(String),
+    /// The builder has failed with this message. Its data is unchanged.
+    #[error("member {0:?} failed to build the new cluster: {1}")]
+    BuildFailed(String, String),
+}
+
+impl Coordinator {
+    /// Starts executing `plan`, which was made from `survey`. `nonce` must be random.
+    ///
+    /// If the plan's source is not on a member, the caller restores it to [`Build::directory`] before the first step. A
+    /// backup that turns out to be unreadable then causes no downtime.
+    #[must_use]
+    pub fn new(survey: &Survey, plan: Plan, nonce: u64) -> Self {
+        let fences = || {
+            survey
+                .reports
+                .iter()
+                .filter_map(|(name, report)| Some((name, report.fence.as_ref()?)))
+        };
+        let highest = fences().map(|(_, fence)| fence.attempt.number).max().unwrap_or(0);
+        Self {
+            attempt: Attempt {
+                number: highest.saturating_add(1),
+                nonce,
+            },
+            plan,
+            stage: Stage::Fencing,
+            fenced_earlier: fences().map(|(name, _)| name.clone()).collect(),
+        }
+    }
+
+    /// Returns the ID of this attempt.
+    #[must_use]
+    pub fn attempt(&self) -> Attempt {
+        self.attempt
+    }
+
+    /// Returns the current stage.
+    #[must_use]
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    /// Returns the plan, which is final after [`Stage::Fencing`].
+    #[must_use]
+    pub fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    /// Advances the recovery, given a survey that was taken after the previous step.
+    ///
+    /// # Errors
+    /// See [`Aborted`]. The caller then sends the instructions from [`Self::cancel`].
+    pub fn step(&mut self, survey: &Survey) -> Result<Step, Aborted> {
+        for name in self.plan.participants() {
+            let fence = survey.reports.get(&name).and_then(|report| report.fence.as_ref());
+            if fence.is_some_and(|fence| fence.attempt > self.attempt) {
+                return Err(Aborted::Superseded(name));
+            }
+        }
+        loop {
+            let stage = self.stage;
+            let step = match stage {
+                Stage::Fencing => self.fence(survey)?,
+                Stage::Building => self.build(survey)?,
+                Stage::Joining(cluster) => self.join(survey, cluster),
+                Stage::Switching(cluster, site) => self.switch(survey, cluster, site),
+                Stage::Done(_) => Step::default(),
+            };
+            if self.stage == stage {
+                return Ok(step);
+            }
+        }
+    }
+
+    /// Returns the instructions that undo this attempt. There are none once a new cluster may exist, because resuming
+    /// the old one could then cause split brain.
+    #[must_use]
+    pub fn cancel(self) -> Vec<(String, Instruction)> {
+        if self.stage != Stage::Fencing {
+            return Vec::new();
+        }
+        let fenced = &self.plan.participants() - &self.fenced_earlier;
+        fenced
+            .into_iter()
+            .map(|name| (name, Instruction::Resume(self.attempt)))
+            .collect()
+    }
+
+    fn fence(&mut self, survey: &Survey) -> Result<Step, Aborted> {
+        let step = self.missing_fences(survey);
+        if !step.waiting_for.is_empty() {
+            return Ok(step);
+        }
+
+        // Prepared data already occupies the space that the plan asked for.
+        let mut survey = survey.clone();
+        let is_prepared = self
+            .plan
+            .rebuild()
+            .is_some_and(|rebuild| input_of(rebuild) == BuildInput::Prepared);
+        if is_prepared && let Some(local) = survey.reports.get_mut(&survey.local) {
+            local.free_bytes = None;
+        }
+        let revised = match plan(&survey, &self.plan.intent) {
+            Ok(revised) => revised,
+            Err(PlanError::Busy(name)) => return Ok(Step::wait_for(name)),
+            Err(error) => return Err(Aborted::NoPlan(error)),
+        };
+        if !is_covered_by(&revised, &self.plan) {
+            return Err(Aborted::Changed);
+        }
+        self.plan = revised;
+
+        // The revised plan may have another builder, or a member that has just come back.
+        let step = self.missing_fences(&survey);
+        if step.waiting_for.is_empty() {
+            self.stage = match self.plan.action {
+                Action::Rebuild(_) => Stage::Building,
+                Action::Continue(cluster) => Stage::Joining(cluster),
+                Action::Switchover(cluster, site) => Stage::Switching(cluster, site),
+            };
+        }
+        Ok(step)
+    }
+
+    fn missing_fences(&mut self, survey: &Survey) -> Step {
+        let attempt = self.attempt;
+        let builder = self.plan.rebuild().map(|rebuild| rebuild.builder.clone());
+        let mut step = Step::default();
+        for name in self.plan.participants() {
+            let report = survey.reports.get(&name);
+            let fence = report.and_then(|report| report.fence.as_ref());
+            let mut builds = fence.iter().flat_map(|fence| &fence.builders);
+            if builds.any(|(other, _)| *other != attempt) {
+                self.fenced_earlier.insert(name.clone());
+            }
+
+            let is_fenced = fence.is_some_and(|fence| {
+                let knows_builder = builder
+                    .clone()
+                    .is_none_or(|name| fence.builders.contains(&(attempt, name)));
+                fence.attempt == attempt && knows_builder
+            });
+            if !is_fenced {
+                let builder = builder.clone();
+                step.send
+                    .push((name.clone(), Instruction::Fence { attempt, builder }));
+            }
+            let has_stopped =
+                report.is_some_and(|it| matches!(it.activity, Activity::Waiting | Activity::Stopped));
+            if !is_fenced || !has_stopped {
+                step.waiting_for.insert(name);
+            }
+        }
+        step
+    }
+
+    fn build(&mut self, survey: &Survey) -> Result<Step, Aborted> {
+        let rebuild = self
+            .plan
+            .rebuild()
+            .expect("only a plan with a rebuild reaches this stage");
+        let name = rebuild.builder.clone();
+        let mut step = Step::wait_for(name.clone());
+        let Some(report) = survey
+            .reports
+            .get(&name)
+            .filter(|report| report.activity != Activity::Busy)
+        else {
+            return Ok(step);
+        };
+
+        let is_built = report
+            .current()
+            .is_some_and(|data| data.ancestry.recovery == Some(self.attempt));
+        if is_built && let Some(cluster) = report.cluster() {
+            self.stage = Stage::Joining(cluster);
+            return Ok(step);
+        }
+        // The builder has lost its directory, or another attempt has released it.
+        if !self.is_held(report) {
+            return Err(Aborted::Changed);
+        }
+        if let Some(failure) = &report.failure {
+            // No new cluster exists, so the attempt can still be canceled.
+            self.stage = Stage::Fencing;
+            return Err(Aborted::BuildFailed(name, failure.clone()));
+        }
+
+        let build = Build {
+            attempt: self.attempt,
+            input: input_of(rebuild),
+            ancestry: rebuild.ancestry.clone(),
+            highest_revision: rebuild.highest_revision,
+            predecessor: rebuild.predecessor,
+        };
+        step.send.push((name, Instruction::Build(Box::new(build))));
+        Ok(step)
+    }
+
+    fn join(&mut self, survey: &Survey, cluster: ClusterId) -> Step {
+        let attempt = self.attempt;
+        let is_stopped = |report: &MemberReport| report.activity == Activity::Stopped;
+        // No member can join until the operator has started the member that has the data.
+        let needs_start = !survey.is_serving(cluster)
+            && survey
+                .reports
+                .values()
+                .any(|report| is_stopped(report) && report.usable_in(cluster).is_some());
+
+        let mut step = Step::default();
+        for name in self.plan.participants() {
+            let Some(report) = survey.reports.get(&name) else {
+                step.waiting_for.insert(name);
+                continue;
+            };
+            if self.is_held(report) {
+                let instruction = if self.plan.rejoining.contains(&name) {
+                    let peers = survey.peers.values().map(|peer| peer.address.clone()).collect();
+                    Instruction::Rejoin {
+                        attempt,
+                        cluster,
+                        peers,
+                    }
+                } else {
+                    Instruction::Resume(attempt)
+                };
+                step.send.push((name.clone(), instruction));
+            }
+            let is_finished = is_stopped(report) || needs_start || has_joined(report, cluster);
+            if self.is_held(report) || !is_finished {
+                step.waiting_for.insert(name);
+            }
+        }
+
+        if step.waiting_for.is_empty() {
+            let are_all_running = !survey.reports.values().any(is_stopped);
+            self.stage = match self.plan.rebuild() {
+                Some(rebuild) if are_all_running && rebuild.site != survey.site_of(&rebuild.builder) => {
+                    Stage::Switching(cluster, rebuild.site)
+                }
+                Some(_) | None => Stage::Done(cluster),
+            };
+        }
+        step
+    }
+
+    fn switch(&mut self, survey: &Survey, cluster: ClusterId, site: Site) -> Step {
+        let is_voter = |report: &MemberReport| {
+            let membership = report.current().and_then(|data| data.membership.as_ref());
+            has_joined(report, cluster) && membership.is_some_and(|(node, members)| members.is_voter(*node))
+        };
+        let mut step = Step::default();
+        for (name, peer) in &survey.peers {
+            let report = survey.reports.get(name);
+            if peer.site == site && !report.is_some_and(is_voter) {
+                step.waiting_for.insert(name.clone());
+            }
+            // The leader can change at any time, so every member is told.
+            if report.is_some_and(|report| report.serves(cluster)) {
+                step.send
+                    .push((name.clone(), Instruction::Switchover(cluster, site)));
+            }
+        }
+        if step.waiting_for.is_empty() {
+            self.stage = Stage::Done(cluster);
+        }
+        step
+    }
+
+    /// True if the member is fenced, and is waiting for this attempt's next instruction.
+    fn is_held(&self, report: &MemberReport) -> bool {
+        report
+            .fence
+            .as_ref()
+            .is_some_and(|fence| fence.attempt == self.attempt && fence.rejoin.is_none())
+    }
+}
+
+impl Step {
+    fn wait_for(name: String) -> Self {
+        Self {
+            send: Vec::new(),
+            waiting_for: BTreeSet::from([name]),
+        }
+    }
+}
+
+/// True if the operator's confirmation of `confirmed` also applies to `revised`.
+fn is_covered_by(revised: &Plan, confirmed: &Plan) -> bool {
+    let (Some(new), Some(old)) = (revised.rebuild(), confirmed.rebuild()) else {
+        return revised.action == confirmed.action && revised.rejoining.is_subset(&confirmed.rejoining);
+    };
+    let needs_other_preparation = input_of(new) == BuildInput::Prepared && new.source != old.source;
+    let is_same_history = new.source.data.cluster() == old.source.data.cluster();
+    let is_as_new = new.source.data.last() >= old.source.data.last();
+    let replaces_same_clusters = new
+        .ancestry
+        .ancestors
+        .keys()
+        .all(|id| old.ancestry.ancestors.contains_key(id));
+    !needs_other_preparation && is_same_history && is_as_new && replaces_same_clusters && new.site == old.site
+}
+
+fn input_of(rebuild: &Rebuild) -> BuildInput {
+    match rebuild.source.id {
+        SourceId::Member(_, slot) => BuildInput::Own(slot),
+        SourceId::Backup(_) | SourceId::Path(_) => BuildInput::Prepared,
+    }
+}
+
+/// True if the member has caught up, and no membership change is still adding it.
+fn has_joined(report: &MemberReport, cluster: ClusterId) -> bool {
+    let is_settled = |(node, members): &(_, Configuration)| {
+        members.is_member(*node) && !members.newcomers().contains(node) && !members.is_joint()
+    };
+    let membership = report.current().and_then(|data| data.membership.as_ref());
+    report.fence.is_none() && report.serves(cluster) && membership.is_some_and(is_settled)
+}

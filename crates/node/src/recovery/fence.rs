@@ -1,0 +1,110 @@
+//! The file `FENCE`, which records a member's part in an unfinished recovery.
+//!
+//! The file belongs to the process and not to a node, so it stays in place when data is set aside.
+//!
+//! ```text
+//! quorate fence
+//! format 1
+//! attempt 2 5f0c1d2e3a4b5c6d
+//! builder 2 5f0c1d2e3a4b5c6d a      (any number)
+//! rejoin 88969dbf9c292978           (optional)
+//! retired 00000000000000a1          (optional, after `rejoin`)
+//! peer 10.0.0.1:2380                (any number, after `rejoin`)
+//! crc32c 1a2b3c4d                   (of all lines above)
+//! ```
+
+use std::collections::BTreeSet;
+
+use quorate_raft::NodeId;
+
+use crate::codec::frame::ClusterId;
+use crate::storage::ancestry::Attempt;
+use crate::storage::whole_file;
+
+/// A member's promise not to run its old node until a recovery has decided what happens to its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Fence {
+    /// The only attempt whose instructions the member follows.
+    pub attempt: Attempt,
+    /// The members that may have built a new cluster, in this attempt or in an earlier unfinished one.
+    pub builders: BTreeSet<(Attempt, String)>,
+    /// Set once the member has been told which cluster to join.
+    pub rejoin: Option<Rejoin>,
+}
+
+/// A member's permission to leave its data behind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rejoin {
+    /// The cluster to join.
+    pub cluster: ClusterId,
+    /// The member ID that was given up.
+    pub retired: Option<NodeId>,
+    /// The addresses at which the cluster's members may be running.
+    pub peers: BTreeSet<String>,
+}
+
+impl Fence {
+    /// The name of the file.
+    pub const FILE: &str = "FENCE";
+
+    pub(super) fn new(attempt: Attempt) -> Self {
+        Self {
+            attempt,
+            builders: BTreeSet::new(),
+            rejoin: None,
+        }
+    }
+
+    pub(super) fn expects_build_of(&self, attempt: Attempt) -> bool {
+        self.builders.iter().any(|(other, _)| *other == attempt)
+    }
+
+    /// The text of the file, which is also the encoding in peer messages.
+    pub(super) fn format(&self) -> String {
+        let mut lines = vec![format!("attempt {}\n", self.attempt)];
+        for (attempt, name) in &self.builders {
+            lines.push(format!("builder {attempt} {name}\n"));
+        }
+        if let Some(rejoin) = &self.rejoin {
+            lines.push(format!("rejoin {}\n", rejoin.cluster));
+            lines.extend(rejoin.retired.map(|node| format!("retired {:016x}\n", node.0)));
+            lines.extend(rejoin.peers.iter().map(|address| format!("peer {address}\n")));
+        }
+        whole_file::sealed(format!("{HEAD}{}", lines.concat()))
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let hex = |digits| u64::from_str_radix(digits, 16).ok();
+        let mut lines = text.strip_prefix(HEAD)?.lines();
+        let (number, nonce) = lines.next()?.strip_prefix("attempt ")?.split_once(' ')?;
+        let mut fence = Self::new(Attempt::parse(number, nonce)?);
+        for line in lines {
+            match Vec::from_iter(line.splitn(4, ' '))[..] {
+                ["builder", number, nonce, name] => {
+                    fence
+                        .builders
+                        .insert((Attempt::parse(number, nonce)?, name.to_owned()));
+                }
+                ["rejoin", cluster] => {
+                    let cluster = ClusterId(hex(cluster)?);
+                    fence.rejoin = Some(Rejoin {
+                        cluster,
+                        retired: None,
+                        peers: BTreeSet::new(),
+                    });
+                }
+                ["retired", node] => fence.rejoin.as_mut()?.retired = Some(NodeId(hex(node)?)),
+                ["peer", address] => {
+                    fence.rejoin.as_mut()?.peers.insert(address.to_owned());
+                }
+                _ => {}
+            }
+        }
+        // This verifies the checksum, and rejects unknown lines.
+        (fence.format() == text).then_some(fence)
+    }
+}
+
+const HEAD: &str = "quorate fence\nformat 1\n";

@@ -1,0 +1,241 @@
+//! A member's side of a recovery. Decides which instructions it follows, and whether it may run a node.
+//!
+//! The participant takes precedence over everything else that starts a node, including a managed member's `Lifecycle`.
+//!
+//! # Invariants
+//!
+//! - A fence is durable before it is reported, so a restart cannot give the old cluster a quorum.
+//! - Only the attempt that holds the fence can build, rejoin or resume. Concurrent recoveries that reach a common
+//!   member therefore cannot both use it.
+//! - A build is installed only if its attempt still holds the fence. The installation is atomic, and keeps the old data.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::{Build, Condition, Fence, Instruction, MemberReport, Rejoin, Slot};
+use crate::managed::Directory;
+use crate::storage::ancestry::{Ancestry, Attempt};
+use crate::storage::predecessor::Predecessor;
+use crate::storage::{StorageError, whole_file};
+
+/// The recovery state of one member's process.
+pub struct Participant {
+    directory: Arc<Directory>,
+    fence: Option<Fence>,
+    /// The build to run. It is not persisted, because the coordinator repeats the instruction.
+    build: Option<Box<Build>>,
+    failure: Option<String>,
+}
+
+/// What a process must do because of a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Duty {
+    /// No recovery is in progress.
+    Run,
+    /// Stop the node, and neither start, join, bootstrap nor restore one.
+    Hold,
+    /// Hold, write the new data to [`Build::directory`], and call [`Participant::end_build`].
+    Build(Box<Build>),
+    /// Run a node only with a new member ID in this cluster. Call [`Participant::on_joined`] once it is a member.
+    Rejoin(Rejoin),
+}
+
+/// The reason why an instruction had no effect.
+#[derive(Debug, thiserror::Error)]
+pub enum InstructionError {
+    /// The instruction's attempt does not hold the fence.
+    #[error("another recovery has taken over this member, or this one has already released it")]
+    Superseded,
+    /// The fence could not be stored.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl Participant {
+    /// Reads the fence, and completes an installation that a crash interrupted.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub fn open(directory: Arc<Directory>) -> Result<Self, StorageError> {
+        let bytes = whole_file::read(directory.disk().as_ref(), Fence::FILE, MAX_FENCE_BYTES)?;
+        // A corrupt file still fences the member, and any attempt can take it over.
+        let lowest = Fence::new(Attempt { number: 0, nonce: 0 });
+        let fence = bytes.map(|bytes| Fence::parse(&String::from_utf8_lossy(&bytes)).unwrap_or(lowest));
+        let mut participant = Self {
+            directory,
+            fence,
+            build: None,
+            failure: None,
+        };
+
+        if let Some(fence) = &participant.fence {
+            participant.directory.finish_interrupted_moves()?;
+            let is_installed =
+                Ancestry::read(participant.directory.disk().as_ref())?.recovery == Some(fence.attempt);
+            if is_installed && fence.rejoin.is_none() {
+                participant.release()?;
+            }
+        }
+        Ok(participant)
+    }
+
+    /// Returns what the process must do now.
+    #[must_use]
+    pub fn duty(&self) -> Duty {
+        match (&self.fence, &self.build) {
+            (None, _) => Duty::Run,
+            (Some(_), Some(build)) => Duty::Build(build.clone()),
+            (Some(fence), None) => fence.rejoin.clone().map_or(Duty::Hold, Duty::Rejoin),
+        }
+    }
+
+    /// Adds the recovery state to a report whose data has been filled in.
+    pub fn describe(&self, report: &mut MemberReport) {
+        report.fence.clone_from(&self.fence);
+        report.failure.clone_from(&self.failure);
+        let retired = self
+            .fence
+            .as_ref()
+            .and_then(|fence| fence.rejoin.as_ref()?.retired);
+        if let Some(data) = report.data.get_mut(&Slot::Current)
+            && data.condition == Condition::Intact
+            && data
+                .membership
+                .as_ref()
+                .is_some_and(|(node, _)| Some(*node) == retired)
+        {
+            data.condition = Condition::Retired;
+        }
+    }
+
+    /// Follows an instruction, whose sender the caller has authorized. A switchover is left to the running node.
+    ///
+    /// # Errors
+    /// See [`InstructionError`].
+    pub fn on_instruction(&mut self, instruction: Instruction) -> Result<(), InstructionError> {
+        match instruction {
+            Instruction::Fence { attempt, builder } => self.on_fence(attempt, builder)?,
+            Instruction::Build(build) => {
+                let is_holding = self.fence_of(build.attempt)?.rejoin.is_none();
+                // The coordinator may already be releasing the other members because of the failure.
+                if is_holding && self.failure.is_none() {
+                    self.build = Some(build);
+                }
+            }
+            Instruction::Rejoin {
+                attempt,
+                cluster,
+                peers,
+            } => {
+                let mut fence = self.fence_of(attempt)?.clone();
+                // A repeated instruction must not retire the new ID.
+                let retired = self.directory.owner().map(|owner| owner.node);
+                fence.rejoin.get_or_insert(Rejoin {
+                    cluster,
+                    retired,
+                    peers,
+                });
+                self.store(fence)?;
+            }
+            Instruction::Resume(attempt) => {
+                self.fence_of(attempt)?;
+                self.release()?;
+            }
+            Instruction::Switchover(..) => {}
+        }
+        Ok(())
+    }
+
+    /// Ends a build, whose result is a complete data directory or an error message. Returns true if it was installed.
+    ///
+    /// # Errors
+    /// Fails if the disk fails. The installation may have been committed, so the caller must open the participant again.
+    pub fn end_build(&mut self, build: &Build, result: Result<(), String>) -> Result<bool, StorageError> {
+        let path = Build::directory(build.attempt);
+        let is_still_wanted = self
+            .build
+            .take_if(|current| current.attempt == build.attempt)
+            .is_some();
+        if !is_still_wanted || result.is_err() {
+            if is_still_wanted {
+                self.failure = result.err();
+            }
+            self.directory.discard(&path)?;
+            return Ok(false);
+        }
+
+        // The builder has recorded where the new log starts. What it replaces was final only after the fence.
+        let new_data = self.directory.subdirectory(Path::new(&path));
+        let built = Ancestry::read(new_data.as_ref())?;
+        let ancestry = Ancestry {
+            first_entry: built.first_entry,
+            first_revision: built.first_revision,
+            recovery: Some(build.attempt),
+            ..build.ancestry.clone()
+        };
+        ancestry.write(new_data.as_ref())?;
+        if let Some(cluster) = build.predecessor {
+            Predecessor { cluster, end: None }.write(new_data.as_ref())?;
+        }
+        self.directory.install(&path)?;
+        self.release()?;
+        Ok(true)
+    }
+
+    /// Ends [`Duty::Rejoin`], once the running node has stored a configuration that includes its new ID.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub fn on_joined(&mut self) -> Result<(), StorageError> {
+        let Duty::Rejoin(rejoin) = self.duty() else {
+            return Ok(());
+        };
+        let owner = self.directory.owner();
+        if owner.is_some_and(|owner| owner.cluster == rejoin.cluster && Some(owner.node) != rejoin.retired) {
+            self.release()?;
+        }
+        Ok(())
+    }
+
+    fn on_fence(&mut self, attempt: Attempt, builder: Option<String>) -> Result<(), InstructionError> {
+        let mut fence = self.fence.clone().unwrap_or_else(|| Fence::new(attempt));
+        // A delayed instruction must not stop the cluster that its own attempt has created.
+        let has_finished = Ancestry::read(self.directory.disk().as_ref())?.recovery == Some(attempt);
+        if attempt < fence.attempt || has_finished {
+            return Err(InstructionError::Superseded);
+        }
+        if attempt > fence.attempt {
+            fence.attempt = attempt;
+            fence.rejoin = None;
+            self.build = None;
+            self.failure = None;
+        }
+        fence.builders.extend(builder.map(|name| (attempt, name)));
+        Ok(self.store(fence)?)
+    }
+
+    fn fence_of(&self, attempt: Attempt) -> Result<&Fence, InstructionError> {
+        self.fence
+            .as_ref()
+            .filter(|fence| fence.attempt == attempt)
+            .ok_or(InstructionError::Superseded)
+    }
+
+    fn store(&mut self, fence: Fence) -> Result<(), StorageError> {
+        if self.fence.as_ref() != Some(&fence) {
+            whole_file::replace(self.directory.disk().as_ref(), Fence::FILE, &fence.format())?;
+            self.fence = Some(fence);
+        }
+        Ok(())
+    }
+
+    fn release(&mut self) -> Result<(), StorageError> {
+        whole_file::remove(self.directory.disk().as_ref(), Fence::FILE)?;
+        self.fence = None;
+        self.build = None;
+        self.failure = None;
+        Ok(())
+    }
+}
+
+const MAX_FENCE_BYTES: usize = 1 << 20;

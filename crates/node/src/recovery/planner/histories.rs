@@ -1,0 +1,237 @@
+//! Groups sources into histories, and decides which history and which source a recovery continues with.
+//!
+//! A *history* is a set of sources of one cluster that agree on all committed entries. Within a history, the newest
+//! source can be determined. Between histories, only an operator can choose, unless one is *obsolete*: giving it up
+//! loses nothing that an operator has not already agreed to lose.
+
+use crate::codec::frame::ClusterId;
+use crate::recovery::{Data, LogSummary, Loss, PlanError, Slot, Source, SourceId, Survey};
+
+/// The sources of one history. There is at least one, and all have a log summary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct History {
+    pub(super) cluster: ClusterId,
+    pub(super) sources: Vec<Source>,
+}
+
+/// Groups the sources whose position is known. A source from before a divergence belongs to both histories.
+pub(super) fn group(survey: &Survey) -> Vec<History> {
+    let mut sources = survey.sources();
+    sources.retain(|source| !source.data.is_empty());
+    // The most advanced sources come first, so that each of two diverged logs starts its own history.
+    sources.sort_by_key(|source| std::cmp::Reverse(source.data.log.as_ref().map(|log| log.committed)));
+
+    let mut histories: Vec<History> = Vec::new();
+    for source in sources {
+        let Some(cluster) = source.data.cluster() else {
+            continue;
+        };
+        let mut is_assigned = false;
+        for history in &mut histories {
+            if history
+                .sources
+                .iter()
+                .all(|other| is_same_history(&source.data, &other.data))
+            {
+                history.sources.push(source.clone());
+                is_assigned = true;
+            }
+        }
+        if !is_assigned {
+            histories.push(History {
+                cluster,
+                sources: vec![source],
+            });
+        }
+    }
+    histories
+}
+
+fn is_same_history(one: &Data, other: &Data) -> bool {
+    let (Some(log), Some(other_log)) = (&one.log, &other.log) else {
+        return false;
+    };
+    let committed_by_both = log.committed.min(other_log.committed);
+    log.cluster == other_log.cluster
+        && one.is_disputed == other.is_disputed
+        && !log.conflicts_at(other_log, committed_by_both)
+}
+
+/// Returns the only history that is not obsolete, or `None` if there is no history at all.
+pub(super) fn sole_contender<'a>(
+    survey: &Survey,
+    all: &'a [History],
+) -> Result<Option<&'a History>, PlanError> {
+    let is_contender = |history: &&History| {
+        !all.iter()
+            .any(|other| other != *history && history.is_obsoleted_by(other, survey))
+    };
+    let mut contenders = Vec::from_iter(all.iter().filter(is_contender));
+    if contenders.is_empty() {
+        contenders.extend(all);
+    }
+    let [first, others @ ..] = &contenders[..] else {
+        return Ok(None);
+    };
+    if others.is_empty() {
+        return Ok(Some(first));
+    }
+
+    let sides = contenders
+        .iter()
+        .map(|history| history.representative().clone())
+        .collect();
+    if others.iter().all(|other| other.is_related_to(first)) {
+        Err(PlanError::SplitBrain(sides))
+    } else {
+        Err(PlanError::DifferentClusters(sides))
+    }
+}
+
+impl History {
+    pub(super) fn contains(&self, id: &SourceId) -> bool {
+        self.sources.iter().any(|source| source.id == *id)
+    }
+
+    /// True if a member with this history is in contact with a leader.
+    pub(super) fn is_serving(&self, survey: &Survey) -> bool {
+        self.members()
+            .any(|name| survey.reports[name].serves(self.cluster))
+    }
+
+    /// Returns the names of the members whose current data belongs to this history.
+    pub(super) fn members(&self) -> impl Iterator<Item = &String> {
+        self.sources.iter().filter_map(|source| {
+            let SourceId::Member(name, Slot::Current) = &source.id else {
+                return None;
+            };
+            Some(name)
+        })
+    }
+
+    /// Returns the restorable sources that lose the fewest acknowledged writes. They all end at the same entry.
+    ///
+    /// An entry that any source knows to be committed may have been acknowledged, so those entries come first. Among
+    /// the logs that have them, Raft's election rule decides (paper §5.4.1). That rule alone is not enough without a
+    /// quorum: an abandoned entry of a later term would win over committed ones.
+    pub(super) fn newest(&self) -> Vec<&Source> {
+        let rank = |source: &Source| {
+            let log = source.data.log.as_ref()?;
+            let covered = self.logs().filter(|other| log.covers(other, other.committed));
+            Some((covered.map(|other| other.committed).max(), log.last))
+        };
+        let restorable = self.sources.iter().filter(|source| source.data.is_restorable());
+        let best = restorable.clone().map(rank).max();
+        restorable.filter(|source| Some(rank(source)) == best).collect()
+    }
+
+    /// Returns the source by which an operator can select this history.
+    pub(super) fn representative(&self) -> &Source {
+        let preference = |source: &&Source| {
+            let is_current = matches!(source.id, SourceId::Member(_, Slot::Current));
+            (is_current, source.data.last())
+        };
+        self.sources
+            .iter()
+            .max_by_key(preference)
+            .expect("a history has a source")
+    }
+
+    pub(super) fn is_related_to(&self, other: &Self) -> bool {
+        self.sources.iter().any(|own| {
+            let is_related = |source: &Source| {
+                own.data
+                    .ancestry
+                    .is_related(self.cluster, other.cluster, &source.data.ancestry)
+            };
+            other.sources.iter().any(is_related)
+        })
+    }
+
+    /// True if the cluster was restored, but has not appended any entry since.
+    pub(super) fn is_unused(&self) -> bool {
+        self.sources
+            .iter()
+            .all(|source| source.data.last() == Some(source.data.ancestry.first_entry))
+    }
+
+    pub(super) fn known_revision(&self) -> u64 {
+        self.sources
+            .iter()
+            .map(|source| source.data.known_revision())
+            .max()
+            .unwrap_or(0)
+    }
+
+    fn logs(&self) -> impl Iterator<Item = &LogSummary> {
+        self.sources.iter().filter_map(|source| source.data.log.as_ref())
+    }
+
+    fn is_obsoleted_by(&self, other: &Self, survey: &Survey) -> bool {
+        // A cluster with a leader can accept a write at any time. And a history without usable data replaces nothing.
+        if self.is_serving(survey) || other.newest().is_empty() {
+            return false;
+        }
+        // No member uses this history, so leaving the running cluster alone discards nothing.
+        if self.members().next().is_none() && other.is_serving(survey) {
+            return true;
+        }
+        // Members set data aside when they move to another history, and keep it until an operator deletes it.
+        if self.is_set_aside() != other.is_set_aside() {
+            return self.is_set_aside() && other.members().next().is_some() || other.accounts_for(self);
+        }
+        // A backup was restored next to the original cluster, which has everything that the backup has.
+        let is_recovery = self
+            .sources
+            .iter()
+            .any(|source| source.data.ancestry.recovery.is_some());
+        let is_stray_restore = self.is_unused() && !is_recovery && self.is_related_to(other);
+        if is_stray_restore && other.is_serving(survey) {
+            return true;
+        }
+        other.accounts_for(self)
+    }
+
+    /// True if this history replaced `earlier`, and `earlier` has no entry that was unknown at the time.
+    fn accounts_for(&self, earlier: &Self) -> bool {
+        earlier.logs().all(|log| {
+            self.sources
+                .iter()
+                .any(|source| source.data.ancestry.accounts_for(log.cluster, log.last))
+        })
+    }
+
+    fn is_set_aside(&self) -> bool {
+        self.sources
+            .iter()
+            .all(|source| matches!(source.id, SourceId::Member(_, Slot::SetAside(_))))
+    }
+}
+
+/// Returns what a cluster that continues with `chosen` would lack of `source`.
+pub(super) fn loss(chosen: &Source, source: &Source) -> Option<Loss> {
+    let id = source.id.clone();
+    if id == chosen.id || source.data.is_empty() {
+        return None;
+    }
+    let (Some(kept), Some(log)) = (&chosen.data.log, &source.data.log) else {
+        return Some(Loss::Unknown(id));
+    };
+    if !is_same_history(&chosen.data, &source.data) {
+        let is_accounted_for = chosen.data.ancestry.accounts_for(log.cluster, log.last);
+        return (!is_accounted_for).then_some(Loss::OtherHistory(id));
+    }
+
+    // A log with a later last term cannot be a prefix of the other, even if the summaries omit the conflict.
+    let is_shorter_but_later = |one: &LogSummary, other: &LogSummary| {
+        one.last.index < other.last.index && one.last.term > other.last.term
+    };
+    let has_conflict = kept.conflicts_at(log, kept.last.index.min(log.last.index))
+        || is_shorter_but_later(kept, log)
+        || is_shorter_but_later(log, kept);
+    if has_conflict {
+        return Some(Loss::Conflicting(id));
+    }
+    let extra_entries = log.last.index.0.saturating_sub(kept.last.index.0);
+    (extra_entries > 0).then_some(Loss::Newer(id, extra_entries))
+}

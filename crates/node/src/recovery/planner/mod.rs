@@ -1,0 +1,242 @@
+//! Computes a recovery plan from a survey. Performs no I/O.
+//!
+//! The planner prefers the least disruptive action. If the chosen history has a leader or can elect one, it continues,
+//! and only the other members rejoin it. Otherwise a new cluster is built from its newest source.
+
+mod histories;
+mod rebuild;
+mod sites;
+
+use std::collections::BTreeSet;
+
+use quorate_raft::NodeId;
+
+use self::histories::History;
+use super::{Action, Activity, Data, Intent, MemberReport, Plan, PlanError, Slot, SourceId, Survey};
+
+/// Plans the recovery that fulfills `intent`. This is a pure function, so calling it changes nothing.
+///
+/// # Errors
+/// Fails if no recovery is needed or possible, or if the operator has to choose between sources.
+pub fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
+    // A busy member may have the newest data without reporting it.
+    if let Some((name, _)) = survey
+        .reports
+        .iter()
+        .find(|(_, report)| report.activity == Activity::Busy)
+    {
+        return Err(PlanError::Busy(name.clone()));
+    }
+    let histories = histories::group(survey);
+
+    // Repeating an interrupted command must not build a second cluster, which would lack the first one's writes.
+    if has_unfinished_rebuild(survey)
+        && let Ok(plan) = repair(survey, &histories)
+    {
+        return Ok(plan);
+    }
+
+    let plan = match intent {
+        Intent::Repair => repair(survey, &histories),
+        Intent::Keep(id) => keep(survey, &histories, id),
+        Intent::PointInTime => point_in_time(survey, &histories),
+        Intent::Replace(name) => replace(survey, serving_history(survey, &histories)?, name),
+        Intent::Switchover(name) => sites::switchover(survey, serving_history(survey, &histories)?, name),
+    }?;
+    Ok(Plan {
+        intent: intent.clone(),
+        ..plan
+    })
+}
+
+/// True if a recovery has built its cluster, but a member that it fenced has not joined that cluster yet.
+fn has_unfinished_rebuild(survey: &Survey) -> bool {
+    let reports = || survey.reports.values();
+    let mut completed = reports().filter_map(|report| report.current()?.ancestry.recovery);
+    completed.any(|attempt| {
+        reports()
+            .filter_map(|report| report.fence.as_ref())
+            .any(|fence| fence.expects_build_of(attempt))
+    })
+}
+
+fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
+    let history = histories::sole_contender(survey, histories)?;
+    if let Some(history) = history
+        && history.is_serving(survey)
+    {
+        return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::Healthy);
+    }
+
+    // Both resuming the old cluster and building a new one could leave two clusters running.
+    if let Some(builder) = unreachable_builder(survey) {
+        return Err(PlanError::BuilderUnreachable(builder.clone()));
+    }
+    if let Some(history) = history
+        && can_elect_leader(survey, history)
+    {
+        return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::QuorumIntact);
+    }
+
+    // A file without a recorded position may be older or newer than any other source.
+    let newest = history.map(History::newest).unwrap_or_default();
+    let undated = survey
+        .external
+        .iter()
+        .filter(|source| source.data.log.is_none() && source.data.is_restorable());
+    let choices = Vec::from_iter(newest.first().copied().into_iter().chain(undated));
+    if choices.len() > 1 {
+        return Err(PlanError::Incomparable(choices.into_iter().cloned().collect()));
+    }
+    rebuild::plan(survey, if newest.is_empty() { &choices } else { &newest })
+}
+
+fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, PlanError> {
+    let unavailable = || PlanError::Unavailable(id.clone());
+    if !matches!(id, SourceId::Member(..)) {
+        let source = survey
+            .external
+            .iter()
+            .find(|source| source.id == *id && source.data.is_restorable());
+        return rebuild::plan(survey, &[source.ok_or_else(unavailable)?]);
+    }
+
+    let history = histories
+        .iter()
+        .find(|history| history.contains(id))
+        .ok_or_else(unavailable)?;
+    // Clients of the other side must not see the revision go back, so that case needs a new cluster.
+    let has_higher_revisions = |other: &History| {
+        let has_had_clients = other.members().next().is_some() && !other.is_unused();
+        other != history && has_had_clients && other.known_revision() >= history.known_revision()
+    };
+    if history.is_serving(survey) && !histories.iter().any(has_higher_revisions) {
+        return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::Healthy);
+    }
+    rebuild::plan(survey, &history.newest())
+}
+
+fn point_in_time(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
+    let backup = rebuild::latest_backup(survey).ok_or(PlanError::Unavailable(SourceId::Backup(None)))?;
+    // A wrong backup location must not replace the members' data with that of another cluster.
+    for backed_up in histories.iter().filter(|history| history.contains(&backup.id)) {
+        let is_foreign =
+            |other: &&History| other.members().next().is_some() && !other.is_related_to(backed_up);
+        if let Some(foreign) = histories.iter().find(is_foreign) {
+            return Err(PlanError::DifferentClusters(vec![
+                foreign.representative().clone(),
+                backup.clone(),
+            ]));
+        }
+    }
+    rebuild::plan(survey, &[backup])
+}
+
+fn replace(survey: &Survey, history: &History, name: &str) -> Result<Plan, PlanError> {
+    if !survey.reports.contains_key(name) {
+        return Err(PlanError::Unavailable(SourceId::Member(
+            name.to_owned(),
+            Slot::Current,
+        )));
+    }
+    // The member stops voting before its replacement is added, and the addition needs a quorum.
+    let others = survey
+        .reports
+        .values()
+        .filter(|report| report.name != name && report.serves(history.cluster));
+    let memberships = Vec::from_iter(others.filter_map(|report| report.current()?.membership.as_ref()));
+    let is_serving = |node: NodeId| memberships.iter().any(|(other, _)| *other == node);
+    if !memberships
+        .iter()
+        .any(|(_, members)| members.has_quorum(is_serving))
+    {
+        return Err(PlanError::NoQuorum);
+    }
+    continue_with(survey, history, BTreeSet::from([name.to_owned()])).ok_or(PlanError::Healthy)
+}
+
+fn serving_history<'a>(survey: &Survey, histories: &'a [History]) -> Result<&'a History, PlanError> {
+    let history = histories::sole_contender(survey, histories)?;
+    history
+        .filter(|history| history.is_serving(survey))
+        .ok_or(PlanError::NoQuorum)
+}
+
+/// Plans to bring all reachable members into an existing cluster. Returns `None` if none of them needs help.
+fn continue_with(survey: &Survey, history: &History, mut rejoining: BTreeSet<String>) -> Option<Plan> {
+    let mut resuming = BTreeSet::new();
+    let mut losses = Vec::new();
+    for (name, report) in &survey.reports {
+        if needs_to_rejoin(report, history) {
+            rejoining.insert(name.clone());
+        } else if report.fence.is_some() && !rejoining.contains(name) {
+            resuming.insert(name.clone());
+        }
+    }
+    for source in survey.sources() {
+        let is_given_up =
+            matches!(&source.id, SourceId::Member(name, Slot::Current) if rejoining.contains(name));
+        if is_given_up && !history.contains(&source.id) {
+            losses.extend(histories::loss(history.representative(), &source));
+        }
+    }
+
+    let has_work = !rejoining.is_empty() || !resuming.is_empty();
+    has_work.then_some(Plan {
+        intent: Intent::Repair,
+        action: Action::Continue(history.cluster),
+        rejoining,
+        resuming,
+        losses,
+    })
+}
+
+fn needs_to_rejoin(report: &MemberReport, history: &History) -> bool {
+    let is_in_history = history.members().any(|name| *name == report.name);
+    let has_other_history = report.current().is_some_and(|data| {
+        let is_new_member = data.is_empty() && data.cluster() == Some(history.cluster);
+        data.log.is_some() && !is_in_history && !is_new_member
+    });
+    let has_lost_data = report.usable_in(history.cluster).is_none();
+    // A leader adds no member whose most recent data belongs to another cluster.
+    let latest = report.current().or(report.data.values().next_back());
+    let is_admissible = latest
+        .and_then(Data::cluster)
+        .is_none_or(|cluster| cluster == history.cluster);
+    let rejoins_automatically = report.is_managed && report.fence.is_none() && is_admissible;
+    has_other_history || (has_lost_data && !rejoins_automatically)
+}
+
+/// True if a reachable member could win an election among the reachable members (paper §5.4.1), and has every entry
+/// that is known to be committed. The latter fails if a quorum was restored from old copies.
+fn can_elect_leader(survey: &Survey, history: &History) -> bool {
+    let usable = Vec::from_iter(
+        history
+            .members()
+            .filter_map(|name| survey.reports[name].usable_in(history.cluster)),
+    );
+    usable.iter().any(|candidate| {
+        let (Some((node, members)), Some(log)) = (&candidate.membership, &candidate.log) else {
+            return false;
+        };
+        let grants_vote = |voter: NodeId| {
+            usable.iter().any(|data| {
+                let is_voter = data.membership.as_ref().is_some_and(|(node, _)| *node == voter);
+                is_voter && data.last() <= candidate.last()
+            })
+        };
+        let mut other_logs = history
+            .sources
+            .iter()
+            .filter_map(|source| source.data.log.as_ref());
+        let is_complete = other_logs.all(|other| log.covers(other, other.committed));
+        let may_lead = members.is_voter(*node) && !candidate.is_witness();
+        may_lead && is_complete && members.has_quorum(grants_vote)
+    })
+}
+
+fn unreachable_builder(survey: &Survey) -> Option<&String> {
+    let fences = survey.reports.values().filter_map(|report| report.fence.as_ref());
+    let mut builders = fences.flat_map(|fence| &fence.builders).map(|(_, name)| name);
+    builders.find(|name| !survey.reports.contains_key(*name))
+}

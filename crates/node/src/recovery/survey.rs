@@ -1,0 +1,284 @@
+//! The evidence from which a recovery is planned.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
+
+use super::Fence;
+use crate::codec::frame::ClusterId;
+use crate::managed::Site;
+use crate::storage::ancestry::Ancestry;
+
+/// Everything that could be learned about a cluster's members and backups at one time.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Survey {
+    /// The name of the member on whose machine the recovery runs.
+    pub local: String,
+    /// The members that the cluster should have, by name.
+    pub peers: BTreeMap<String, Peer>,
+    /// The reports of those that were reached.
+    pub reports: BTreeMap<String, MemberReport>,
+    /// The sources that no member holds, such as the continuous backup.
+    pub external: Vec<Source>,
+    /// The members and sources that could not be examined.
+    pub unreachable: Vec<Unreachable>,
+}
+
+/// A member that the cluster should have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// The peer address, as `host:port`.
+    pub address: String,
+    /// Whether the member stores data.
+    pub kind: MemberKind,
+    /// The site that the members file assigns it to.
+    pub site: Site,
+}
+
+/// A member or source that could not be examined.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unreachable {
+    /// The member or source.
+    pub id: SourceId,
+    /// The error, for display.
+    pub reason: String,
+    /// True if a process answered, but its release cannot take part in a recovery.
+    pub is_older_release: bool,
+}
+
+/// A member's description of its process and its data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberReport {
+    /// The member's name.
+    pub name: String,
+    /// True if the member has a members file, and so rejoins automatically after losing its data.
+    pub is_managed: bool,
+    /// The members that it expects the cluster to have, including itself.
+    pub peers: BTreeMap<String, Peer>,
+    /// What the process is doing.
+    pub activity: Activity,
+    /// Its part in an unfinished recovery.
+    pub fence: Option<Fence>,
+    /// The reason why its build for the fence's attempt has failed.
+    pub failure: Option<String>,
+    /// The current data, and any data that it has set aside.
+    pub data: BTreeMap<Slot, Data>,
+    /// The free space on its disk, if known.
+    pub free_bytes: Option<u64>,
+}
+
+/// What a member's process is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Activity {
+    /// No process is running. The report was read from the data directory.
+    #[default]
+    Stopped,
+    /// The process runs no node, so its data does not change.
+    Waiting,
+    /// The process is starting or stopping a node, or reading or rebuilding its data. Its report may omit data.
+    Busy,
+    /// It runs a node that has no contact with a leader.
+    Leaderless,
+    /// It runs a node that is the leader, or is in contact with one.
+    Serving,
+}
+
+/// A location in a member's data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Slot {
+    /// The data directory itself.
+    Current,
+    /// The subdirectory of `set-aside` with this number.
+    SetAside(u32),
+}
+
+/// One copy of a cluster's data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Data {
+    /// The position in the cluster's history. `None` if unknown, as in a snapshot file from etcd.
+    pub log: Option<LogSummary>,
+    /// How its cluster was created.
+    pub ancestry: Ancestry,
+    /// What the copy can be used for.
+    pub condition: Condition,
+    /// The ID of the member that wrote a data directory, and the last configuration in its log.
+    pub membership: Option<(NodeId, Configuration)>,
+    /// True if the copy has committed entries that a leader of its cluster lacked.
+    pub is_disputed: bool,
+    /// The latest revision, if it is known without replaying the log.
+    pub revision: Option<u64>,
+    /// An estimate of the free space that a member needs to build a cluster from this copy.
+    pub required_bytes: u64,
+}
+
+/// What a copy can be used for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// No problem is known.
+    #[default]
+    Intact,
+    /// It can be read, but its member ID must not run again, for example because it was restored from an old copy.
+    Retired,
+    /// It cannot be read completely.
+    Corrupt,
+}
+
+/// The extent of a Raft log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogSummary {
+    /// The cluster that wrote it.
+    pub cluster: ClusterId,
+    /// The last entry.
+    pub last: EntryId,
+    /// The highest index that is known to be committed.
+    pub committed: Index,
+    /// The first retained entry of each of the latest terms, in ascending order. Earlier terms may be omitted.
+    pub term_starts: Vec<EntryId>,
+}
+
+/// A copy of a cluster's data, and where it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// Where it is.
+    pub id: SourceId,
+    /// What it contains.
+    pub data: Data,
+}
+
+/// Names a source.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum SourceId {
+    /// Data in the directory of the member with this name.
+    Member(String, Slot),
+    /// The latest state of the continuous backup lineage with this number. `None` stands for the whole backup.
+    Backup(Option<u64>),
+    /// The snapshot file or data directory at this path on the local machine.
+    Path(String),
+}
+
+impl Survey {
+    /// Returns all sources, including those that cannot be used.
+    #[must_use]
+    pub fn sources(&self) -> Vec<Source> {
+        let on_members = self.reports.iter().flat_map(|(name, report)| {
+            report.data.iter().map(|(slot, data)| Source {
+                id: SourceId::Member(name.clone(), *slot),
+                data: data.clone(),
+            })
+        });
+        on_members.chain(self.external.iter().cloned()).collect()
+    }
+
+    pub(super) fn site_of(&self, name: &str) -> Site {
+        self.peers.get(name).map(|peer| peer.site).unwrap_or_default()
+    }
+
+    /// True if any member of `cluster` is in contact with a leader.
+    pub(super) fn is_serving(&self, cluster: ClusterId) -> bool {
+        self.reports.values().any(|report| report.serves(cluster))
+    }
+}
+
+impl MemberReport {
+    /// Returns the data that is not set aside.
+    #[must_use]
+    pub fn current(&self) -> Option<&Data> {
+        self.data.get(&Slot::Current)
+    }
+
+    /// Returns the cluster that the current data belongs to.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.current()?.cluster()
+    }
+
+    pub(super) fn serves(&self, cluster: ClusterId) -> bool {
+        self.activity == Activity::Serving && self.cluster() == Some(cluster)
+    }
+
+    /// Returns the current data, if a node of `cluster` can run on it.
+    pub(super) fn usable_in(&self, cluster: ClusterId) -> Option<&Data> {
+        self.current()
+            .filter(|data| data.cluster() == Some(cluster) && data.condition == Condition::Intact)
+    }
+}
+
+impl Data {
+    /// Returns the cluster that the copy belongs to, if known.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.log.as_ref().map(|log| log.cluster)
+    }
+
+    /// Returns the last log entry, if known.
+    #[must_use]
+    pub fn last(&self) -> Option<EntryId> {
+        self.log.as_ref().map(|log| log.last)
+    }
+
+    /// True if the copy is a witness's log, which has no commands.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.membership
+            .as_ref()
+            .is_some_and(|(node, members)| members.kind(*node) == MemberKind::Witness)
+    }
+
+    /// True if a cluster can be built from the copy.
+    pub(super) fn is_restorable(&self) -> bool {
+        self.condition != Condition::Corrupt && !self.is_witness() && !self.is_empty()
+    }
+
+    /// True for the directory of a member that has never received an entry.
+    pub(super) fn is_empty(&self) -> bool {
+        self.last().is_some_and(|last| last.index == Index::ZERO)
+    }
+
+    /// Returns a revision that the copy has reached.
+    pub(super) fn known_revision(&self) -> u64 {
+        self.revision.unwrap_or(self.ancestry.first_revision)
+    }
+}
+
+impl LogSummary {
+    /// Returns the term of the entry at `index`, if the summary covers it.
+    fn term_at(&self, index: Index) -> Option<Term> {
+        if index > self.last.index {
+            return None;
+        }
+        let mut known = self.term_starts.iter().chain([&self.last]);
+        known.rfind(|start| start.index <= index).map(|start| start.term)
+    }
+
+    /// True if both logs are known to have different entries at `index`. By the Log Matching property (paper §5.3),
+    /// equal terms at one index imply equal entries at all earlier ones.
+    pub(super) fn conflicts_at(&self, other: &Self, index: Index) -> bool {
+        self.term_at(index)
+            .zip(other.term_at(index))
+            .is_some_and(|(own, other)| own != other)
+    }
+
+    /// True unless this log is known to lack one of the entries that `other` has up to `index`.
+    pub(super) fn covers(&self, other: &Self, index: Index) -> bool {
+        self.last.index >= index && !self.conflicts_at(other, index)
+    }
+}
+
+impl fmt::Display for SourceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(name, Slot::Current) => write!(f, "member {name:?}"),
+            Self::Member(name, Slot::SetAside(number)) => write!(f, "set-aside/{number} on member {name:?}"),
+            Self::Backup(Some(lineage)) => write!(f, "the continuous backup (lineage {lineage})"),
+            Self::Backup(None) => f.write_str("the continuous backup"),
+            Self::Path(path) => f.write_str(path),
+        }
+    }
+}
