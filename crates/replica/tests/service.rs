@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use quorate::{Config, FencingToken, LocalNetwork, NodeId, Observer, Replica, Typed};
 
-use crate::common::{Journal, LOG, Node, TIMEOUT, eventually, local_config, logged, until};
+use crate::common::{Journal, LOG, Node, TIMEOUT, eventually, local_config, log_contains, until};
 
 fn start(ids: &[u64], change: impl Fn(&mut Config)) -> Vec<Node> {
     let network = LocalNetwork::new();
@@ -140,8 +140,12 @@ async fn a_node_with_an_observer_has_metrics_and_a_log() {
     let (_, numbers, events) = (&*LOG, Numbers::default(), Arc::new(Events(AtomicU64::new(0))));
     metrics::set_global_recorder(numbers.clone()).unwrap();
     let nodes = start(&[4711, 4712], |config| config.observer = Some(events.clone()));
-    // Each of the two needs the other's vote.
-    logged(&["INFO", "vote", "n471"]).await;
+    // Each of the two needs the other's vote. All tests share the log, and a prefix could match their random IDs.
+    let has_vote_for = |node: &str| log_contains(&["INFO", &format!("voted for candidate {node} at term")]);
+    until("a vote is logged", async || {
+        has_vote_for("n4711") || has_vote_for("n4712")
+    })
+    .await;
     assert!(events.0.load(Ordering::Relaxed) > 0);
 
     let node = start(&[4713], |_| {}).remove(0);
