@@ -123,6 +123,7 @@ impl Tracker {
     /// Returns `None` until the local log has an entry of the current term.
     pub(crate) fn term_start_index(&mut self, status: &Status) -> Option<Index> {
         // The index is fixed once per term. Under load, the applied index might never reach the moving end of the log.
+        // Until this index is applied, a leader uploads nothing, and any member marks its restore times as imprecise.
         if self.term_start.term != status.last.term {
             self.term_start = status.last;
         }

@@ -201,6 +201,7 @@ impl Examination {
             Err(_) => return false,
         };
         // Positions are the same in every snapshot, so the scan of a newer one also continues at `resume_at`.
+        // `from` fails only if the segment store has stopped, which leaves the records unverified.
         let Ok(records) = snapshot.from(self.resume_at) else {
             return false;
         };

@@ -147,7 +147,7 @@ impl OldData {
 
     /// Case 2: true if the old data may be deleted although this member has no verified copy.
     fn may_rely_on_peers(&self, examination: &Examination, status: &Status, answers: &Answers) -> bool {
-        // Answers may have been requested for another purpose. A member that can get its own copy waits for case 1.
+        // Skips case 2 unless the last step called for it. The final check also makes a full member with space wait.
         if !self.needs_answers(status) {
             return false;
         }
