@@ -192,6 +192,16 @@ step_habits() { needs curl openssl && build_release && script habits; }
 # The commands of docs/3-run/disaster-recovery.md bring clusters back.
 step_recovery() { needs openssl && build_release && script recovery; }
 
+# `quorate status` and `quorate recover` resolve the most common incidents, with TLS and authentication.
+step_recover() { needs openssl && build_release && scenarios "quorate recover" 900 tests/recovery -m quick -n 6; }
+
+# All incidents that `quorate status` and `quorate recover` resolve, also next to the previous release.
+step_recover_all() {
+    needs openssl etcdctl:etcd-client etcd:etcd-server && step_build_releases && build_release || return
+    scenarios "all recovery scenarios" 1800 tests/recovery -m "not heavy" -n 4 \
+        --old-quorate="$scratch/${releases[-1]}/quorate"
+}
+
 # Backups go from etcd to Quorate and back, and so does a running cluster.
 step_backups() {
     needs etcdctl:etcd-client etcd:etcd-server && build_release || return

@@ -24,7 +24,7 @@ from scenario_options import binary_path
 from writer import Writer
 
 # Show the compared values when an assertion fails in these support modules, as in test modules.
-pytest.register_assert_rewrite("healing_scenario", "backup_scenario", "backup_checks", "history", "restored")
+pytest.register_assert_rewrite("healing_scenario", "backup_scenario", "backup_checks", "history", "restored", "deployment")
 
 CLUSTERS = pytest.StashKey[list[Cluster]]()
 

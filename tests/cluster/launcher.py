@@ -13,6 +13,7 @@ import random
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -95,6 +96,11 @@ class Node:
     process: subprocess.Popen[bytes] | None = None
     # Where the output of the latest process begins in the log.
     log_start: int = 0
+    # If set, requests to the client port use TLS.
+    tls: ssl.SSLContext | None = None
+    # If set, `call` logs in as root whenever it has no valid token.
+    root_password: str | None = None
+    token: str | None = None
 
     @property
     def data(self) -> Path:
@@ -140,10 +146,20 @@ class Node:
     def whole_log(self) -> str:
         return (self.folder / "log").read_text(errors="replace")
 
+    def connect(self, port: int, timeout: float) -> http.client.HTTPConnection:
+        host = self.host.strip("[]")
+        if self.tls and port == CLIENT_PORT:
+            return http.client.HTTPSConnection(host, port, timeout=timeout, context=self.tls)
+        return http.client.HTTPConnection(host, port, timeout=timeout)
+
     def request(self, port: int, path: str, body: Json | None, timeout: float) -> tuple[int, bytes]:
         try:
-            with closing(http.client.HTTPConnection(self.host.strip("[]"), port, timeout=timeout)) as connection:
-                connection.request(*(("GET", path) if body is None else ("POST", path, json.dumps(body).encode())))
+            with closing(self.connect(port, timeout)) as connection:
+                if body is None:
+                    connection.request("GET", path)
+                else:
+                    headers = {"Authorization": token} if (token := self.token) else {}
+                    connection.request("POST", path, json.dumps(body).encode(), headers)
                 response = connection.getresponse()
                 return response.status, response.read()
         except (OSError, http.client.HTTPException) as error:
@@ -151,6 +167,11 @@ class Node:
 
     def call(self, method: str, body: Json, timeout: float = 60) -> Json:
         status, text = self.request(CLIENT_PORT, f"/v3/{method}", body, timeout)
+        needs_login = status == 401 or b"user name is empty" in text or b"revision of auth store is old" in text
+        if needs_login and self.root_password and method != "auth/authenticate":
+            self.token = None
+            self.token = self.call("auth/authenticate", {"name": "root", "password": self.root_password}, timeout)["token"]
+            status, text = self.request(CLIENT_PORT, f"/v3/{method}", body, timeout)
         if status != 200:
             raise Unanswered(f"{self.name} answers {method} with {status}: {text[:300]!r}")
         answer: Json = json.loads(text)
