@@ -22,6 +22,7 @@
 
 mod coordinator;
 mod fence;
+pub mod inspect;
 mod instruction;
 mod participant;
 mod plan;

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
 
 use super::Fence;
 use crate::codec::frame::ClusterId;
 use crate::managed::Site;
+use crate::storage::SET_ASIDE;
 use crate::storage::ancestry::Ancestry;
 
 /// Everything that could be learned about a cluster's members and backups at one time.
@@ -207,6 +209,17 @@ impl MemberReport {
     pub(super) fn usable_in(&self, cluster: ClusterId) -> Option<&Data> {
         self.current()
             .filter(|data| data.cluster() == Some(cluster) && data.condition == Condition::Intact)
+    }
+}
+
+impl Slot {
+    /// Returns the path of the slot, relative to the data directory.
+    #[must_use]
+    pub fn path(self) -> PathBuf {
+        match self {
+            Self::Current => PathBuf::new(),
+            Self::SetAside(number) => format!("{SET_ASIDE}/{number}").into(),
+        }
     }
 }
 

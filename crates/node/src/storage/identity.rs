@@ -82,6 +82,19 @@ pub fn owner(disk: &dyn Disk) -> Option<Identity> {
     parse_corrected(read(disk).ok()??).ok()
 }
 
+/// Returns the cluster and member ID if their lines are well-formed, even if the checksum does not match.
+pub(crate) fn salvage(disk: &dyn Disk) -> Result<Option<(ClusterId, NodeId)>, StorageError> {
+    let text = corrected(read(disk)?.unwrap_or_default());
+    if let Err(error @ ParseError::Newer { .. }) = parse(&text) {
+        return Err(unusable(error, "."));
+    }
+    let text = String::from_utf8_lossy(&text);
+    let lines = Vec::from_iter(text.lines());
+    let cluster = whole_file::field(&lines, "cluster").and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let node = whole_file::field(&lines, "node").and_then(|digits| digits.parse().ok());
+    Ok(cluster.map(ClusterId).zip(node.map(NodeId)))
+}
+
 fn read(disk: &dyn Disk) -> Result<Option<Vec<u8>>, StorageError> {
     whole_file::read(disk, FILE, MAX_BYTES)
 }
@@ -143,7 +156,7 @@ pub fn parse_in(directory: &str, text: Vec<u8>) -> Result<Identity, StorageError
     parse(&corrected(text)).map_err(|error| unusable(error, directory))
 }
 
-fn corrected(mut text: Vec<u8>) -> Vec<u8> {
+pub(super) fn corrected(mut text: Vec<u8>) -> Vec<u8> {
     if let Some(bit) = whole_file::flipped_bit(&text) {
         bit.flip(&mut text);
     }

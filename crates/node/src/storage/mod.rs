@@ -44,6 +44,7 @@ pub mod kind;
 pub mod layout;
 mod mixture;
 pub mod origin;
+pub(crate) mod outline;
 mod peers;
 pub mod predecessor;
 mod progress;

@@ -131,7 +131,7 @@ impl ProgressFile {
                 reason,
             });
         }
-        if let Some(loss) = before.loss(stored) {
+        if let Some(loss) = before.loss(stored.last, stored.hard_state) {
             return Err(StorageError::LostEnd {
                 directory: directory.to_owned(),
                 loss,
@@ -242,6 +242,29 @@ impl ProgressFile {
                     || String::from_utf8_lossy(&text).contains("disputed")
             }
         }
+    }
+
+    /// True if the file in a directory that no node uses lets a node start with this log.
+    pub(super) fn allows_start_in(
+        disk: &dyn Disk,
+        last: EntryId,
+        mut found: HardState,
+    ) -> Result<bool, StorageError> {
+        let Some(text) = whole_file::read(disk, FILE, MAX_BYTES)? else {
+            return Ok(true);
+        };
+        // A received snapshot can be durable before its term is.
+        if found.term < last.term {
+            found = HardState {
+                term: last.term,
+                vote: None,
+            };
+        }
+        let progress = parse(&super::identity::corrected(text));
+        Ok(
+            progress
+                .is_ok_and(|progress| progress.outdated.is_none() && progress.loss(last, found).is_none()),
+        )
     }
 
     /// Checks that no older copy of the directory was written into the node's open files, as `cp` does. The log is
@@ -394,8 +417,7 @@ impl Progress {
     }
 
     /// The part that the log has lost since this was written.
-    fn loss(&self, stored: &Stored) -> Option<Loss> {
-        let last = stored.last;
+    fn loss(&self, last: EntryId, found: HardState) -> Option<Loss> {
         // Uncommitted entries may have been replaced by fewer entries, but only by those of a newer term.
         let ended = self.ended.filter(|ended| last < *ended);
         let had = ended.map_or(self.held.committed, |ended| ended.index);
@@ -403,7 +425,6 @@ impl Progress {
             return Some(Loss::Entries { last, had });
         }
         let had = self.held.hard_state;
-        let found = stored.hard_state;
         let forgot_vote = had.term == found.term && had.vote.is_some() && had.vote != found.vote;
         (had.term > found.term || forgot_vote).then_some(Loss::Vote {
             found: found.term,

@@ -79,7 +79,7 @@ pub(super) fn recover(
     Ok((stored, committed.min(last.index)))
 }
 
-fn state_of(log: Option<&RecoveredGroup>) -> Result<(HardState, Index), StorageError> {
+pub(super) fn state_of(log: Option<&RecoveredGroup>) -> Result<(HardState, Index), StorageError> {
     let body = log.and_then(|log| log.state.as_ref());
     body.map_or(Ok(Default::default()), |body| {
         stored::decode_state(body.clone())
@@ -107,4 +107,4 @@ fn configurations(
 }
 
 /// The bytes that are read at once while the log is searched.
-const SCAN_BYTES: u64 = 4 << 20;
+pub(super) const SCAN_BYTES: u64 = 4 << 20;

@@ -47,6 +47,19 @@ impl Directory {
         Ok(())
     }
 
+    /// True if an operation has begun to move the current data, and is not complete.
+    pub(crate) fn has_unfinished_move(&self) -> Result<bool, StorageError> {
+        for marker in [LEAVING, ABANDONING, RECOVERED, ARRIVING] {
+            if self
+                .try_exists(marker)
+                .map_err(|error| self.listing_error(error))?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Moves the node's files to a new numbered directory in `set-aside`.
     pub(crate) fn set_aside(&self) -> Result<(), StorageError> {
         // An empty numbered directory would look like data of an unknown cluster, and would never be deleted.

@@ -187,7 +187,7 @@ impl Directory {
     }
 
     /// Returns the size of a file or a directory tree.
-    fn bytes_of(&self, path: &Path) -> u64 {
+    pub(crate) fn bytes_of(&self, path: &Path) -> u64 {
         // Listing fails for a regular file.
         if let Ok(names) = self.disk.list(path) {
             return names.iter().map(|name| self.bytes_of(&path.join(name))).sum();
@@ -205,6 +205,17 @@ impl Directory {
         let mut directories = self.numbered_directories()?;
         directories.retain(|path| !self.contents(path).is_ok_and(is_only_foreign));
         Ok(directories)
+    }
+
+    /// Returns the numbers of the directories in `set-aside`, in ascending order.
+    pub(crate) fn set_aside_numbers(&self) -> Result<Vec<u32>, StorageError> {
+        let paths = self
+            .numbered_directories()
+            .map_err(|error| StorageError::io(SET_ASIDE, error))?;
+        Ok(paths
+            .iter()
+            .filter_map(|path| number_of(path)?.try_into().ok())
+            .collect())
     }
 
     /// Returns all numbered directories in `set-aside`, in ascending order.
