@@ -695,7 +695,7 @@ mod tests {
                 ended,
                 ..Progress::default()
             };
-            progress.loss(&stored).is_some()
+            progress.loss(stored.last, stored.hard_state).is_some()
         };
         let seen = state(4, Some(2));
         assert!(!loss(seen, 10, None) && loss(seen, 11, None));
