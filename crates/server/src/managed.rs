@@ -206,9 +206,19 @@ impl Launcher for Launch<'_> {
                 restore.run(&mut |step| progress(step.done, step.total), &never_stop)?;
                 Ok(())
             }),
-            Origin::OldData { from, predecessor } => Box::new(move || {
+            Origin::OldData {
+                from,
+                predecessor,
+                revision_floor,
+            } => Box::new(move || {
                 let state = OfflineState::load(&from, Entries::All, Losses::Refused)?;
-                Ok(crate::restore::recover(state, &member, predecessor)?)
+                Ok(crate::restore::recover(
+                    state,
+                    &from,
+                    &member,
+                    predecessor,
+                    revision_floor,
+                )?)
             }),
         })
     }

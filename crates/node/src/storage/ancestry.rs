@@ -8,6 +8,7 @@
 //! format 1
 //! start 1@1 1000000042               (the first entry and its revision)
 //! recovery 2 5f0c1d2e3a4b5c6d        (optional)
+//! import                             (optional)
 //! ancestor 88969dbf9c292978 1042@3   (any number)
 //! peer 10.0.0.2:2380                 (any number)
 //! crc32c 1a2b3c4d                    (of all lines above)
@@ -33,6 +34,8 @@ pub struct Ancestry {
     pub first_revision: u64,
     /// The recovery that created the cluster. `None` after a restore, which does not stop the original cluster.
     pub recovery: Option<Attempt>,
+    /// True if a managed cluster was created from an application's database, whose age is unknown.
+    pub is_import: bool,
     /// The replaced clusters and their own ancestors, each with the last entry that is *accounted for*: this cluster
     /// contains it, or an operator agreed to discard it.
     pub ancestors: BTreeMap<ClusterId, EntryId>,
@@ -60,6 +63,15 @@ impl Attempt {
 }
 
 impl Ancestry {
+    /// Returns the ancestry of a cluster that starts with the data of `cluster` up to `last`. `self` is the ancestry of
+    /// that data. The caller fills in where the new log starts.
+    #[must_use]
+    pub fn of_successor(&self, cluster: ClusterId, last: EntryId) -> Self {
+        let mut successor = Self::default();
+        successor.add(cluster, last, self);
+        successor
+    }
+
     /// True if a log of `cluster` that ends at `last` has nothing that is unaccounted for.
     #[must_use]
     pub fn accounts_for(&self, cluster: ClusterId, last: EntryId) -> bool {
@@ -88,6 +100,9 @@ impl Ancestry {
     pub fn format(&self) -> String {
         let mut lines = vec![format!("start {} {}\n", self.first_entry, self.first_revision)];
         lines.extend(self.recovery.map(|attempt| format!("recovery {attempt}\n")));
+        if self.is_import {
+            lines.push("import\n".to_owned());
+        }
         for (cluster, last) in &self.ancestors {
             lines.push(format!("ancestor {cluster} {last}\n"));
         }
@@ -106,6 +121,7 @@ impl Ancestry {
                     ancestry.first_revision = revision.parse().ok()?;
                 }
                 ["recovery", number, nonce] => ancestry.recovery = Some(Attempt::parse(number, nonce)?),
+                ["import"] => ancestry.is_import = true,
                 ["ancestor", cluster, last] => {
                     let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
                     ancestry.ancestors.insert(cluster, parse_entry(last)?);

@@ -92,6 +92,7 @@ fn succession_of<M: Machine>(state: &Replayed<M>) -> Succession {
         checksum: crc32c::crc32c(restore_point.map(u64::to_le_bytes).as_flattened()),
         predecessor: state.predecessor,
         skipped: state.later_lineages,
+        ..Succession::default()
     }
 }
 

@@ -65,7 +65,8 @@ fn write<M: Machine>(
     let origin_file = origin::format(origin).map(|text| (origin::FILE, text));
     let chunks = chunks_of(&mut machine).map_err(rejected)?;
     let staged = config.clone().data_dir(staging.path());
-    staged.prepare(kind, origin_file, Beginning::restored(None), |_| Ok(chunks))
+    let files = origin_file.into_iter().chain(config.import_ancestry());
+    staged.prepare(kind, files, Beginning::restored(None), |_| Ok(chunks))
 }
 
 /// Lets the store validate its data, and returns the origin to record.

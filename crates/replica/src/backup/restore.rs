@@ -5,6 +5,7 @@ use std::io::{self, BufReader, Seek};
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_node::storage::ancestry::{self, Ancestry};
 use quorate_node::tuning::CHUNK_BYTES;
 use quorate_raft::{EntryId, Index, Term};
 use quorate_segments::{Position, Segments};
@@ -19,7 +20,7 @@ use crate::storage::{self, Beginning, StateChunks, kind};
 use crate::{Setup, cluster_id, threads};
 
 /// The relation of a restored cluster to the clusters before it, beyond what the file of a backup says.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Succession {
     /// The checksum from which the new cluster's id is derived.
     pub(crate) checksum: u32,
@@ -27,6 +28,10 @@ pub(crate) struct Succession {
     pub(crate) predecessor: Option<Predecessor>,
     /// The number of clusters that may have been restored from the same state before. It begins above their indexes.
     pub(crate) skipped: u64,
+    /// The highest log index that clients may have seen elsewhere. It begins above that too.
+    pub(crate) revision_floor: u64,
+    /// The ancestry of the restored data, as far as it is known.
+    pub(crate) inherited: Ancestry,
 }
 
 /// Verifies all checksums in a backup file and returns the backup's metadata.
@@ -122,7 +127,9 @@ impl Config {
     ) -> Result<(), StartError> {
         let mut config = self.clone().data_dir(staging.path());
         config.cluster = cluster_id::restored(self.cluster, succession.checksum);
-        let gaps = succession.skipped.min(MOST_SKIPPED) + 1;
+        let ahead = succession.revision_floor.saturating_sub(header.last.index.0);
+        let skipped = succession.skipped.max(ahead.div_ceil(crate::tuning::RESTORE_GAP));
+        let gaps = skipped.min(MOST_SKIPPED) + 1;
         let beginning = Beginning {
             id: EntryId::new(
                 Index(header.last.index.0 + gaps * crate::tuning::RESTORE_GAP),
@@ -131,7 +138,25 @@ impl Config {
             segments: header.last_position.map(|_| quorate_segments::Options::default()),
         };
         let predecessor = succession.predecessor.map(|it| (predecessor::FILE, it.format()));
-        config.prepare(header.kind.clone(), predecessor, beginning, fill)
+        let ancestry = Ancestry {
+            first_entry: beginning.id,
+            first_revision: beginning.id.index.0,
+            ..succession.inherited.of_successor(header.cluster, header.last)
+        };
+        let files = predecessor
+            .into_iter()
+            .chain([(ancestry::FILE, ancestry.format())]);
+        config.prepare(header.kind.clone(), files, beginning, fill)
+    }
+
+    /// Returns the file that makes a managed member wait for its peers before it serves an import.
+    pub(super) fn import_ancestry(&self) -> Option<(&'static str, String)> {
+        let ancestry = Ancestry {
+            first_entry: quorate_node::storage::RESTORED,
+            is_import: true,
+            ..Ancestry::default()
+        };
+        self.is_managed.then(|| (ancestry::FILE, ancestry.format()))
     }
 
     pub(super) fn refuse_joining(&self) -> Result<(), StartError> {
@@ -143,21 +168,18 @@ impl Config {
         Ok(())
     }
 
-    /// Writes the data directory. `extra_file` is the name and text of a metadata file to include.
+    /// Writes the data directory. `extra_files` has the names and texts of the metadata files to include.
     pub(super) fn prepare<'a>(
         &self,
         kind: Option<String>,
-        extra_file: Option<(&str, String)>,
+        extra_files: impl IntoIterator<Item = (&'static str, String)>,
         beginning: Beginning,
         fill: impl FnOnce(Segments) -> io::Result<StateChunks<'a>>,
     ) -> Result<(), StartError> {
         self.refuse_joining()?;
         let kind = kind.map(|kind| (kind::FILE, kind::format(&kind)));
-        let files = Vec::from_iter(
-            kind.iter()
-                .chain(&extra_file)
-                .map(|(name, text)| (*name, text.as_bytes())),
-        );
+        let texts = Vec::from_iter(kind.into_iter().chain(extra_files));
+        let files = Vec::from_iter(texts.iter().map(|(name, text)| (*name, text.as_bytes())));
         threads::bootstrap(self, &files, beginning, fill)
     }
 }
@@ -197,9 +219,9 @@ impl<M: Machine> Setup<M> {
             let kind = machine.kind();
             let chunks = fill(&mut machine).and_then(|()| chunks_of(&mut machine));
             let chunks = chunks.map_err(|error| StartError::config("state", error))?;
-            return config.prepare(kind, None, beginning, |_| Ok(chunks));
+            return config.prepare(kind, config.import_ancestry(), beginning, |_| Ok(chunks));
         }
-        config.prepare(machine.kind(), None, beginning, |segments| {
+        config.prepare(machine.kind(), config.import_ancestry(), beginning, |segments| {
             machine.attach(segments);
             fill(&mut machine)?;
             chunks_of(&mut machine)

@@ -60,6 +60,8 @@ pub enum Origin {
         from: PathBuf,
         /// Its cluster, whose continuous backup the new one may continue.
         predecessor: Option<Predecessor>,
+        /// The highest revision that clients may have seen elsewhere, or 0. The new cluster starts far above it.
+        revision_floor: u64,
     },
     /// The latest state in the continuous backup.
     Backup(Box<ArchiveConfig>, Progress),
@@ -166,6 +168,7 @@ impl Managed {
                 Origin::OldData {
                     from: data_dir.to_owned(),
                     predecessor: cluster.map(|cluster| Predecessor { cluster, end: None }),
+                    revision_floor: 0,
                 }
             }
             #[cfg_attr(

@@ -10,7 +10,9 @@ use std::error::Error;
 use std::path::Path;
 
 use quorate_node::managed::Assignment;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::MemberKind;
+use quorate_wal::OsDisk;
 
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::PeerCredentials;
@@ -188,9 +190,11 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         let alone = self.single_member_config()?.data_dir(into);
         Ok(Box::new(move || match origin {
             Origin::Backup(archive, progress) => Ok(archive.restore_latest(&alone, machine, &progress)?),
-            Origin::OldData { from, predecessor } => {
-                recover_from_directory(&alone, machine(), &from, predecessor)
-            }
+            Origin::OldData {
+                from,
+                predecessor,
+                revision_floor,
+            } => recover_from_directory(&alone, machine(), &from, predecessor, revision_floor),
         }))
     }
 
@@ -212,6 +216,7 @@ fn recover_from_directory<M: Machine>(
     machine: M,
     from: &Path,
     predecessor: Option<Predecessor>,
+    revision_floor: u64,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut machine = config.for_replay(machine);
     // The replay writes to an embedded store. It gets a copy, so that the original survives a discarded recovery.
@@ -221,6 +226,8 @@ fn recover_from_directory<M: Machine>(
     let staging = config.stage()?;
     let succession = Succession {
         predecessor,
+        revision_floor,
+        inherited: Ancestry::read(&OsDisk::open(from)?)?,
         ..Succession::default()
     };
     config.begin_with(&staging, replay, old_cluster, succession)?;

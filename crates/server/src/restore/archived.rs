@@ -3,10 +3,14 @@
 use std::sync::atomic::AtomicBool;
 
 use quorate::archive::{ArchiveConfig, Goal, Scratch, Watch};
+use quorate::config::ClusterId;
+use quorate::storage::ancestry::Ancestry;
 use quorate_backup::{Archived, Origin};
 use quorate_kv::RevisionBump;
 
-use super::{RestoreError, Restored, Salt, Staging, StoredKeyspace, begin_cluster, conclude, stage};
+use super::{
+    RestoreError, Restored, Salt, Staging, StoredKeyspace, begin_cluster, conclude, last_entry, stage,
+};
 use crate::config::ServerConfig;
 use crate::remedy::REVISION_BUMP;
 
@@ -16,6 +20,7 @@ pub struct ArchiveRestore {
     archive: ArchiveConfig,
     goal: Goal,
     bump: Bump,
+    revision_floor: u64,
     member: ServerConfig,
 }
 
@@ -44,8 +49,16 @@ impl ArchiveRestore {
             archive,
             goal,
             bump,
+            revision_floor: 0,
             member,
         }
+    }
+
+    /// Makes the bump also pass `revision`, which clients may have seen although it is not in the backup.
+    #[must_use]
+    pub fn revision_floor(mut self, revision: u64) -> ArchiveRestore {
+        self.revision_floor = revision;
+        self
     }
 
     /// Creates the data directory. It blocks, and gives up
@@ -74,10 +87,19 @@ impl ArchiveRestore {
 
         let bump = self.revision_bump(&archived);
         let salt = Salt::of_state(archived.source, &archived.state, bump);
-        let restored = begin_cluster(staging, &self.member, &salt, archived.predecessor, |segments| {
-            let keyspace = archived.state.store(bump, &segments, stop)?;
-            Ok(StoredKeyspace { keyspace, orphans: 0 })
-        })?;
+        let [cluster, _lineage] = archived.source;
+        let ancestry = Ancestry::default().of_successor(ClusterId(cluster), last_entry(&archived.state));
+        let restored = begin_cluster(
+            staging,
+            &self.member,
+            &salt,
+            archived.predecessor,
+            ancestry,
+            |segments| {
+                let keyspace = archived.state.store(bump, &segments, stop)?;
+                Ok(StoredKeyspace { keyspace, orphans: 0 })
+            },
+        )?;
         Ok((restored, archived.origin))
     }
 
@@ -85,6 +107,7 @@ impl ArchiveRestore {
     fn revision_bump(&self, archived: &Archived) -> RevisionBump {
         let ahead = archived
             .highest_revision
+            .max(self.revision_floor)
             .saturating_sub(archived.state.revision().unsigned_abs());
         let step = match self.bump {
             Bump::By {

@@ -8,15 +8,17 @@ mod archived;
 mod salt;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate::backup::{Staging, refuse_unless_empty};
 use quorate::segments::Segments;
+use quorate::storage::ancestry::Ancestry;
 use quorate::storage::predecessor::{self, Predecessor};
-use quorate::storage::{OsDisk, StorageError};
+use quorate::storage::{OsDisk, RESTORED, StorageError};
 use quorate::tuning::CHUNK_BYTES;
+use quorate::{EntryId, Index, Term};
 use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, import};
 use quorate_kv::{Import, Keyspace, RevisionBump, Storage};
 use thiserror::Error;
@@ -122,6 +124,7 @@ impl Restore {
             },
             member: self.member.clone(),
             is_closed: false,
+            ancestry: Ancestry::default(),
         })
     }
 }
@@ -135,6 +138,7 @@ pub struct CheckedRestore {
     member: ServerConfig,
     warning: Option<String>,
     is_closed: bool,
+    ancestry: Ancestry,
 }
 
 impl CheckedRestore {
@@ -149,6 +153,12 @@ impl CheckedRestore {
         self.is_closed = true;
     }
 
+    /// Raises the revision above `revision`, which clients may have seen, in addition to the requested bump.
+    pub fn set_revision_floor(&mut self, revision: u64) {
+        // The backup's own revision is known only after the import, and exceeding the floor does no harm.
+        self.bump.by = self.bump.by.saturating_add(revision);
+    }
+
     /// Creates the data directory. Another thread can make it give up by setting `stop`.
     ///
     /// # Errors
@@ -161,7 +171,7 @@ impl CheckedRestore {
 
         // The callback can only return an `io::Error`, so the typed error is kept here.
         let mut refusal = None;
-        let restored = begin_cluster(&staging, &self.member, &salt, None, |segments| {
+        let restored = begin_cluster(&staging, &self.member, &salt, None, self.ancestry, |segments| {
             let imported = import::store(backup, self.keys, self.bump, Storage::new(segments), stop);
             let mut imported =
                 imported.map_err(|error| io::Error::other(refusal.insert(error).to_string()))?;
@@ -178,24 +188,43 @@ impl CheckedRestore {
     }
 }
 
-/// Makes a cluster of one from the state of a survivor. Clients may have seen later revisions, so the revision jumps.
+/// Makes a cluster of one from the `state` in the data directory `from`. Clients may have seen later revisions, so the
+/// revision jumps far above both that of the state and `revision_floor`.
 pub(crate) fn recover(
     state: OfflineState,
+    from: &Path,
     member: &ServerConfig,
     predecessor: Option<Predecessor>,
+    revision_floor: u64,
 ) -> Result<(), RestoreError> {
+    let ancestry = ancestry_after(from, &state).map_err(|error| RestoreError::Write(error.into()))?;
     let staging = stage(member)?;
+    let ahead = revision_floor.saturating_sub(state.revision().unsigned_abs());
     let bump = RevisionBump {
-        by: crate::remedy::REVISION_BUMP,
+        by: crate::remedy::REVISION_BUMP.saturating_add(ahead),
         compact: true,
     };
     let salt = Salt::of_state([0; 2], &state, bump);
 
-    begin_cluster(&staging, member, &salt, predecessor, |segments| {
+    begin_cluster(&staging, member, &salt, predecessor, ancestry, |segments| {
         let keyspace = state.store(bump, &segments, &AtomicBool::new(false))?;
         Ok(StoredKeyspace { keyspace, orphans: 0 })
     })?;
     staging.finish().map_err(of_staging)
+}
+
+/// Returns the ancestry of a cluster that starts with the `state` in the data directory `from`.
+fn ancestry_after(from: &Path, state: &OfflineState) -> Result<Ancestry, StorageError> {
+    let Some(owner) = quorate::storage::owner(from)? else {
+        return Ok(Ancestry::default());
+    };
+    let directory = OsDisk::open(from).map_err(io_error_at(from))?;
+    Ok(Ancestry::read(&directory)?.of_successor(owner.cluster, last_entry(state)))
+}
+
+fn last_entry(state: &OfflineState) -> EntryId {
+    let (index, term) = state.last_entry();
+    EntryId::new(Index(index), Term(term))
 }
 
 /// Moves the staged data into the data directory if it was written completely. If `stop` interrupted the write, no
@@ -231,6 +260,7 @@ fn begin_cluster(
     member: &ServerConfig,
     salt: &Salt,
     predecessor: Option<Predecessor>,
+    ancestry: Ancestry,
     fill: impl FnOnce(Segments) -> io::Result<StoredKeyspace>,
 ) -> Result<Restored, RestoreError> {
     let identity = member.identity(Some(salt));
@@ -262,13 +292,25 @@ fn begin_cluster(
     });
     written.map_err(RestoreError::Write)?;
 
-    let guarded =
-        OsDisk::open(&member.data_dir).and_then(|directory| crate::etcd_guard::write_markers(&directory));
-    guarded.map_err(|source| {
-        let path = member.data_dir.display().to_string();
-        RestoreError::Write(StorageError::Io { path, source }.into())
-    })?;
+    let ancestry = Ancestry {
+        first_entry: RESTORED,
+        first_revision: restored.revision.unsigned_abs(),
+        ..ancestry
+    };
+    write_metadata(&member.data_dir, &ancestry).map_err(|error| RestoreError::Write(error.into()))?;
     Ok(restored)
+}
+
+fn write_metadata(data_dir: &Path, ancestry: &Ancestry) -> Result<(), StorageError> {
+    let directory = OsDisk::open(data_dir).map_err(io_error_at(data_dir))?;
+    ancestry.write(&directory)?;
+    crate::etcd_guard::write_markers(&directory).map_err(io_error_at(data_dir))?;
+    Ok(())
+}
+
+fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> StorageError {
+    let path = path.display().to_string();
+    |source| StorageError::Io { path, source }
 }
 
 fn of_staging(error: quorate::BackupError) -> RestoreError {

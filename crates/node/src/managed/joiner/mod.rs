@@ -34,6 +34,8 @@ pub struct Joiner {
     /// The evidence of an earlier cluster: none (`Nothing`), only a setting or a possible backup (`Declared`), or
     /// unusable data on disk (`Cluster`, or `Unknown` if its cluster ID is unreadable).
     prior_data: PriorData,
+    /// The only cluster that this joiner may join, if a disaster recovery has chosen one.
+    destination: Option<ClusterId>,
     backup: Backup,
     /// The cluster that this joiner has agreed to bootstrap. Set at most once.
     agreement: Option<Agreement>,
@@ -107,10 +109,20 @@ impl Joiner {
             name: name.to_owned(),
             candidate,
             prior_data,
+            destination: None,
             backup: Backup::Absent,
             agreement: None,
             expected_by: None,
             quiet_rounds: 0,
+        }
+    }
+
+    /// Creates a joiner that joins only `cluster`. It reports data of that cluster, whatever it has on disk. That makes
+    /// the leader admit it, and keeps all listed members from bootstrapping a cluster or restoring a backup.
+    pub(super) fn for_cluster(name: &str, candidate: NodeId, cluster: ClusterId) -> Self {
+        Self {
+            destination: Some(cluster),
+            ..Self::new(name, candidate, PriorData::Cluster(cluster))
         }
     }
 
@@ -164,6 +176,10 @@ impl Joiner {
     fn find_assignment(&self, answers: &Answers) -> Option<JoinDecision> {
         // These are the peers that run a node, in any cluster.
         for peer in answers.members() {
+            // Another cluster's leader can also add the candidate ID, if its members file has a `recover` line.
+            if self.destination.is_some_and(|cluster| cluster != peer.cluster) {
+                continue;
+            }
             // That peer saw all members agree and started first. It may need this member to elect a leader.
             if let Some(agreement) = &self.agreement
                 && agreement.assignment.cluster == peer.cluster

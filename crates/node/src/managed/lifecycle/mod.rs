@@ -24,6 +24,7 @@
 //!   installs the result.
 
 mod blocker;
+mod rejoin;
 mod running;
 mod waiting;
 
@@ -34,6 +35,7 @@ use std::time::Duration;
 use quorate_raft::{Index, NodeId};
 
 pub use self::blocker::Blocker;
+use self::rejoin::Destination;
 use self::running::Running;
 pub use self::running::{Actions, Stop};
 use self::waiting::Joining;
@@ -48,6 +50,8 @@ pub struct Lifecycle {
     directory: Arc<Directory>,
     /// The reason why the data in the directory must not be used, if there is one.
     unusable: Option<UnusableData>,
+    /// Set if a disaster recovery has chosen the cluster that this process joins.
+    destination: Option<Destination>,
     recovery: RecoveryWatch,
     state: State,
 }
@@ -142,6 +146,7 @@ impl Lifecycle {
             name: name.to_owned(),
             directory: Arc::new(directory),
             unusable: None,
+            destination: None,
             recovery: RecoveryWatch::default(),
             state: State::Stopped,
         }
@@ -153,6 +158,7 @@ impl Lifecycle {
         self.directory = Arc::new(directory);
         // The verdict on the previous volume must not cause this one to be moved or deleted.
         self.unusable = None;
+        self.destination = None;
 
         // A joiner whose volume was unmounted must remember that it had data, or it could bootstrap an empty cluster.
         // `Nothing` means that the new directory has no data, not even set aside. In every other case, `Stopped`
@@ -173,6 +179,9 @@ impl Lifecycle {
         self.state = State::Stopped;
         // A partially moved directory would look corrupt or empty.
         self.directory.finish_interrupted_moves()?;
+        if self.has_retired_data() {
+            self.unusable = Some(UnusableData::Outdated);
+        }
 
         // Unusable data must be moved before another node starts, which takes free space if part of it is on another
         // file system. Without this check, each restart would make the cluster admit a new ID that can never start.

@@ -96,6 +96,7 @@ impl Lifecycle {
         }));
         // A survivor's refusal concerned the previous data, and must not stop the new node.
         self.recovery.refusal = None;
+        self.destination = None;
 
         // A joining node knows its peers only from memory until it receives a configuration. If it restarts before
         // that, it cannot reply to the leader and would never catch up. On its first run, an unknown configuration is

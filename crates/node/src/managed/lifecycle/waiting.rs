@@ -243,13 +243,16 @@ impl Lifecycle {
         let is_declared = found == PriorData::Nothing && inputs.expects_cluster;
         let prior_data = if is_declared { PriorData::Declared } else { found };
 
-        let mut joiner = Joiner::new(&self.name, inputs.fresh_id, prior_data);
+        let mut joiner = match self.destination {
+            Some(destination) => Joiner::for_cluster(&self.name, inputs.fresh_id, destination.cluster),
+            None => Joiner::new(&self.name, inputs.fresh_id, prior_data),
+        };
         joiner.set_backup(inputs.backup.clone());
         self.state = State::Joining(Box::new(Joining {
             joiner,
             found,
             since: inputs.now,
-            had_recover_line: inputs.wanted.recovery().is_some(),
+            had_recover_line: inputs.wanted.recovery().is_some() && self.destination.is_none(),
             wait: None,
         }));
     }
