@@ -13,6 +13,7 @@
 mod go_flags;
 
 use crate::program::Quorate;
+use crate::settings_file::Settings;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
 use crate::{backup, called, dev, docs, kubernetes, lab, learn, man, member, sim, snapshot, start, utl};
@@ -124,6 +125,25 @@ pub(crate) fn parse() -> Command {
     }
 }
 
+/// Parses arguments and environment variables as `quorate start` would.
+pub(crate) fn start_options(
+    arguments: impl IntoIterator<Item = OsString>,
+    lookup: impl Fn(&str) -> Option<OsString>,
+) -> anyhow::Result<start::Options> {
+    let words = Vec::from_iter(
+        ["quorate", "start"]
+            .map(OsString::from)
+            .into_iter()
+            .chain(arguments),
+    );
+    match read(&words, lookup) {
+        Ok(Command::Start(options)) => Ok(*options),
+        Ok(_) => unreachable!("the command is `start`"),
+        Err(ParseError::Words(error, _)) => anyhow::bail!(reason(&error)),
+        Err(ParseError::Said(message) | ParseError::Ctl(message)) => anyhow::bail!(message),
+    }
+}
+
 /// The definition of the whole command line, from which help, completions and manual pages are made.
 pub(crate) fn definition() -> clap::Command {
     command(|_| None)
@@ -171,6 +191,7 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
             if let Some(matches) = matches.subcommand_matches("start") {
                 let ineffective = etcd_flags::ineffective(matches).map_err(ParseError::Said)?;
                 options.notes.extend(etcd_flags::note(ineffective));
+                options.settings = Settings::of(matches);
             }
             if let Some(start) = command.find_subcommand("start") {
                 let flags = start.get_arguments();
@@ -301,7 +322,11 @@ fn read_file(
         ineffective.extend(found.map_err(|error| format!("{}: {error}", location()))?);
     }
     let matches = parse(settings.iter().map(config_file::Setting::word).collect());
-    let options = matches.and_then(|matches| start::Options::from_arg_matches(&matches));
+    let options = matches.and_then(|matches| {
+        let mut options = start::Options::from_arg_matches(&matches)?;
+        options.settings = Settings::of(&matches);
+        Ok(options)
+    });
     let mut options = options.map_err(|error| format!("{}: {}", file.display(), reason(&error)))?;
     let notes = etcd_flags::note(ineffective).into_iter();
     options.notes = notes.chain(shadowed(&flags, lookup, file)).collect();

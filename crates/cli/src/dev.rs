@@ -4,6 +4,7 @@
 //!   each other over TCP. Only the process is shared, so that one Ctrl-C stops them all.
 //! - Started again with the same directory and addresses, it finds its data.
 
+use crate::settings_file::Settings;
 use crate::{logging, start};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
@@ -132,8 +133,11 @@ async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyh
     let mut servers = Vec::new();
     for config in configs {
         let name = config.name.clone();
-        match Server::start_with_dashboard(config, dashboard).await {
-            Ok(server) => servers.push(server),
+        match Server::start_with_dashboard(config.clone(), dashboard).await {
+            Ok(server) => {
+                settings(&config).record(&config.data_dir);
+                servers.push(server);
+            }
             Err(error) => {
                 stop_all(servers).await;
                 return Err(with_dev_flag(error)).with_context(|| format!("cannot start member {name:?}"));
@@ -141,6 +145,20 @@ async fn start_all(configs: Vec<ServerConfig>, dashboard: DashboardMode) -> anyh
         }
     }
     Ok(servers)
+}
+
+/// The flags of `quorate start` that describe the same member.
+fn settings(config: &ServerConfig) -> Settings {
+    Settings::from_iter([
+        ("name", config.name.clone()),
+        ("listen-peer-urls", start::join(&config.listen_peer_urls)),
+        ("listen-client-urls", start::join(&config.listen_client_urls)),
+        (
+            "advertise-client-urls",
+            start::join(&config.advertise_client_urls),
+        ),
+        ("initial-cluster", config.initial_cluster.to_string()),
+    ])
 }
 
 /// The error of a start, without the flags of `quorate start`.

@@ -15,6 +15,7 @@ mod docs;
 mod kubernetes;
 mod lab;
 mod learn;
+mod local_member;
 mod logging;
 mod man;
 mod member;
@@ -22,6 +23,7 @@ mod process;
 mod program;
 #[cfg(test)]
 mod reference;
+mod settings_file;
 mod sim;
 mod snapshot;
 mod start;

@@ -30,13 +30,23 @@ pub(super) struct Flags {
 }
 
 impl Flags {
+    /// The location and key file of the backup, without any check.
+    pub(super) fn location(&self) -> anyhow::Result<Option<ArchiveConfig>> {
+        let archive = |url| crate::backup::archive(url, self.backup_key_file.as_deref());
+        self.backup_url
+            .as_deref()
+            .map(archive)
+            .transpose()
+            .context("--backup-url")
+    }
+
     /// The backup, if there is one. Its key file and its credentials are checked, and no request is made.
     pub(super) fn archive(
         &self,
         is_managed: bool,
         data_dir: Option<&Path>,
     ) -> anyhow::Result<Option<ArchiveConfig>> {
-        let Some(url) = &self.backup_url else {
+        let Some(archive) = self.location()? else {
             let is_expected = self.backup_key_file.is_some() || self.backup_auto_restore;
             ensure!(
                 !is_expected,
@@ -50,7 +60,6 @@ impl Flags {
             "--backup-auto-restore requires --members-file; to restore a cluster that has no members file, \
              use `quorate backup restore`"
         );
-        let archive = crate::backup::archive(url, self.backup_key_file.as_deref()).context("--backup-url")?;
         let absolute = |path: &Path| std::path::absolute(path).ok();
         let paths = absolute(Path::new(&archive.url())).zip(data_dir.and_then(absolute));
         ensure!(

@@ -11,6 +11,7 @@ mod config_value;
 mod corruption;
 pub(crate) mod etcd_flags;
 mod flags;
+mod recording;
 mod security;
 mod settle;
 mod suites;
@@ -21,6 +22,7 @@ mod values;
 
 use crate::logging;
 use crate::process;
+use crate::settings_file::Settings;
 use crate::system;
 use crate::systemd::SystemdNotifier;
 use anyhow::{Context, anyhow, ensure};
@@ -90,6 +92,9 @@ pub(crate) struct Options {
     /// Notes for the log about settings without effect.
     #[arg(skip)]
     pub(crate) notes: Vec<String>,
+    /// The settings to record in the data directory.
+    #[arg(skip)]
+    pub(crate) settings: Settings,
 }
 
 /// The value of `--initial-cluster-state`.
@@ -119,6 +124,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     warn_about_options(&options);
     let members_file = options.cluster.members_file.clone();
     let further = options.start_options()?;
+    let settings = options.settings.clone();
     let config = options.into_config()?;
     let name = config.name.clone();
     let managed = members_file.map(|file| ManagedServer::new(config.clone(), further.clone(), file));
@@ -134,8 +140,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 started = managed.start() => started,
                 () = &mut stop => return Ok(()),
                 never = supervisor.keep_alive(|| managed.waiting()) => match never {},
+                never = recording::while_waiting(&settings, &config.data_dir, managed) => match never {},
             },
         };
+        recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
         let reason = tokio::select! {
             never = announce(&server, &name, &supervisor) => match never {},

@@ -1,0 +1,188 @@
+//! Finds the member on this machine, for the commands that act on its behalf. Writes nothing.
+//!
+//! The settings come from the first of these that exists: `--config-file`, the data directory's `SETTINGS`, this
+//! process's environment, and the environment file of the packaged service. Sources are never mixed, because they may
+//! describe different members.
+
+mod service;
+
+use crate::settings_file::{self, Settings};
+use crate::{args, start};
+use anyhow::{Context, bail};
+use clap::Args;
+use quorate_server::{ManagedServer, ServerConfig, StartOptions};
+use service::ServiceEnvironment;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+/// The flags that select the local member.
+#[derive(Args, Clone, Debug, Default)]
+#[group(id = "LocalMemberFlags")]
+pub(crate) struct Flags {
+    /// Data directory of the member on this machine [default: detected automatically]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// The member's configuration file. Needed only if the member has not been started in its data directory yet
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config_file: Option<PathBuf>,
+}
+
+/// The settings of the member on this machine, whether or not it is running.
+#[derive(Clone)]
+pub(crate) struct LocalMember {
+    /// Its name, absolute data directory, URLs and TLS files. Other settings may have their defaults. For a managed
+    /// member this is [`ManagedServer::config`], provided that the members file can be read.
+    pub(crate) config: ServerConfig,
+    /// Its backup and peer client certificate. The backup's key file has not been checked.
+    pub(crate) options: StartOptions,
+    /// The members file, if the cluster is managed.
+    pub(crate) members_file: Option<PathBuf>,
+    /// The settings that contain no secrets.
+    pub(crate) settings: Settings,
+}
+
+impl Flags {
+    /// Finds the member. Call this before any output or input: it may restart the process, to give it the service's
+    /// object store credentials.
+    ///
+    /// # Errors
+    /// Fails if there is no member, or if its settings are unknown or invalid.
+    pub(crate) fn find(&self) -> anyhow::Result<LocalMember> {
+        self.search()?
+            .context("found no member on this machine; pass its data directory with --data-dir")
+    }
+
+    /// Like [`Self::find`], but returns `None` if nothing suggests that this machine has a member.
+    pub(crate) fn search(&self) -> anyhow::Result<Option<LocalMember>> {
+        let service = ServiceEnvironment::read();
+        let of_service = service.as_ref().map(|service| {
+            args::start_options([], |name| service.get(name))
+                .with_context(|| format!("invalid {}", service::FILE))
+        });
+        let service_dir = of_service
+            .as_ref()
+            .and_then(|options| options.as_ref().ok()?.data_dir());
+        let explicit = self.explicit_options()?;
+
+        let named_dir = self.data_dir.clone().or_else(|| explicit.as_ref()?.data_dir());
+        let data_dir = match named_dir {
+            Some(directory) => Some(directory),
+            None => detect_data_dir(service_dir.clone())?,
+        };
+        let Some(data_dir) = data_dir else { return Ok(None) };
+        let data_dir = std::path::absolute(data_dir).context("invalid data directory")?;
+        let is_service = service_dir.is_some_and(|directory| directory == data_dir);
+
+        let recorded = if self.config_file.is_some() {
+            None
+        } else {
+            recorded_options(&data_dir)?
+        };
+        let names_member = self.config_file.is_some() || is_set("NAME") || is_set("CONFIG_FILE");
+        let options = match (recorded, explicit, of_service) {
+            (Some(options), _, _) => options,
+            (None, Some(options), _) if names_member => options,
+            (None, _, Some(options)) if is_service || options.is_err() => options?,
+            (None, _, _) => return Err(UnknownSettings(data_dir).into()),
+        };
+
+        let member = LocalMember::new(options, data_dir)?;
+        if let Some(service) = service.filter(|_| is_service && member.options.backup.is_some()) {
+            service.adopt_object_store_variables()?;
+        }
+        Ok(Some(member))
+    }
+
+    /// Returns the settings in `--config-file` or in this process's environment.
+    fn explicit_options(&self) -> anyhow::Result<Option<start::Options>> {
+        if let Some(file) = &self.config_file {
+            return args::start_options(["--config-file".into(), file.into()], |_| None).map(Some);
+        }
+        if !["NAME", "DATA_DIR", "CONFIG_FILE"].into_iter().any(is_set) {
+            return Ok(None);
+        }
+        let options = args::start_options([], |name| env::var_os(name));
+        options
+            .context("invalid QUORATE_ or ETCD_ environment variable")
+            .map(Some)
+    }
+}
+
+impl LocalMember {
+    fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
+        let mut member = start.into_local_member(data_dir)?;
+        // A member keeps running with an invalid members file, so that must not prevent a diagnosis.
+        if let Some(file) = &member.members_file
+            && let Ok(managed) = ManagedServer::new(member.config.clone(), member.options.clone(), file)
+        {
+            member.config = managed.config();
+        }
+        Ok(member)
+    }
+}
+
+/// Nothing describes the member that uses this data directory.
+#[derive(Debug)]
+pub(crate) struct UnknownSettings(pub(crate) PathBuf);
+
+impl std::fmt::Display for UnknownSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "no member has recorded its settings in {}; check --data-dir, start the member once with its usual \
+             flags, or pass --config-file",
+            self.0.display()
+        )
+    }
+}
+
+impl std::error::Error for UnknownSettings {}
+
+fn recorded_options(data_dir: &Path) -> anyhow::Result<Option<start::Options>> {
+    let Some(settings) = Settings::read(data_dir)? else {
+        return Ok(None);
+    };
+    let options = args::start_options(settings.arguments().map(OsString::from), |_| None);
+    options
+        .map(Some)
+        .with_context(|| format!("invalid {}", data_dir.join(settings_file::FILE).display()))
+}
+
+fn is_set(suffix: &str) -> bool {
+    let value = |prefix| env::var_os(format!("{prefix}_{suffix}"));
+    start::etcd_flags::VARIABLES
+        .into_iter()
+        .filter_map(value)
+        .any(|value| !value.is_empty())
+}
+
+/// Looks in the usual places. The service's directory is also the last resort, because its disk may have been replaced.
+fn detect_data_dir(service_dir: Option<PathBuf>) -> anyhow::Result<Option<PathBuf>> {
+    let mut usual = service_dir
+        .iter()
+        .cloned()
+        .chain([PACKAGE_DATA_DIR, CHART_DATA_DIR].map(PathBuf::from));
+    if let Some(directory) = usual.find(|directory| has_member(directory)) {
+        return Ok(Some(directory));
+    }
+
+    let entries = fs::read_dir(".").into_iter().flatten().flatten();
+    let has_default_name = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "quorate");
+    let mut here = Vec::from_iter(entries.map(|entry| entry.path()).filter(has_default_name));
+    here.retain(|directory| has_member(directory));
+    here.sort();
+    if let [first, second, ..] = &here[..] {
+        bail!("found several data directories, such as {first:?} and {second:?}; select one with --data-dir");
+    }
+    Ok(here.pop().or(service_dir))
+}
+
+fn has_member(directory: &Path) -> bool {
+    [settings_file::FILE, quorate::storage::identity::FILE]
+        .iter()
+        .any(|name| directory.join(name).exists())
+}
+
+const PACKAGE_DATA_DIR: &str = "/var/lib/quorate";
+const CHART_DATA_DIR: &str = "/var/lib/quorate/data";

@@ -1,0 +1,80 @@
+//! The environment that the packaged systemd unit gives to a member.
+
+use anyhow::Context;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::{env, fs};
+
+/// The variables in the unit's environment file.
+pub(super) struct ServiceEnvironment(BTreeMap<String, String>);
+
+impl ServiceEnvironment {
+    /// Returns `None` if the package is not installed, or this user may not read the file.
+    pub(super) fn read() -> Option<Self> {
+        Some(Self::parse(&fs::read_to_string(FILE).ok()?))
+    }
+
+    fn parse(text: &str) -> Self {
+        let mut variables =
+            BTreeMap::from([("ETCD_DATA_DIR".to_owned(), super::PACKAGE_DATA_DIR.to_owned())]);
+        let lines = text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with(['#', ';']));
+        let joined = Vec::from_iter(lines).join("\n").replace("\\\n", "");
+        for (name, value) in joined.lines().filter_map(|line| line.split_once('=')) {
+            let value = value.trim();
+            let unquoted = ['"', '\'']
+                .into_iter()
+                .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+            variables.insert(name.trim().to_owned(), unquoted.unwrap_or(value).to_owned());
+        }
+        Self(variables)
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<OsString> {
+        self.0.get(name).map(OsString::from)
+    }
+
+    /// Restarts this command with the service's object store variables, if it lacks any of them. The object store
+    /// client reads the process environment, which cannot be changed safely once threads are running.
+    pub(super) fn adopt_object_store_variables(&self) -> anyhow::Result<()> {
+        let is_for_store = |name: &str| STORE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let missing = Vec::from_iter(
+            self.0
+                .iter()
+                .filter(|(name, _)| is_for_store(name) && env::var_os(name).is_none()),
+        );
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let error = match env::current_exe() {
+            Ok(program) => Command::new(program)
+                .args(env::args_os().skip(1))
+                .envs(missing)
+                .exec(),
+            Err(error) => error,
+        };
+        Err(error).with_context(|| {
+            format!("cannot apply the object store variables in {FILE}; export them instead")
+        })
+    }
+}
+
+pub(super) const FILE: &str = "/etc/default/quorate";
+const STORE_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comments_quotes_and_continuations_are_parsed() {
+        let service = ServiceEnvironment::parse("# A=1\nB = \"x y\"\r\nC=a=1,\\\nb=2\n");
+        assert_eq!(service.0.len(), 3);
+        assert_eq!(service.get("B").unwrap(), "x y");
+        assert_eq!(service.get("C").unwrap(), "a=1,b=2");
+        assert_eq!(service.get("ETCD_DATA_DIR").unwrap(), "/var/lib/quorate");
+    }
+}

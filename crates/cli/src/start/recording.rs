@@ -1,0 +1,58 @@
+//! Decides when a member records its settings, and turns recorded settings back into a configuration.
+//!
+//! A start that is rejected because of its flags records nothing, so it cannot replace correct settings.
+
+use super::Options;
+use crate::local_member::LocalMember;
+use crate::settings_file::Settings;
+use quorate_server::{ManagedServer, Server, StartError, StartOptions};
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Records the settings once the member is waiting to join. By then it has checked and locked its directory.
+pub(super) async fn while_waiting(
+    settings: &Settings,
+    data_dir: &Path,
+    managed: &ManagedServer,
+) -> Infallible {
+    while managed.waiting().is_none() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    settings.record(data_dir);
+    std::future::pending().await
+}
+
+/// Records the settings if the member has started, or needs `quorate recover` before it can start.
+pub(super) fn after_start(settings: &Settings, data_dir: &Path, started: &Result<Server, StartError>) {
+    match started {
+        Ok(_) => settings.record(data_dir),
+        Err(StartError::Damaged { .. } | StartError::DataLost { .. } | StartError::Join(_)) => {
+            settings.record_if_vacant(data_dir)
+        }
+        Err(_) => {}
+    }
+}
+
+impl Options {
+    /// Returns the data directory, if one is set.
+    pub(crate) fn data_dir(&self) -> Option<PathBuf> {
+        self.member.data_dir.clone()
+    }
+
+    /// Describes the member that has these settings and uses `data_dir`.
+    pub(crate) fn into_local_member(mut self, data_dir: PathBuf) -> anyhow::Result<LocalMember> {
+        self.member.data_dir = Some(data_dir);
+        let mut options = StartOptions::default();
+        options.peer_client_pair = self.security.peer_client_pair()?;
+        options.backup = self.backup.location()?;
+        Ok(LocalMember {
+            options,
+            members_file: self.cluster.members_file.clone(),
+            settings: self.settings.clone(),
+            config: self.into_config()?,
+        })
+    }
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
