@@ -69,9 +69,23 @@ impl Files {
 
     /// Returns true if a new file of this size leaves space for the Raft log.
     pub(crate) fn has_space_for(&self, bytes: u64) -> io::Result<bool> {
+        Ok(self.available_bytes()? >= bytes.saturating_add(RESERVED_BYTES))
+    }
+
+    /// The size of the largest database that would fit if the current one were deleted.
+    pub(crate) fn max_replacement_bytes(&self) -> io::Result<u64> {
+        let size = |path: PathBuf| path.metadata().map_or(0, |file| file.len());
+        let current_bytes = size(self.database()) + size(self.wal()) + size(self.incoming());
+        Ok(self.available_bytes()?.saturating_add(current_bytes))
+    }
+
+    fn available_bytes(&self) -> io::Result<u64> {
         let file_system = rustix::fs::statvfs(&self.directory)?;
-        let available = file_system.f_bavail.saturating_mul(file_system.f_frsize);
-        Ok(available >= bytes.saturating_add(RESERVED_BYTES))
+        // Some file systems do not report their size.
+        if file_system.f_blocks == 0 {
+            return Ok(u64::MAX);
+        }
+        Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
     }
 
     fn remove_journals(&self, database: &str) -> io::Result<()> {

@@ -1,8 +1,11 @@
 //! Streams the pages of a database as of one commit, while later transactions commit.
 //!
 //! ```text
-//! "SQLPAGE\x01" | length (u64, little-endian) | an ordinary SQLite database file
+//! "SQLPAGE\x01" | length of the database file (u64) | for each block: compressed length (u32) | zstd frame
 //! ```
+//!
+//! A block is 256 KiB of an ordinary SQLite database file, or its remainder. Numbers are little-endian. Blocks are
+//! compressed independently, so reading an image needs a fixed amount of memory, whatever its frames declare.
 //!
 //! SQLite's backup API would need a temporary copy of the database. Instead, each page is read where SQLite would read
 //! it: from its newest frame in the WAL, or else from the database file (<https://sqlite.org/fileformat2.html>). An open
@@ -22,6 +25,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, mpsc};
 
 use rusqlite::Connection;
+use zstd::bulk::{Compressor, Decompressor};
 
 use crate::checkpointer::Scan;
 use crate::connector::pragma_count;
@@ -39,19 +43,36 @@ pub(crate) fn read(
     let wal = WalPages::index(File::open(wal)?, wal_frames, page_bytes)?;
 
     let header = [MAGIC, length.to_le_bytes()].concat();
-    let pieces = (0..length).step_by(MAX_PAGE_BYTES).map(move |offset| {
-        let mut piece = vec![0; piece_length(length - offset, MAX_PAGE_BYTES)];
-        read_piece(&scan, &wal, offset, &mut piece)?;
-        Ok(piece)
+    let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
+    let mut buffer = vec![0; BLOCK_BYTES];
+    let pieces = (0..length).step_by(BLOCK_BYTES).map(move |offset| {
+        let block = &mut buffer[..piece_length(length - offset, BLOCK_BYTES)];
+        read_block(&scan, &wal, offset, block)?;
+        compress(&mut compressor, block)
     });
     Ok(iter::once(Ok(header)).chain(pieces))
 }
 
-fn read_piece(scan: &Scan, wal: &WalPages, offset: u64, piece: &mut [u8]) -> Result<(), StorageError> {
-    native::read_database_file(&scan.db, offset, piece)?;
+fn compress(compressor: &mut Compressor<'_>, block: &[u8]) -> io::Result<Vec<u8>> {
+    let frame = compressor.compress(block)?;
+    assert!(
+        frame.len() <= MAX_COMPRESSED_BYTES,
+        "zstd exceeded its size bound"
+    );
+    let length = u32::try_from(frame.len()).expect("the bound fits in 32 bits");
+    Ok([&length.to_le_bytes()[..], &frame].concat())
+}
+
+fn read_block(scan: &Scan, wal: &WalPages, offset: u64, block: &mut [u8]) -> Result<(), StorageError> {
+    for (start, part) in (offset..)
+        .step_by(MAX_PAGE_BYTES)
+        .zip(block.chunks_mut(MAX_PAGE_BYTES))
+    {
+        native::read_database_file(&scan.db, start, part)?;
+    }
     let page_bytes = piece_length(wal.page_bytes, MAX_PAGE_BYTES);
     let first_page = offset / wal.page_bytes + 1;
-    for (number, page) in (first_page..).zip(piece.chunks_mut(page_bytes)) {
+    for (number, page) in (first_page..).zip(block.chunks_mut(page_bytes)) {
         wal.overwrite(number, page)?;
     }
     Ok(())
@@ -167,22 +188,36 @@ pub(crate) fn read_length(image: &mut dyn Read) -> Result<u64, StorageError> {
     Ok(length)
 }
 
-/// Writes the rest of an image, which must have `length` bytes, to a new file.
+/// Decompresses the rest of an image, whose database must have `length` bytes, into a new file.
 pub(crate) fn write(image: &mut dyn Read, length: u64, path: &Path) -> Result<(), StorageError> {
     let mut file = File::create_new(path)?;
-    let mut buffer = vec![0; WRITE_BYTES];
-    for offset in (0..length).step_by(WRITE_BYTES) {
+    let mut decompressor = Decompressor::new()?;
+    let mut compressed = vec![0; MAX_COMPRESSED_BYTES];
+    let mut buffer = vec![0; BLOCK_BYTES];
+    for offset in (0..length).step_by(BLOCK_BYTES) {
         if offset > 0 && offset.is_multiple_of(SYNC_BYTES) {
             file.sync_data()?;
         }
-        let piece = &mut buffer[..piece_length(length - offset, WRITE_BYTES)];
-        image.read_exact(piece)?;
-        file.write_all(piece)?;
+        let frame = read_compressed(image, &mut compressed)?;
+        let block = &mut buffer[..piece_length(length - offset, BLOCK_BYTES)];
+        if decompressor.decompress_to_buffer(frame, block).ok() != Some(block.len()) {
+            return Err(StorageError::InvalidSnapshot);
+        }
+        file.write_all(block)?;
     }
     if image.read(&mut buffer)? != 0 {
         return Err(StorageError::InvalidSnapshot);
     }
     Ok(file.sync_data()?)
+}
+
+fn read_compressed<'a>(image: &mut dyn Read, buffer: &'a mut [u8]) -> Result<&'a [u8], StorageError> {
+    let mut length = [0; 4];
+    image.read_exact(&mut length)?;
+    let length = u32::from_le_bytes(length) as usize;
+    let frame = buffer.get_mut(..length).ok_or(StorageError::InvalidSnapshot)?;
+    image.read_exact(frame)?;
+    Ok(frame)
 }
 
 fn piece_length(remaining: u64, limit: usize) -> usize {
@@ -193,6 +228,11 @@ const MAGIC: [u8; 8] = *b"SQLPAGE\x01";
 const MIN_PAGE_BYTES: u64 = 512;
 const WAL_HEADER_BYTES: usize = 32;
 const FRAME_HEADER_BYTES: u64 = 24;
-const WRITE_BYTES: usize = 1 << 20;
+/// A multiple of every page size. Commands wait while one block is read and compressed.
+const BLOCK_BYTES: usize = 256 << 10;
+/// zstd stores incompressible data as it is, and adds at most one byte in 256.
+const MAX_COMPRESSED_BYTES: usize = BLOCK_BYTES + BLOCK_BYTES / 256;
+/// Negative levels do not entropy-code literals, so they pass over incompressible data three times as fast as level 1.
+const COMPRESSION_LEVEL: i32 = -1;
 /// A single sync of a large file would stall the Raft log on the same disk.
 const SYNC_BYTES: u64 = 32 << 20;

@@ -140,7 +140,7 @@ pub enum CommandEnd {
 #[derive(derive_more::Debug)]
 #[debug("Image")]
 pub struct Image {
-    /// The contents, in pieces of any size.
+    /// The contents, in pieces of any size. Commands wait while a piece is produced, and run between pieces.
     pub pieces: Box<dyn Iterator<Item = io::Result<Vec<u8>>> + Send>,
     /// Fails if the contents are corrupt, in which case the copy is discarded. It is called after the last piece has
     /// been read, and may block without delaying commands.

@@ -94,6 +94,11 @@ impl Iterator for Copying {
                 Ok(piece) => self.encoded.extend_from_slice(&piece),
                 Err(error) => return Some(Err(error)),
             }
+            // Filling a chunk with compressed pieces could read much of the database while commands wait.
+            let is_image = self.verify.is_some();
+            if is_image && !self.encoded.is_empty() {
+                break;
+            }
         }
         let length = self.encoded.len().min(CHUNK_BYTES);
         if length == 0 {

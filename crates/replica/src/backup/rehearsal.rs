@@ -90,6 +90,8 @@ fn rehearse<M: Machine>(mut machine: M, file: &Path, directory: &Path) -> Result
 }
 
 /// Refuses a backup that would fill the temporary directory, which other processes share.
+///
+/// This is a lower bound. A store that compresses its image checks the uncompressed size when it installs the image.
 fn check_space(file: &Path, free: u64) -> Result<(), RehearsalError> {
     let metadata = file.metadata().map_err(|error| BackupError::file(file, error))?;
     let needed = metadata.len().saturating_mul(2);

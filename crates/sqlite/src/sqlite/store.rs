@@ -108,7 +108,17 @@ impl Store for Sqlite {
 
     fn install_image(&mut self, image: &mut dyn Read, mark: &[u8]) -> io::Result<()> {
         let length = image::read_length(image)?;
+        // Measured first, because a deleted database occupies space until its last reader has finished.
+        let available = self.environment()?.files.max_replacement_bytes()?;
         let files = self.begin_replacement(length)?;
+        // The image is compressed, so the caller cannot tell from its size whether it would fill the disk.
+        if length > available {
+            let problem = format!(
+                "{} needs {length} bytes, but only {available} are available; free up disk space",
+                files.database().display()
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, problem));
+        }
         image::write(image, length, &files.incoming())?;
         Ok(self.finish_replacement(mark)?)
     }

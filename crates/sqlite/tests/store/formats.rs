@@ -54,11 +54,14 @@ fn image_format_1_is_written_and_restored() {
             .split_first_chunk()
             .unwrap();
         let image = &rest[usize::try_from(u64::from_le_bytes(*length)).unwrap()..];
-        let (length, file) = image
+        let (length, block) = image
             .strip_prefix(b"SQLPAGE\x01")
             .unwrap()
             .split_first_chunk()
             .unwrap();
+        let (frame_length, frame) = block.split_first_chunk().unwrap();
+        assert_eq!(u32::from_le_bytes(*frame_length) as usize, frame.len());
+        let file = zstd::decode_all(frame).unwrap();
         assert_eq!(u64::from_le_bytes(*length), file.len() as u64);
         assert!(file.starts_with(b"SQLite format 3\0"));
 

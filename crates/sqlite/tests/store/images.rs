@@ -1,8 +1,9 @@
 //! Reading and installing copies of a database's pages.
 
-use std::fs;
+use std::{fs, io};
 
 use quorate::store::{CommandStart, Store};
+use quorate_node::embedded_store::Copying;
 
 use super::member::{Member, RICH, directory, extended, file_names, fill, finish_image, run};
 
@@ -50,7 +51,7 @@ fn image_is_unaffected_by_later_work() {
         // The deletion is large enough to start a vacuum.
         for script in [&fill(50, 100_000), "DELETE FROM t", "DROP TABLE t"] {
             member.write(script);
-            for piece in image.pieces.by_ref().take(10) {
+            for piece in image.pieces.by_ref().take(3) {
                 bytes.extend(piece.unwrap());
             }
         }
@@ -97,7 +98,10 @@ fn old_database_is_deleted_first_if_both_do_not_fit() {
     let mut member = Member::with("CREATE TABLE t AS SELECT 1");
     let image = member.image();
     let query = super::member::query(member.db(), "SELECT * FROM t");
-    member.install(&huge).unwrap_err();
+    assert_eq!(
+        member.install(&huge).unwrap_err().kind(),
+        io::ErrorKind::StorageFull
+    );
     assert_eq!(member.size("state.db"), 0);
     let waiting = std::thread::spawn(|| query.run());
     member.install(&image).unwrap();
@@ -112,12 +116,17 @@ fn old_database_is_deleted_first_if_both_do_not_fit() {
 #[test]
 fn malformed_image_leaves_the_old_database() {
     let image = Member::with("CREATE TABLE t AS SELECT 'new'").image();
-    let mut malformed = [0, 7, 15, 16, 4112, image.len() - 1]
+    let mut malformed = [0, 7, 15, 16, 19, 20, 40, image.len() - 1]
         .map(|length| image[..length].to_vec())
         .to_vec();
     malformed.push([&image[..], &[0]].concat());
     malformed.push([b"SQLPAGE\x02", &image[8..]].concat());
-    malformed.push([&image[..16], b"?", &image[17..]].concat());
+    malformed.push([&image[..16], &u32::MAX.to_le_bytes(), &image[20..]].concat());
+    malformed.push([&image[..20], b"?", &image[21..]].concat());
+    let file = only_block(&image);
+    malformed.push(with_block(&image, &[b"?", &file[1..]].concat()));
+    malformed.push(with_block(&image, &file[..file.len() - 1]));
+    malformed.push(with_block(&image, &file.repeat(1000)));
     let mut member = Member::with("CREATE TABLE t AS SELECT 'old'");
     for bytes in malformed {
         member.install(&bytes).unwrap_err();
@@ -129,18 +138,43 @@ fn malformed_image_leaves_the_old_database() {
 #[test]
 fn mutated_images_never_cause_a_panic() {
     let image = Member::with(RICH).image();
-    let used: Vec<_> = (0..image.len()).filter(|&at| image[at] != 0).collect();
+    let file = only_block(&image);
+    let used: Vec<_> = (0..file.len()).filter(|&at| file[at] != 0).collect();
     let mut random = fastrand::Rng::with_seed(1);
     let mut member = Member::new();
     for _ in 0..40 {
-        let mut mutated = image.clone();
+        let mut mutated = file.clone();
         mutated[random.usize(..116)] ^= random.u8(..2);
         mutated[*random.choice(&used).unwrap()] = random.u8(..);
-        if member.install(&mutated).is_ok() {
+        if member.install(&with_block(&image, &mutated)).is_ok() {
             let _ = member.db().checkpoint().map(Iterator::count);
             let _ = member.db().image().map(|image| image.map(finish_image));
         }
     }
     member.install(&image).unwrap();
     member.write("DELETE FROM t");
+}
+
+#[test]
+fn image_is_compressed_and_each_chunk_covers_one_block() {
+    for (value, max_percent) in [("zeroblob", 2), ("randomblob", 101)] {
+        let mut member = Member::with(&format!("CREATE TABLE t AS SELECT {value}(4000000)"));
+        let image = member.image();
+        assert!(image.len() <= 40_000 * max_percent, "{value}: {}", image.len());
+        assert!(Member::from_image(&image).contents() == member.contents());
+        let chunks = Copying::of(&mut member.machine).unwrap().count();
+        assert!(chunks >= 16, "{value}: {chunks}");
+    }
+}
+
+/// Returns the database file in an image that has a single block.
+fn only_block(image: &[u8]) -> Vec<u8> {
+    zstd::decode_all(&image[20..]).expect("the image has one block")
+}
+
+/// Replaces the only block of an image, and keeps its header.
+fn with_block(image: &[u8], block: &[u8]) -> Vec<u8> {
+    let frame = zstd::bulk::compress(block, 1).expect("any bytes can be compressed");
+    let length = u32::try_from(frame.len()).expect("the frame is small");
+    [&image[..16], &length.to_le_bytes(), &frame].concat()
 }
