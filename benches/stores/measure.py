@@ -87,9 +87,9 @@ def slow_query(clients: list[int], seconds: float, rounds: int) -> None:
         print(f"  p99, during / without: {paired_ratio(p99['during'], p99['without'])}")
 
 
-def recovery(adapter: str, megabytes: int) -> None:
+def recovery(adapter: str, megabytes: int, content: str) -> None:
     build([adapter])
-    with Cluster(adapter) as cluster:
+    with Cluster(adapter, content) as cluster:
         needed_bytes = megabytes * 10**6 * RECOVERY_DISK_FACTOR + MIN_FREE_BYTES
         if cluster.initial_free_bytes < needed_bytes:
             cluster.fail(f"{needed_bytes / 1e9:.1f} GB of free disk space is needed; set TMPDIR or lower --megabytes")
@@ -102,7 +102,7 @@ def recovery(adapter: str, megabytes: int) -> None:
         while cluster.log().count("saved snapshot") < 4:
             rows += cluster.send(clients=64, seconds=1, row_bytes=RECOVERY_ROW_BYTES).requests
         database_bytes = (cluster.directory / "1/quorate-store/state.db").stat().st_size
-        print(f"{adapter}: {rows:,} rows in {database_bytes / 1e6:,.0f} MB")
+        print(f"{adapter}: {rows:,} rows ({content}) in {database_bytes / 1e6:,.0f} MB")
 
         rows += catch_up(cluster, 3, cgroups[3])
         for member in [3, 2, 1] * 3:
@@ -214,6 +214,7 @@ def main() -> None:
     command.set_defaults(run=recovery)
     command.add_argument("--adapter", choices=[QUORATE_SQLITE, OLD_ADAPTER], default=QUORATE_SQLITE)
     command.add_argument("--megabytes", type=positive, default=5000, help="size of the data")
+    command.add_argument("--content", choices=["repeated", "text", "random"], default="repeated", help="row contents")
 
     command = commands.add_parser("pauses", help="pauses with a large in-memory state")
     command.set_defaults(run=pauses)

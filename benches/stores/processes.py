@@ -43,11 +43,12 @@ def build(systems: Iterable[str]) -> None:
 class Cluster(contextlib.ExitStack):
     """The processes of one system. Leaving the context kills them and deletes their data."""
 
-    def __init__(self, system: str) -> None:
+    def __init__(self, system: str, content: str = "repeated") -> None:
         super().__init__()
         # The previous run's unsynced writes and deletions must not slow this one down.
         os.sync()
         self.system = system
+        self.content = content
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="quorate-stores-")))
         self.log_file = self.enter_context((self.directory / "log").open("a"))
         self.members: dict[int, subprocess.Popen[str]] = {}
@@ -94,7 +95,7 @@ class Cluster(contextlib.ExitStack):
         return {name: Measurement(**fields) for name, fields in result.items()}
 
     def send(self, *, clients: int, seconds: float, row_bytes: int, rows_per_command: int = 1) -> Measurement:
-        return self.measure("send", clients, seconds, row_bytes, rows_per_command)["writes"]
+        return self.measure("send", clients, seconds, row_bytes, rows_per_command, self.content)["writes"]
 
     def fill(self, *, megabytes: int, row_bytes: int) -> int:
         """Inserts at least this much data, and returns the number of rows."""

@@ -7,13 +7,25 @@ use quorate::{Context, MigrationError, QueryTask, StateMachine};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use crate::content::Content;
 use crate::old_adapter;
 use crate::shared::{COUNT_ROWS, CREATE_TABLE, INSERT_TEXT, SELECT_TEXT};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Command {
-    Insert { text: String, rows: usize },
-    Execute { sql: String },
+    Insert {
+        text: String,
+        rows: usize,
+    },
+    Execute {
+        sql: String,
+    },
+    /// Inserts distinct rows as long as `padding`, which makes the Raft log grow as it does with `Insert`.
+    Generate {
+        content: Content,
+        padding: String,
+        rows: usize,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -117,6 +129,19 @@ fn execute(db: &Connection, command: Command) -> rusqlite::Result<()> {
             Ok(())
         }
         Command::Execute { sql } => db.execute_batch(&sql),
+        Command::Generate {
+            content,
+            padding,
+            rows,
+        } => {
+            let existing_rows: i64 = db.prepare_cached(COUNT_ROWS)?.query_row([], |row| row.get(0))?;
+            let mut random = fastrand::Rng::with_seed(existing_rows.cast_unsigned());
+            let mut insert = db.prepare_cached(INSERT_TEXT)?;
+            for _ in 0..rows {
+                insert.execute([content.generate(&mut random, padding.len())])?;
+            }
+            Ok(())
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The Quorate members and clients that `measure.py` starts. Data is stored in the working directory.
 
+mod content;
 mod in_process;
 mod machines;
 #[rustfmt::skip]
@@ -12,6 +13,7 @@ use anyhow::{Error, Result, bail};
 use quorate::{ClientConfig, ClientOf, ClientPort, Config, SessionLimits};
 use serde_json::json;
 
+use content::Content;
 use in_process::Cluster;
 use machines::{Answer, Command, InMemory, InSqlite, Outcome, Query, Texts};
 use shared::load::Load;
@@ -37,11 +39,8 @@ async fn run<S: Texts>(arguments: &[&str]) -> Result<()> {
             let client = connect::<S>(&[member.parse()?]).await?;
             finish(&json!(row_count_in(client.read(Query::RowCount).await?)?))
         }
-        ["send", clients, seconds, row_bytes, rows] => {
-            let command = Command::Insert {
-                text: "x".repeat(row_bytes.parse()?),
-                rows: rows.parse()?,
-            };
+        ["send", clients, seconds, row_bytes, rows, content] => {
+            let command = insert_command(content, row_bytes.parse()?, rows.parse()?)?;
             let client = connect::<S>(&MEMBERS).await?;
             let send = async || client.propose(command.clone()).await?.map_err(Error::msg);
             let writes = Load::parse(clients, seconds)?.run(send).await?;
@@ -58,6 +57,21 @@ async fn run<S: Texts>(arguments: &[&str]) -> Result<()> {
         }
         _ => bail!(USAGE),
     }
+}
+
+fn insert_command(content: &str, row_bytes: usize, rows: usize) -> Result<Command> {
+    let text = "x".repeat(row_bytes);
+    let content = match content {
+        "repeated" => return Ok(Command::Insert { text, rows }),
+        "text" => Content::Text,
+        "random" => Content::Random,
+        _ => bail!("unknown content {content:?}; use repeated, text or random"),
+    };
+    Ok(Command::Generate {
+        content,
+        padding: text,
+        rows,
+    })
 }
 
 async fn serve<S: Texts>(member: u64) -> Result<()> {
@@ -87,7 +101,7 @@ fn row_count_in(answer: Outcome<Answer>) -> Result<i64> {
 }
 
 const USAGE: &str = "usage: quorate-bench-stores quorate-sqlite|old-adapter|memory COMMAND
-  member ID                            run one member
-  count ID                             count the rows on a running member
-  send CLIENTS SECONDS ROW_BYTES ROWS  send commands that each insert ROWS rows
-  WORKLOAD CLIENTS SECONDS             run a workload on three members in this process";
+  member ID                                    run one member
+  count ID                                     count the rows on a running member
+  send CLIENTS SECONDS ROW_BYTES ROWS CONTENT  send commands that each insert ROWS rows
+  WORKLOAD CLIENTS SECONDS                     run a workload on three members in this process";
