@@ -148,8 +148,27 @@ impl Cluster {
         eventually("the member stops", || self.members[&id].failure())
     }
 
+    pub(super) fn await_any_failure(&self) -> String {
+        eventually("a member stops", || {
+            self.members.values().find_map(|member| member.failure())
+        })
+    }
+
     pub(super) fn await_finding(&self, id: u64, text: &str) {
-        eventually(text, || self.members[&id].overview().contains(text).then_some(()));
+        eventually(text, || self.has_finding(id, text).then_some(()));
+    }
+
+    pub(super) fn await_no_finding(&self, id: u64, text: &str) {
+        eventually("the finding is cleared", || {
+            (!self.has_finding(id, text)).then_some(())
+        });
+    }
+
+    fn has_finding(&self, id: u64, text: &str) -> bool {
+        for member in self.members.values() {
+            assert_eq!(member.failure(), None);
+        }
+        self.members[&id].overview().contains(text)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Moving a cluster from the `sqlite.rs` example of release 0.2.1 to this crate, and back.
 
 use quorate::blocking::wait;
+use rusqlite::Connection;
 
 use super::app::{ADD_NOTE, COUNT_NOTES, EXTERNAL_INDEX, New, Old, SET_METADATA};
 use super::harness::{Build, Cluster, IDS, assert_contains};
@@ -136,4 +137,39 @@ fn old_member_does_not_decide_between_new_members_that_differ() {
 
     cluster.start::<New>(1);
     assert_contains(cluster.await_failure(3), "differs in");
+}
+
+/// Restarts all members with the crate, after giving each database another `user_version`.
+fn restart_with_different_headers(cluster: &mut Cluster) {
+    for id in IDS {
+        cluster.stop(id);
+        let path = cluster.path(&format!("{id}/quorate-store/state.db"));
+        let db = Connection::open(path).expect("the database exists");
+        db.execute_batch(&format!("PRAGMA user_version = {id}"))
+            .expect("the database is writable");
+    }
+    cluster.start_all::<New>();
+}
+
+#[test]
+fn members_that_all_differ_keep_serving_until_their_metadata_is_set() {
+    let mut cluster = Cluster::new();
+    cluster.start_all::<Old>();
+    cluster.await_comparison();
+    restart_with_different_headers(&mut cluster);
+    cluster.write(1, ADD_NOTE);
+    cluster.await_finding(1, "run a command that sets");
+    // The members also keep serving after a restart from a snapshot.
+    cluster.compact_logs();
+    restart_with_different_headers(&mut cluster);
+    cluster.await_finding(1, "run a command that sets");
+    assert_eq!(IDS.map(|id| cluster.select(id, COUNT_NOTES)), ["1"; 3]);
+
+    cluster.write(1, SET_METADATA);
+    cluster.await_no_finding(1, "differ");
+    cluster.contents();
+
+    // Once the members have agreed, the same difference counts as divergence.
+    restart_with_different_headers(&mut cluster);
+    assert_contains(cluster.await_any_failure(), "differs in");
 }

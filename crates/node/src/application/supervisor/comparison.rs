@@ -8,6 +8,8 @@
 //!
 //! - Without a majority the verdict waits for all members, and is then the first of the most frequent digests. So
 //!   one member is always left.
+//! - The first verdict after a change of the store's row format needs a majority. The new format may cover data that
+//!   has long differed without harm, and an upgrade must not stop most members because of it.
 //! - Each check exempts ("spares") one member, in turn. It skips hashing if the state is large, and so keeps serving.
 //!   Nobody is spared if the members differ, or if there are fewer than three.
 //! - Checks come only after the state has changed, and the larger it is, the less often.
@@ -36,6 +38,16 @@ pub(super) struct Memory {
     /// The index of the last check at which this state was right. The message about a difference names it.
     #[prost(uint64, tag = "3")]
     agreed: u64,
+    /// The store's row format in the last verdict.
+    #[prost(uint64, tag = "4")]
+    row_format: u64,
+}
+
+impl Memory {
+    /// True if the members have agreed before, but their last verdict was in another row format than `digest`.
+    fn is_new_format(&self, digest: &StateDigest) -> bool {
+        self.agreed != 0 && self.row_format != digest.row_format
+    }
 }
 
 #[derive(Debug, Default)]
@@ -200,6 +212,7 @@ impl Comparison {
         }
         self.round = None;
         self.dispute = None;
+        self.memory.row_format = verdict.digest.row_format;
         if self.unfinished.take().is_some() {
             self.is_unhashed = true;
             self.wants_check = true;
@@ -267,7 +280,7 @@ impl Comparison {
         Some(own)
     }
 
-    /// Gives up a round that has no verdict in time.
+    /// Gives up a round that has no verdict in time, or cannot have one.
     fn age_round(&mut self, passed: Duration, tick: &Tick<'_>, members: &[NodeId]) {
         if self.unfinished.is_some() {
             return;
@@ -280,14 +293,19 @@ impl Comparison {
             |node: &NodeId| tick.hears(*node) && !round.has(*node) && !round.spared.contains(&node.0);
         let is_slow = round.has_many_rows || (self.is_large && members.iter().any(is_hashing));
         let limit = if is_slow { LONGEST_PAUSE } else { ROUND_LIMIT };
-        if round.age < limit {
+        let is_undecidable = round.is_undecidable(members, &self.memory);
+        if round.age < limit && !is_undecidable {
             return;
         }
 
+        let next_step = if is_undecidable {
+            NEW_FORMAT_ADVICE
+        } else {
+            "waiting for state hashes from the other members"
+        };
         self.dispute = round.differing_pair().map(|[one, other]| {
             format!(
-                "detected that the states of {one} and {other} differ at entry {}; waiting for state hashes \
-                 from the other members",
+                "detected that the states of {one} and {other} differ at entry {}; {next_step}",
                 self.memory.check
             )
         });
@@ -320,7 +338,7 @@ impl Comparison {
         if !tick.is_leader || awaits_rows {
             return None;
         }
-        let (mut digest, members) = round.verdict(members)?;
+        let (mut digest, members) = round.verdict(members, &self.memory)?;
         digest.outputs.clear();
         Some(Own::Verdict(Found {
             check,
@@ -369,6 +387,16 @@ impl Round {
         self.found.iter().any(|(node, _)| *node == member)
     }
 
+    fn is_complete(&self, members: &[NodeId]) -> bool {
+        members.iter().all(|member| self.has(*member))
+    }
+
+    /// True if all members have reported in a new row format, and no majority agrees.
+    fn is_undecidable(&self, members: &[NodeId], memory: &Memory) -> bool {
+        let have_all_moved = self.found.iter().all(|(_, digest)| memory.is_new_format(digest));
+        have_all_moved && self.is_complete(members) && self.verdict(members, memory).is_none()
+    }
+
     /// The first two members whose digests differ.
     fn differing_pair(&self) -> Option<[NodeId; 2]> {
         for (one, digest) in &self.found {
@@ -382,7 +410,7 @@ impl Round {
     }
 
     /// The digest that is right and the members that have it, if that can be decided yet.
-    fn verdict(&self, members: &[NodeId]) -> Option<(StateDigest, Vec<u64>)> {
+    fn verdict(&self, members: &[NodeId], memory: &Memory) -> Option<(StateDigest, Vec<u64>)> {
         let mut digests = self.found.iter().map(|(_, digest)| digest);
         let in_effect = digests.find(|it| !it.awaits_migration && !it.fields.is_empty());
         let supported = self.found.iter().map(|(_, digest)| {
@@ -397,20 +425,26 @@ impl Round {
         });
         // `max_by_key` takes the last of equals.
         let (digest, supporters) = supported.rev().max_by_key(|(_, supporters)| supporters.len())?;
-        let is_complete = members.iter().all(|member| self.has(*member));
         let is_majority = supporters.len() * 2 > members.len();
         // A member with another row format has abstained. It can break a tie once it has been upgraded.
         let has_abstentions = self
             .found
             .iter()
             .any(|(_, other)| other.row_format != digest.row_format);
-        ((is_complete && !has_abstentions) || is_majority).then_some((digest, supporters))
+        let is_plurality_enough =
+            self.is_complete(members) && !has_abstentions && !memory.is_new_format(&digest);
+        (is_majority || is_plurality_enough).then_some((digest, supporters))
     }
 }
 
 fn pause_after(work: u64) -> Duration {
     LEAST_PAUSE.max(Duration::from_micros(work.saturating_mul(PAUSE_MICROS)))
 }
+
+const NEW_FORMAT_ADVICE: &str = "no majority has agreed since the embedded store's implementation changed, so \
+                                 all members keep serving. To resolve this, run a command that sets the data \
+                                 that the previous implementation did not replicate. For SQLite, use the \
+                                 statements in step 3 of \"Moving the cluster\" in the manual";
 
 const LEAST_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a check, per value in the state. Hashing a value takes about a thousandth of this.
