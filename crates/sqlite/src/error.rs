@@ -98,6 +98,8 @@ pub(crate) enum Rejection {
     TimeZone,
     #[error("dbstat describes the file layout, which differs between members; use it only in queries")]
     FileLayout,
+    #[error("the output of EXPLAIN differs between members; use it only in queries")]
+    Explain,
     #[error("the name `{0}` is reserved by Quorate; use another name")]
     ReservedName(&'static str),
     #[error(

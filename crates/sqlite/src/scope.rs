@@ -28,6 +28,10 @@ pub(crate) struct Scope {
     pub(crate) may_have_enabled_automerge: bool,
     /// True if a statement may have changed what the connection caches: the schema, statistics or a setting.
     pub(crate) needs_reset: bool,
+    /// True if a schema change was prepared since the statement cache was last emptied.
+    pub(crate) needs_cache_flush: bool,
+    /// True if the authorizer's previous action was an update of `sqlite_schema.rootpage`.
+    pub(crate) is_updating_root_page: bool,
     /// The names of the tables and triggers that were created.
     pub(crate) created: Vec<String>,
 }

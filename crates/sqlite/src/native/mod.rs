@@ -5,6 +5,7 @@
 mod process_hooks;
 mod read_ahead;
 mod statement;
+mod trace;
 mod vfs;
 
 use std::ffi::{c_int, c_void};
@@ -15,6 +16,7 @@ use rusqlite::{Connection, ffi};
 pub(crate) use self::process_hooks::{install_error_log, install_time_zone_guard};
 pub(crate) use self::read_ahead::with_backward_read_ahead;
 pub(crate) use self::statement::OwnedStatement;
+pub(crate) use self::trace::watch_statements;
 pub(crate) use self::vfs::vfs_name;
 use crate::scope::Scope;
 

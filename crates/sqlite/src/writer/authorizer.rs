@@ -16,12 +16,38 @@ pub(super) fn authorize(context: AuthContext<'_>) -> Authorization {
         if scope.reject_if_rolled_back() {
             return Authorization::Deny;
         }
+        if is_application_reading_root_page(context.action, scope) {
+            // The column reads as NULL. Rejecting it would also reject `SELECT * FROM sqlite_schema`.
+            return Authorization::Ignore;
+        }
         check(context, scope).unwrap_or_else(|rejection| {
             scope.reject(rejection);
             Authorization::Deny
         })
     });
     verdict.unwrap_or(Authorization::Allow)
+}
+
+/// Root page numbers describe the file layout, which differs between members.
+///
+/// SQLite itself must see them when it drops a table or an index. It then prepares `UPDATE sqlite_master SET rootpage =
+/// ... WHERE rootpage = ...`, so its read directly follows an update of that column, which the application cannot
+/// prepare. The authorizer is not called while SQLite loads the schema.
+fn is_application_reading_root_page(action: AuthAction<'_>, scope: &mut Scope) -> bool {
+    let follows_update = scope.is_updating_root_page;
+    scope.is_updating_root_page = matches!(
+        action,
+        AuthAction::Update { table_name, column_name } if is_root_page(table_name, column_name)
+    );
+    let is_read = matches!(
+        action,
+        AuthAction::Read { table_name, column_name } if is_root_page(table_name, column_name)
+    );
+    is_read && !follows_update
+}
+
+fn is_root_page(table: &str, column: &str) -> bool {
+    column == "rootpage" && matches!(table, "sqlite_master" | "sqlite_temp_master")
 }
 
 #[allow(
@@ -67,6 +93,7 @@ fn check(context: AuthContext<'_>, scope: &mut Scope) -> Result<Authorization, R
         } => return Ok(Authorization::Ignore),
         action => {
             scope.needs_reset = true;
+            scope.needs_cache_flush = true;
             check_schema_change(action, scope)?;
         }
     }

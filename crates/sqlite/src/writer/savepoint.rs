@@ -33,7 +33,9 @@ impl<'a> Savepoint<'a> {
         mut self,
         code: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> Result<T, E> {
-        let value = self.scope.enter(|| code(&self.writer.db))?;
+        let value = self
+            .scope
+            .enter(|| native::watch_statements(&self.writer.db, code))?;
         self.writer.validate(self.scope)?;
         self.has_succeeded = true;
         Ok(value)

@@ -30,6 +30,8 @@ const REJECTED: &[(&str, &str)] = &[
         "CREATE TRIGGER u DELETE ON t BEGIN SELECT time(1, 'localtime'); END",
         "time zone",
     ),
+    ("EXPLAIN SELECT a FROM t", "EXPLAIN"),
+    ("EXPLAIN QUERY PLAN DELETE FROM t", "EXPLAIN"),
     ("SELECT count(*) FROM dbstat", "file layout"),
     ("CREATE VIRTUAL TABLE u USING dbstat", "file layout"),
     ("SELECT count(*) FROM quorate_mark", "reserved"),
@@ -201,5 +203,41 @@ fn text_in_quotes_and_comments_is_never_rejected() {
             "CREATE TABLE é\u{a0} ([{text}] DEFAULT '{literal}' /* {comment} */)"
         ));
         member.write("DROP TABLE é\u{a0};");
+    }
+}
+
+#[test]
+fn partly_read_explain_is_rejected_but_queries_can_use_it() {
+    let mut member = Member::with("CREATE TABLE t (a)");
+    let sql = "EXPLAIN SELECT a FROM t";
+    let result = member.in_command(CommandStart::default(), |db| {
+        db.write(|db| db.prepare(sql)?.exists([]))
+    });
+    assert!(result.unwrap_err().to_string().contains("EXPLAIN"));
+    assert!(member.query(sql).contains("OpenRead"));
+    assert_eq!(member.query("SELECT min(rootpage) > 0 FROM sqlite_schema"), "1");
+}
+
+#[test]
+fn cached_statement_reflects_a_schema_change_in_the_same_write() {
+    let select = "SELECT * FROM t";
+    for (change, expected) in [
+        ("ALTER TABLE t ADD b", Some(2)),
+        ("DROP TABLE t", None),
+        (
+            "DROP TABLE t\nCREATE VIRTUAL TABLE t USING fts5(a, b, c)",
+            Some(3),
+        ),
+    ] {
+        let mut member = Member::with("CREATE TABLE t (a)");
+        member.write(select);
+        let columns = member.in_command(CommandStart::default(), |db| {
+            db.write(|db| {
+                run(db, change).unwrap();
+                db.prepare_cached(select)
+                    .map(|statement| statement.column_count())
+            })
+        });
+        assert_eq!(columns.ok(), expected, "{change}");
     }
 }
