@@ -10,6 +10,7 @@ item, write `#[cfg_attr(not(api_check), doc(hidden))]`. Items that were released
 """
 
 import argparse
+import ast
 import html
 import lzma
 import re
@@ -29,6 +30,7 @@ MEMBER = re.compile(
     re.DOTALL,
 )
 REEXPORT = re.compile(r'id="reexport\.(\w+)"')
+REQUIREMENT = re.compile(r"(\S+) requires (\[.*\])")
 # What follows from other items, or from the compiler's version.
 DERIVED = re.compile(r'<h2 id="(?:blanket-implementations|implementors)".*|<h2 id="deref-methods.*?(?=<h2 id=)', re.DOTALL)
 UNPROMISED = re.compile(r"^impl(?!.* for )|^impl.*(?: !|(?:Freeze|UnwindSafe|UnsafeUnpin|StructuralPartialEq) for )")
@@ -64,6 +66,27 @@ def api(docs: Path) -> set[str]:
     return {line for page, path in pages if not INTERNAL.fullmatch(path[0]) for line in lines_of(page, "::".join(path))}
 
 
+def incompatible(released: set[str], present: set[str]) -> set[str]:
+    """The released lines that no longer hold. A trait may require fewer methods than it did, but no others.
+
+    A method that was removed, rather than given a default, is reported through its own signature.
+
+    >>> incompatible({"T requires ['a', 'b']"}, {"T requires ['b']"})
+    set()
+    >>> incompatible({"T requires ['a', 'b']"}, {"T requires ['c']", "U requires []"})
+    {"T requires ['a', 'b']"}
+    """
+    required = {found[1]: set(ast.literal_eval(found[2])) for line in present if (found := REQUIREMENT.fullmatch(line))}
+
+    def is_relaxed(line: str) -> bool:
+        found = REQUIREMENT.fullmatch(line)
+        if not found or found[1] not in required:
+            return False
+        return required[found[1]].issubset(ast.literal_eval(found[2]))
+
+    return {line for line in released - present if not is_relaxed(line)}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("docs", type=Path)
@@ -76,7 +99,7 @@ def main() -> int:
         return 0
     released = set(lzma.decompress(RELEASED.read_bytes()).decode().splitlines())
     intended = {line for line in CHANGES.read_text(encoding="utf-8").splitlines() if line and line[0] != "#"}
-    gone = released - present
+    gone = incompatible(released, present)
     problems = [f"changed or removed: {line}" for line in sorted(gone - intended)]
     problems += [f"unchanged, but in {CHANGES.name}: {line}" for line in sorted(intended - gone)]
     print(*problems, f"{len(released)} released signatures, {len(problems)} problems", sep="\n")
