@@ -31,8 +31,6 @@ pub struct Coordinator {
     attempt: Attempt,
     plan: Plan,
     stage: Stage,
-    /// The members that an earlier attempt had fenced. Canceling this attempt must not release them.
-    fenced_earlier: BTreeSet<String>,
 }
 
 /// How far a recovery has progressed.
@@ -85,13 +83,8 @@ impl Coordinator {
     /// backup that turns out to be unreadable then causes no downtime.
     #[must_use]
     pub fn new(survey: &Survey, plan: Plan, nonce: u64) -> Self {
-        let fences = || {
-            survey
-                .reports
-                .iter()
-                .filter_map(|(name, report)| Some((name, report.fence.as_ref()?)))
-        };
-        let highest = fences().map(|(_, fence)| fence.attempt.number).max().unwrap_or(0);
+        let fences = survey.reports.values().filter_map(|report| report.fence.as_ref());
+        let highest = fences.map(|fence| fence.attempt.number).max().unwrap_or(0);
         Self {
             attempt: Attempt {
                 number: highest.saturating_add(1),
@@ -99,7 +92,6 @@ impl Coordinator {
             },
             plan,
             stage: Stage::Fencing,
-            fenced_earlier: fences().map(|(name, _)| name.clone()).collect(),
         }
     }
 
@@ -154,10 +146,10 @@ impl Coordinator {
         if self.stage != Stage::Fencing {
             return Vec::new();
         }
-        let fenced = &self.plan.participants() - &self.fenced_earlier;
-        fenced
+        self.plan
+            .participants()
             .into_iter()
-            .map(|name| (name, Instruction::Resume(self.attempt)))
+            .map(|name| (name, Instruction::Cancel(self.attempt)))
             .collect()
     }
 
@@ -176,13 +168,25 @@ impl Coordinator {
         if is_prepared && let Some(local) = survey.reports.get_mut(&survey.local) {
             local.free_bytes = None;
         }
-        let revised = match plan(&survey, &self.plan.intent) {
+        let mut revised = match plan(&survey, &self.plan.intent) {
             Ok(revised) => revised,
             Err(PlanError::Busy(name)) => return Ok(Step::wait_for(name)),
+            // A replaced member may have been the leader. The others are then holding an election.
+            Err(PlanError::NoQuorum) if !self.plan.rejoining.is_empty() => {
+                let names = survey.peers.keys().cloned();
+                return Ok(Step {
+                    send: Vec::new(),
+                    waiting_for: names.filter(|name| !self.plan.rejoining.contains(name)).collect(),
+                });
+            }
             Err(error) => return Err(Aborted::NoPlan(error)),
         };
-        if !is_covered_by(&revised, &self.plan) {
+        if !is_covered_by(&revised, &self.plan, &survey) {
             return Err(Aborted::Changed);
+        }
+        // Only a running node reports its revision.
+        if let (Action::Rebuild(new), Some(old)) = (&mut revised.action, self.plan.rebuild()) {
+            new.highest_revision = new.highest_revision.max(old.highest_revision);
         }
         self.plan = revised;
 
@@ -198,18 +202,13 @@ impl Coordinator {
         Ok(step)
     }
 
-    fn missing_fences(&mut self, survey: &Survey) -> Step {
+    fn missing_fences(&self, survey: &Survey) -> Step {
         let attempt = self.attempt;
         let builder = self.plan.rebuild().map(|rebuild| rebuild.builder.clone());
         let mut step = Step::default();
         for name in self.plan.participants() {
             let report = survey.reports.get(&name);
             let fence = report.and_then(|report| report.fence.as_ref());
-            let mut builds = fence.iter().flat_map(|fence| &fence.builders);
-            if builds.any(|(other, _)| *other != attempt) {
-                self.fenced_earlier.insert(name.clone());
-            }
-
             let is_fenced = fence.is_some_and(|fence| {
                 let knows_builder = builder
                     .clone()
@@ -362,13 +361,19 @@ impl Step {
 }
 
 /// True if the operator's confirmation of `confirmed` also applies to `revised`.
-fn is_covered_by(revised: &Plan, confirmed: &Plan) -> bool {
+fn is_covered_by(revised: &Plan, confirmed: &Plan, survey: &Survey) -> bool {
     let (Some(new), Some(old)) = (revised.rebuild(), confirmed.rebuild()) else {
         return revised.action == confirmed.action && revised.rejoining.is_subset(&confirmed.rejoining);
     };
     let needs_other_preparation = input_of(new) == BuildInput::Prepared && new.source != old.source;
     let is_same_history = new.source.data.cluster() == old.source.data.cluster();
-    let is_as_new = new.source.data.last() >= old.source.data.last();
+    // A stopped member describes its log in more detail, which can show that its last entries were abandoned.
+    let was_outranked = survey.sources().iter().any(|source| {
+        source.id == old.source.id
+            && source.data.is_restorable()
+            && source.data.last() >= old.source.data.last()
+    });
+    let is_as_new = was_outranked || new.source.data.last() >= old.source.data.last();
     let replaces_same_clusters = new
         .ancestry
         .ancestors

@@ -29,6 +29,8 @@ pub enum Instruction {
     },
     /// Continue with the current data.
     Resume(Attempt),
+    /// Undo the fence of this attempt, which has built nothing. The member stays fenced if an earlier attempt may have.
+    Cancel(Attempt),
     /// Move the votes of this running cluster to this site. Only its leader acts on this, and no fence is needed.
     Switchover(ClusterId, Site),
 }

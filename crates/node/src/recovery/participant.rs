@@ -9,14 +9,15 @@
 //!   member therefore cannot both use it.
 //! - A build is installed only if its attempt still holds the fence. The installation is atomic, and keeps the old data.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Build, Condition, Fence, Instruction, MemberReport, Rejoin, Slot};
+use super::{Build, BuildInput, Condition, Fence, Instruction, MemberReport, Rejoin, Slot};
 use crate::managed::Directory;
 use crate::storage::ancestry::{Ancestry, Attempt};
 use crate::storage::predecessor::Predecessor;
-use crate::storage::{StorageError, whole_file};
+use crate::storage::{StorageError, identity, whole_file};
 
 /// The recovery state of one member's process.
 pub struct Participant {
@@ -25,6 +26,9 @@ pub struct Participant {
     /// The build to run. It is not persisted, because the coordinator repeats the instruction.
     build: Option<Box<Build>>,
     failure: Option<String>,
+    /// The latest attempts that have released this member. It is not persisted, because no delayed instruction outlives
+    /// the process's connections.
+    finished: VecDeque<Attempt>,
 }
 
 /// What a process must do because of a recovery.
@@ -66,6 +70,7 @@ impl Participant {
             fence,
             build: None,
             failure: None,
+            finished: VecDeque::new(),
         };
 
         if let Some(fence) = &participant.fence {
@@ -115,13 +120,7 @@ impl Participant {
     pub fn on_instruction(&mut self, instruction: Instruction) -> Result<(), InstructionError> {
         match instruction {
             Instruction::Fence { attempt, builder } => self.on_fence(attempt, builder)?,
-            Instruction::Build(build) => {
-                let is_holding = self.fence_of(build.attempt)?.rejoin.is_none();
-                // The coordinator may already be releasing the other members because of the failure.
-                if is_holding && self.failure.is_none() {
-                    self.build = Some(build);
-                }
-            }
+            Instruction::Build(build) => self.on_build(build)?,
             Instruction::Rejoin {
                 attempt,
                 cluster,
@@ -141,6 +140,7 @@ impl Participant {
                 self.fence_of(attempt)?;
                 self.release()?;
             }
+            Instruction::Cancel(attempt) => self.on_cancel(attempt)?,
             Instruction::Switchover(..) => {}
         }
         Ok(())
@@ -152,6 +152,12 @@ impl Participant {
     /// Fails if the disk fails. The installation may have been committed, so the caller must open the participant again.
     pub fn end_build(&mut self, build: &Build, result: Result<(), String>) -> Result<bool, StorageError> {
         let path = Build::directory(build.attempt);
+        let new_data = self.directory.subdirectory(Path::new(&path));
+        // The identity is written last. Prepared data is missing if the coordinator has used another directory.
+        let result = result.and_then(|()| match identity::owner(new_data.as_ref()) {
+            Some(_) => Ok(()),
+            None => Err(format!("the new data in {path} is missing or incomplete")),
+        });
         let is_still_wanted = self
             .build
             .take_if(|current| current.attempt == build.attempt)
@@ -165,7 +171,6 @@ impl Participant {
         }
 
         // The builder has recorded where the new log starts. What it replaces was final only after the fence.
-        let new_data = self.directory.subdirectory(Path::new(&path));
         let built = Ancestry::read(new_data.as_ref())?;
         let ancestry = Ancestry {
             first_entry: built.first_entry,
@@ -199,19 +204,68 @@ impl Participant {
 
     fn on_fence(&mut self, attempt: Attempt, builder: Option<String>) -> Result<(), InstructionError> {
         let mut fence = self.fence.clone().unwrap_or_else(|| Fence::new(attempt));
-        // A delayed instruction must not stop the cluster that its own attempt has created.
-        let has_finished = Ancestry::read(self.directory.disk().as_ref())?.recovery == Some(attempt);
+        // A delayed instruction must not stop a member that its own attempt has already released.
+        let has_finished = self.finished.contains(&attempt)
+            || Ancestry::read(self.directory.disk().as_ref())?.recovery == Some(attempt);
         if attempt < fence.attempt || has_finished {
             return Err(InstructionError::Superseded);
         }
-        if attempt > fence.attempt {
+        let previous = fence.attempt;
+        if attempt > previous {
             fence.attempt = attempt;
             fence.rejoin = None;
-            self.build = None;
-            self.failure = None;
         }
         fence.builders.extend(builder.map(|name| (attempt, name)));
-        Ok(self.store(fence)?)
+        self.store(fence)?;
+        if attempt > previous {
+            self.build = None;
+            self.failure = None;
+            self.discard_build(previous);
+        }
+        Ok(())
+    }
+
+    fn on_build(&mut self, build: Box<Build>) -> Result<(), InstructionError> {
+        self.fence_of(build.attempt)?;
+        // After a failure, the coordinator may already be releasing the other members.
+        if self.duty() != Duty::Hold || self.failure.is_some() {
+            return Ok(());
+        }
+        // The directory may have the remains of a crash, or a restored backup that turned out to be older.
+        if build.input != BuildInput::Prepared {
+            self.directory.discard(&Build::directory(build.attempt))?;
+        }
+        self.build = Some(build);
+        Ok(())
+    }
+
+    /// The member decides this, because the coordinator may never have seen whose fence it has taken over.
+    fn on_cancel(&mut self, attempt: Attempt) -> Result<(), StorageError> {
+        // The cancellation may have overtaken the fence.
+        self.note_finished(attempt);
+        let Ok(mut fence) = self.fence_of(attempt).cloned() else {
+            return Ok(());
+        };
+        self.build = None;
+        self.discard_build(attempt);
+        fence.builders.retain(|(other, _)| *other != attempt);
+        if fence.builders.is_empty() {
+            self.release()
+        } else {
+            self.store(fence)
+        }
+    }
+
+    /// Deletes the files of a build that can no longer be installed. A failure only wastes space.
+    fn discard_build(&self, attempt: Attempt) {
+        let _ = self.directory.discard(&Build::directory(attempt));
+    }
+
+    fn note_finished(&mut self, attempt: Attempt) {
+        if !self.finished.contains(&attempt) {
+            self.finished.push_front(attempt);
+            self.finished.truncate(MAX_FINISHED);
+        }
     }
 
     fn fence_of(&self, attempt: Attempt) -> Result<&Fence, InstructionError> {
@@ -231,11 +285,15 @@ impl Participant {
 
     fn release(&mut self) -> Result<(), StorageError> {
         whole_file::remove(self.directory.disk().as_ref(), Fence::FILE)?;
-        self.fence = None;
+        if let Some(fence) = self.fence.take() {
+            self.note_finished(fence.attempt);
+        }
         self.build = None;
         self.failure = None;
         Ok(())
     }
 }
 
+/// Far more attempts than can end while one instruction is in flight.
+const MAX_FINISHED: usize = 64;
 const MAX_FENCE_BYTES: usize = 1 << 20;

@@ -251,7 +251,7 @@ impl Data {
 
     /// True for the directory of a member that has never received an entry.
     pub(super) fn is_empty(&self) -> bool {
-        self.last().is_some_and(|last| last.index == Index::ZERO)
+        self.condition != Condition::Corrupt && self.last().is_some_and(|last| last.index == Index::ZERO)
     }
 
     /// Returns a revision that the copy has reached.
@@ -273,9 +273,39 @@ impl LogSummary {
     /// True if both logs are known to have different entries at `index`. By the Log Matching property (paper §5.3),
     /// equal terms at one index imply equal entries at all earlier ones.
     pub(super) fn conflicts_at(&self, other: &Self, index: Index) -> bool {
-        self.term_at(index)
-            .zip(other.term_at(index))
-            .is_some_and(|(own, other)| own != other)
+        let is_later = |one: &Self, other: &Self| {
+            one.term_at(index)
+                .zip(other.highest_term_at(index))
+                .is_some_and(|(term, limit)| term > limit)
+        };
+        is_later(self, other) || is_later(other, self)
+    }
+
+    /// Terms never decrease along a log, so the first entry of the summary limits those that it omits.
+    fn highest_term_at(&self, index: Index) -> Option<Term> {
+        let first = self.term_starts.first().unwrap_or(&self.last);
+        if index < first.index {
+            Some(first.term)
+        } else {
+            self.term_at(index)
+        }
+    }
+
+    /// Returns the highest index up to which this log has entries that `other` knows to be committed.
+    pub(super) fn committed_according_to(&self, other: &Self) -> Index {
+        // A running node reports too few terms for a comparison, so Raft's election rule stands in for it.
+        if self.last >= other.last && self.covers(other, other.committed) {
+            return other.committed;
+        }
+        // A common prefix can end only where one of the logs ends or changes its term.
+        let limit = other.committed.min(self.last.index);
+        let starts = self.term_starts.iter().chain(&other.term_starts);
+        let ends = starts.map(|start| Index(start.index.0.saturating_sub(1)).min(limit));
+        let is_shared = |index: &Index| {
+            self.term_at(*index)
+                .is_some_and(|term| other.term_at(*index) == Some(term))
+        };
+        ends.chain([limit]).filter(is_shared).max().unwrap_or(Index::ZERO)
     }
 
     /// True unless this log is known to lack one of the entries that `other` has up to `index`.

@@ -5,7 +5,7 @@
 //! loses nothing that an operator has not already agreed to lose.
 
 use crate::codec::frame::ClusterId;
-use crate::recovery::{Data, LogSummary, Loss, PlanError, Slot, Source, SourceId, Survey};
+use crate::recovery::{Condition, Data, LogSummary, Loss, PlanError, Slot, Source, SourceId, Survey};
 
 /// The sources of one history. There is at least one, and all have a log summary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,8 +117,8 @@ impl History {
     pub(super) fn newest(&self) -> Vec<&Source> {
         let rank = |source: &Source| {
             let log = source.data.log.as_ref()?;
-            let covered = self.logs().filter(|other| log.covers(other, other.committed));
-            Some((covered.map(|other| other.committed).max(), log.last))
+            let committed = self.logs().map(|other| log.committed_according_to(other)).max();
+            Some((committed, log.last))
         };
         let restorable = self.sources.iter().filter(|source| source.data.is_restorable());
         let best = restorable.clone().map(rank).max();
@@ -129,7 +129,7 @@ impl History {
     pub(super) fn representative(&self) -> &Source {
         let preference = |source: &&Source| {
             let is_current = matches!(source.id, SourceId::Member(_, Slot::Current));
-            (is_current, source.data.last())
+            (is_current, source.data.is_restorable(), source.data.last())
         };
         self.sources
             .iter()
@@ -177,8 +177,14 @@ impl History {
             return true;
         }
         // Members set data aside when they move to another history, and keep it until an operator deletes it.
-        if self.is_set_aside() != other.is_set_aside() {
-            return self.is_set_aside() && other.members().next().is_some() || other.accounts_for(self);
+        // But a member of a replaced cluster may just have returned, and must not displace the successor's last copy.
+        let is_successor = !self.is_unused()
+            && self
+                .sources
+                .iter()
+                .any(|source| source.data.ancestry.ancestors.contains_key(&other.cluster));
+        if self.is_set_aside() && other.members().next().is_some() && !is_successor {
+            return true;
         }
         // A backup was restored next to the original cluster, which has everything that the backup has.
         let is_recovery = self
@@ -222,16 +228,13 @@ pub(super) fn loss(chosen: &Source, source: &Source) -> Option<Loss> {
         return (!is_accounted_for).then_some(Loss::OtherHistory(id));
     }
 
-    // A log with a later last term cannot be a prefix of the other, even if the summaries omit the conflict.
-    let is_shorter_but_later = |one: &LogSummary, other: &LogSummary| {
-        one.last.index < other.last.index && one.last.term > other.last.term
-    };
-    let has_conflict = kept.conflicts_at(log, kept.last.index.min(log.last.index))
-        || is_shorter_but_later(kept, log)
-        || is_shorter_but_later(log, kept);
-    if has_conflict {
+    if kept.conflicts_at(log, kept.last.index.min(log.last.index)) {
         return Some(Loss::Conflicting(id));
     }
     let extra_entries = log.last.index.0.saturating_sub(kept.last.index.0);
-    (extra_entries > 0).then_some(Loss::Newer(id, extra_entries))
+    if extra_entries > 0 {
+        return Some(Loss::Newer(id, extra_entries));
+    }
+    // The corruption may have destroyed the end of the log.
+    (source.data.condition == Condition::Corrupt).then_some(Loss::Unknown(id))
 }

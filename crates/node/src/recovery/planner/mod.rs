@@ -78,10 +78,10 @@ fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
         return continue_with(survey, history, BTreeSet::new()).ok_or(PlanError::QuorumIntact);
     }
 
-    // A file without a recorded position may be older or newer than any other source.
+    // A file without a recorded position, or a directory without an identity, may be older or newer than any other source.
     let newest = history.map(History::newest).unwrap_or_default();
-    let undated = survey
-        .external
+    let sources = survey.sources();
+    let undated = sources
         .iter()
         .filter(|source| source.data.log.is_none() && source.data.is_restorable());
     let choices = Vec::from_iter(newest.first().copied().into_iter().chain(undated));
@@ -93,18 +93,15 @@ fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
 
 fn keep(survey: &Survey, histories: &[History], id: &SourceId) -> Result<Plan, PlanError> {
     let unavailable = || PlanError::Unavailable(id.clone());
-    if !matches!(id, SourceId::Member(..)) {
-        let source = survey
-            .external
+    let is_member = matches!(id, SourceId::Member(..));
+    let Some(history) = histories.iter().find(|history| is_member && history.contains(id)) else {
+        let sources = survey.sources();
+        let source = sources
             .iter()
             .find(|source| source.id == *id && source.data.is_restorable());
         return rebuild::plan(survey, &[source.ok_or_else(unavailable)?]);
-    }
+    };
 
-    let history = histories
-        .iter()
-        .find(|history| history.contains(id))
-        .ok_or_else(unavailable)?;
     // Clients of the other side must not see the revision go back, so that case needs a new cluster.
     let has_higher_revisions = |other: &History| {
         let has_had_clients = other.members().next().is_some() && !other.is_unused();
@@ -204,7 +201,11 @@ fn needs_to_rejoin(report: &MemberReport, history: &History) -> bool {
         .and_then(Data::cluster)
         .is_none_or(|cluster| cluster == history.cluster);
     let rejoins_automatically = report.is_managed && report.fence.is_none() && is_admissible;
-    has_other_history || (has_lost_data && !rejoins_automatically)
+    // A node cannot restart before it has stored a configuration with its ID.
+    let membership = report.current().and_then(|data| data.membership.as_ref());
+    let is_member = membership.is_some_and(|(node, members)| members.is_member(*node));
+    let is_interrupted_join = report.fence.is_some() && !is_member;
+    has_other_history || is_interrupted_join || (has_lost_data && !rejoins_automatically)
 }
 
 /// True if a reachable member could win an election among the reachable members (paper §5.4.1), and has every entry
