@@ -18,6 +18,7 @@ pub struct MemberContext {
 }
 
 /// Fields may be added with new tags; none changes its meaning or type. Tags from 100 on are left to the application.
+/// Tag 3 is the mark of a [standby](crate::managed::is_standby).
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireContext {
     #[prost(string, tag = "1")]

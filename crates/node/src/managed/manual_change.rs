@@ -8,9 +8,11 @@
 //!
 //! - Only what the change modifies is checked, so an existing difference from the file does not block it.
 //! - Learners at unlisted addresses and leader priorities are not managed, and can be changed freely.
+//! - A *standby*, which is a learner that the leader manages, is never promoted manually.
 
-use quorate_raft::{Configuration, Target};
+use quorate_raft::{Configuration, NodeId, Target};
 
+use super::site::is_planned_standby;
 use super::{Wanted, WantedMember};
 use crate::codec::MemberContext;
 
@@ -39,7 +41,7 @@ pub enum ListConflict {
         /// The member name in the members file.
         name: String,
     },
-    /// The change removes or demotes a voting member that is in the members file.
+    /// The change removes or demotes a voting member, or removes a standby, that is in the members file.
     #[error(
         "this managed cluster would add {name:?} again because it is listed in the members file. To remove \
          the member, delete it from the file on every member. To replace the member, start it with an \
@@ -58,6 +60,15 @@ pub enum ListConflict {
         /// The current name of the voting member.
         name: String,
     },
+    /// The change promotes a member of the inactive site.
+    #[error(
+        "member {name:?} is a standby and cannot be promoted individually. To move the votes to its site, run \
+         `quorate recover --switchover {name}`"
+    )]
+    Standby {
+        /// The name of the standby.
+        name: String,
+    },
 }
 
 impl Wanted {
@@ -65,14 +76,23 @@ impl Wanted {
     /// differences from the file are ignored so that they do not block an unrelated change.
     ///
     /// # Errors
-    /// Fails with a `ListConflict` if the change contradicts the file. Removing a learner that is not being promoted
-    /// always passes, even if it has a listed address.
+    /// Fails with a `ListConflict` if the change contradicts the file. Removing a learner that is neither a standby
+    /// nor being promoted always passes, even if it has a listed address.
     pub fn check_change(&self, members: &Configuration, target: &Target) -> Result<(), ListConflict> {
         // A `Target` is the membership at which a change ends. `present` includes the effect of any pending change, so
         // a removal that is already in progress is not attributed to this one.
         let present = Target::of(members);
         for node in present.voters().difference(target.voters()) {
             self.check_removed_voter(&MemberContext::of(&members.info(*node)))?;
+        }
+
+        for node in present
+            .learners()
+            .iter()
+            .copied()
+            .filter(|node| is_planned_standby(&present, *node))
+        {
+            self.check_standby(node, &MemberContext::of(&members.info(node)), target)?;
         }
 
         // This visits all voters and learners of the target. A `MemberContext` has a member's name and peer addresses.
@@ -96,6 +116,17 @@ impl Wanted {
             }
         }
         Ok(())
+    }
+
+    /// A standby may only be removed, and only once it is no longer listed.
+    fn check_standby(&self, node: NodeId, old: &MemberContext, target: &Target) -> Result<(), ListConflict> {
+        let name = old.name.clone();
+        match target.info().get(&node) {
+            None => self.check_removed_voter(old),
+            Some(_) if target.voters().contains(&node) => Err(ListConflict::Standby { name }),
+            Some(info) if is_planned_standby(target, node) && MemberContext::of(info) == *old => Ok(()),
+            Some(_) => Err(ListConflict::DiffersFromList { name }),
+        }
     }
 
     /// The leader would add a listed member again. Either the address or the name identifies it, because the other

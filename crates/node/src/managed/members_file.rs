@@ -19,19 +19,21 @@ use std::str::FromStr;
 
 use quorate_raft::{EntryId, Index, MemberInfo, MemberKind, Term};
 
-use super::PriorData;
+use super::{PriorData, Site};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 
 /// The desired membership of a managed cluster, parsed from a members file.
 ///
-/// The file must list either one member or at least three. Names and addresses must be unique.
+/// Members with the keyword `standby` form a second [`Site`], which replicates without voting. Each site must have
+/// either one member or at least three. Names and addresses must be unique.
 ///
 /// ```text
 /// # One member on each line, or separated by commas.
 /// a=10.0.0.1:2380
 /// b=10.0.0.2:2380
 /// c=10.0.0.3:2380 witness
+/// d=10.1.0.1:2380 standby
 /// ```
 ///
 /// To recover from quorum loss, add the line `recover NAME CLUSTER-ID INDEX@TERM`. It selects the surviving member
@@ -54,6 +56,8 @@ pub struct WantedMember {
     pub address: String,
     /// Whether the member joins as a full member or as a witness.
     pub kind: MemberKind,
+    /// The site that the member belongs to. Its role depends on [which site is active](Wanted::active_site).
+    pub site: Site,
 }
 
 /// A `recover` line in the members file, with which an operator declares permanent quorum loss and selects the member
@@ -81,7 +85,7 @@ pub struct WantedError(String);
 /// A problem in one line of the file.
 #[derive(Debug, thiserror::Error)]
 enum SyntaxError {
-    #[error("expected each member as NAME=HOST:PORT, optionally followed by `witness`")]
+    #[error("expected each member as NAME=HOST:PORT, optionally followed by `witness`, `standby` or both")]
     Member,
     #[error("missing or invalid peer port; expected a port from 1 to 65535, as in a=10.0.0.1:2380")]
     Port,
@@ -121,6 +125,10 @@ enum ValidationError {
     TooManyMembers { count: usize },
     #[error("all members are witnesses; at least one member must store data")]
     OnlyWitnesses,
+    #[error("all members are marked `standby`; if this is the only remaining site, remove the keyword")]
+    OnlyStandbys,
+    #[error("the {0} site must be able to run the cluster alone, but {1}")]
+    InSite(Site, Box<ValidationError>),
     #[error(
         "member {name:?} in the `recover` line is not listed or is a witness; specify a listed member that \
          stores data"
@@ -141,12 +149,11 @@ impl Wanted {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// Returns the first member by name that is not a witness. Only this member imports or automatically restores the
-    /// data of a new cluster.
+    /// Returns the first member of the primary site, by name, that is not a witness. Only this member imports or
+    /// automatically restores the data of a new cluster.
     #[must_use]
     pub fn first_full_member(&self) -> &WantedMember {
-        self.members()
-            .iter()
+        self.members_of(Site::Primary)
             .find(|listed| listed.kind == MemberKind::Full)
             .expect("the parser rejects a members file that lists only witnesses")
     }
@@ -194,7 +201,11 @@ impl Wanted {
     pub(super) fn checksum(&self) -> u32 {
         self.members.iter().fold(0, |sum, member| {
             let is_witness = member.kind == MemberKind::Witness;
-            let line = format!("{}={} {is_witness}\n", member.name, member.address);
+            let site = match member.site {
+                Site::Primary => "",
+                Site::Standby => " standby",
+            };
+            let line = format!("{}={} {is_witness}{site}\n", member.name, member.address);
             crc32c::crc32c_append(sum, line.as_bytes())
         })
     }
@@ -221,13 +232,7 @@ impl Wanted {
             }
             // This arm only selects a more helpful message than the ones below.
             ["recover", ..] => return Err(SyntaxError::RecoverLine),
-            [member] => self.members.push(WantedMember::parse(member, MemberKind::Full)?),
-            // Any other second word is an error. Otherwise a missing comma would drop a member and create a witness.
-            [member, kind] if kind.trim_matches(QUOTES) == "witness" => {
-                self.members
-                    .push(WantedMember::parse(member, MemberKind::Witness)?);
-            }
-            _ => return Err(SyntaxError::Member),
+            [member, ref keywords @ ..] => self.members.push(WantedMember::parse(member, keywords)?),
         }
         Ok(())
     }
@@ -249,27 +254,43 @@ impl Wanted {
         }
 
         match self.members.len() {
-            // This only selects the message. The check for witnesses below would also reject an empty file.
+            // This only selects the message. The check of the sites below would also reject an empty file.
             0 => return Err(ValidationError::NoMembers),
-            // Replacing a member needs a quorum without it, which two members never have.
-            2 => return Err(ValidationError::TwoMembers),
             count if count > MAX_MEMBERS => return Err(ValidationError::TooManyMembers { count }),
             _ => {}
         }
 
-        // A witness only votes. It has no data to serve or to recover from.
-        let stores_data = |member: &WantedMember| member.kind == MemberKind::Full;
-        if !self.members.iter().any(stores_data) {
-            return Err(ValidationError::OnlyWitnesses);
+        if self.members_of(Site::Primary).next().is_none() {
+            return Err(ValidationError::OnlyStandbys);
         }
+        if self.has_two_sites() {
+            for site in [Site::Primary, Site::Standby] {
+                self.validate_site(site)
+                    .map_err(|problem| ValidationError::InSite(site, Box::new(problem)))?;
+            }
+        } else {
+            self.validate_site(Site::Primary)?;
+        }
+
         // The other members stop until the survivor answers at its listed address, so an unlisted survivor would keep
         // them down.
         if let Some(line) = &self.recovery
-            && !self.named(&line.survivor).is_some_and(stores_data)
+            && !self.named(&line.survivor).is_some_and(WantedMember::stores_data)
         {
             return Err(ValidationError::InvalidSurvivor {
                 name: line.survivor.clone(),
             });
+        }
+        Ok(())
+    }
+
+    fn validate_site(&self, site: Site) -> Result<(), ValidationError> {
+        // Replacing a member needs a quorum without it, which two members never have.
+        if self.members_of(site).count() == 2 {
+            return Err(ValidationError::TwoMembers);
+        }
+        if !self.members_of(site).any(WantedMember::stores_data) {
+            return Err(ValidationError::OnlyWitnesses);
         }
         Ok(())
     }
@@ -322,8 +343,18 @@ impl Recovery {
 }
 
 impl WantedMember {
-    /// Parses `NAME=ADDRESS`, and normalizes the address to lowercase `host:port`.
-    fn parse(text: &str, kind: MemberKind) -> Result<Self, SyntaxError> {
+    /// Parses `NAME=ADDRESS` with the words that follow it, and normalizes the address to lowercase `host:port`.
+    fn parse(text: &str, keywords: &[&str]) -> Result<Self, SyntaxError> {
+        let keywords: Vec<_> = keywords.iter().map(|word| word.trim_matches(QUOTES)).collect();
+        let (kind, site) = match *keywords {
+            [] => (MemberKind::Full, Site::Primary),
+            ["witness"] => (MemberKind::Witness, Site::Primary),
+            ["standby"] => (MemberKind::Full, Site::Standby),
+            ["witness", "standby"] | ["standby", "witness"] => (MemberKind::Witness, Site::Standby),
+            // If other words were ignored, a missing comma would drop a member.
+            _ => return Err(SyntaxError::Member),
+        };
+
         let (name, address) = text.split_once('=').ok_or(SyntaxError::Member)?;
         let name = name.trim_matches(QUOTES);
         let address = strip_scheme(address.trim_matches(QUOTES));
@@ -345,7 +376,13 @@ impl WantedMember {
             name: name.to_owned(),
             address: format!("{}:{port}", host.to_ascii_lowercase()),
             kind,
+            site,
         })
+    }
+
+    /// A witness only votes. It has no data to serve or to recover from.
+    fn stores_data(&self) -> bool {
+        self.kind == MemberKind::Full
     }
 
     /// Returns the [`MemberInfo`] with which this member is added to the cluster.

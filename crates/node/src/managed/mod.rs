@@ -13,6 +13,7 @@
 //! | `joiner` | Decides whether a process without usable data joins, bootstraps or waits. |
 //! | `reconciler` | Runs the rounds of a member, and detects its removal or quorum loss. |
 //! | `planner` | Computes the membership change that a leader proposes. |
+//! | `site` | Derives which of two sites votes, and which members are standbys. |
 //! | `manual_change` | Rejects manual changes that the leader would revert. |
 //! | `recovery` | Stops the old cluster's members when a survivor may have replaced it. |
 //! | `old_data` | Decides when the data of earlier member IDs is deleted. |
@@ -47,7 +48,7 @@ mod planner;
 mod process_status;
 mod reconciler;
 mod recovery;
-mod site;
+pub(crate) mod site;
 #[cfg(test)]
 mod tests;
 
@@ -65,7 +66,7 @@ pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_intact};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
-pub use site::Site;
+pub use site::{Site, is_standby};
 
 /// True for this node itself and, on a leader, for each member that it has had contact with within an election timeout.
 /// A new leader presumes that all members are active. `progress` is the leader's replication state for its peers.

@@ -47,7 +47,9 @@ use quorate_wal::{DirId, OsDisk};
 pub use launch::{Job, Launcher, Origin, Progress};
 #[doc(hidden)]
 pub use quorate_node::managed::Assignment;
-pub use quorate_node::managed::{ListConflict, Recovery, Wanted, WantedError, WantedMember};
+pub use quorate_node::managed::{
+    ListConflict, Recovery, Site, Wanted, WantedError, WantedMember, is_standby,
+};
 
 use crate::config::Config;
 use crate::error::{MEMBERS_SETTING, StartError, Stopped};

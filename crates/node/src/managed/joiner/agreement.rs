@@ -25,7 +25,8 @@ use quorate_raft::{Configuration, NodeId};
 
 use super::{Assignment, Backup, JoinDecision, Joiner, ListedJoiner, Wait};
 use crate::codec::frame::ClusterId;
-use crate::managed::Wanted;
+use crate::managed::site::marked;
+use crate::managed::{Site, Wanted};
 
 /// The cluster that a joiner has agreed to bootstrap.
 #[derive(Debug)]
@@ -137,15 +138,9 @@ impl<'a> Proposal<'a> {
             return None;
         }
 
-        let info = self
-            .joiners
-            .iter()
-            .map(|(node, joiner)| (*node, joiner.listed.info()));
-        // Defensive: these fail only without a full member, and a valid members file always lists one.
-        let voters = Configuration::new(self.joiners.keys().copied(), []).ok()?;
-        let members = voters.with_info(info).ok()?;
+        let members = self.configuration()?;
         assert!(
-            members.is_voter(candidate),
+            members.is_member(candidate),
             "{candidate} would bootstrap a cluster that omits it"
         );
 
@@ -157,6 +152,21 @@ impl<'a> Proposal<'a> {
             },
             file_checksum: wanted.checksum(),
         })
+    }
+
+    /// Returns the initial configuration, in which the members with the `standby` keyword do not vote.
+    fn configuration(&self) -> Option<Configuration> {
+        let mut voters = BTreeMap::new();
+        let mut standbys = BTreeMap::new();
+        for (node, joiner) in &self.joiners {
+            match joiner.listed.site {
+                Site::Primary => voters.insert(*node, joiner.listed.info()),
+                Site::Standby => standbys.insert(*node, marked(joiner.listed.info())),
+            };
+        }
+        // Defensive: these fail only without a full voter, and a valid members file always lists one.
+        let members = Configuration::new(voters.keys().copied(), standbys.keys().copied()).ok()?;
+        members.with_info(voters.into_iter().chain(standbys)).ok()
     }
 
     /// Step 2: true if all members report that they have agreed to this proposal.

@@ -81,7 +81,7 @@ pub enum JoinDecision {
     /// Set any old data aside, and start a node as a new member of an existing cluster.
     Join(Assignment),
     /// Restore the backup as a single-member cluster, which the other members then join. After the agreement, only the
-    /// first listed member by name that is not a witness gets this decision.
+    /// first listed member by name that is neither a witness nor a standby gets this decision.
     Restore,
 }
 

@@ -23,7 +23,7 @@ use crate::codec::frame::ClusterId;
 use crate::health::Finding;
 use crate::managed::old_data::OldData;
 use crate::managed::recovery::{RecoveryStage, Refusal};
-use crate::managed::{Action, Answers, Examination, GiveUpReason, Reconciler, Recovery, Wanted};
+use crate::managed::{Action, Answers, Examination, GiveUpReason, Reconciler, Recovery, Site, Wanted};
 use crate::storage::{ProgressFile, StorageError};
 
 /// The state that belongs to one run of a node.
@@ -188,6 +188,15 @@ impl Lifecycle {
     pub fn on_examined(&mut self, examination: Examination) {
         if let State::Running(running) = &mut self.state {
             running.old_data.on_examined(examination);
+        }
+    }
+
+    /// Asks the next round to move the votes to `site`, in one joint change that loses no write. The round does so only
+    /// if this node leads, and all members of that site are replicating and have the leader's members file. Otherwise
+    /// the request is dropped, so that it cannot take effect unexpectedly later. The caller repeats it while it waits.
+    pub fn switch_over(&mut self, site: Site) {
+        if let State::Running(running) = &mut self.state {
+            running.reconciler.switch_over(site);
         }
     }
 

@@ -26,7 +26,7 @@ use quorate_segments::{Position, Segments};
 
 use super::is_witness;
 use crate::codec::frame::ClusterId;
-use crate::managed::Directory;
+use crate::managed::{Directory, is_standby};
 use crate::storage::{Snapshots, StorageError};
 
 /// An incremental check of whether a member still needs the data of its earlier member IDs.
@@ -250,13 +250,13 @@ impl Examination {
 
 /// True if the member durably has everything that was committed under its old ID.
 fn has_caught_up(status: &Status) -> bool {
-    // The entry that made the new ID a voter follows all of those entries in the log. It must be applied, which
-    // implies that it is committed, and durable, so that a crash cannot lose the entries before it.
+    // The entry that made the new ID a voter or standby follows all of those entries in the log. It must be applied,
+    // which implies that it is committed, and durable, so that a crash cannot lose the entries before it.
     // `configuration_index` is the index of that entry or a later one.
-    let is_voter = status.configuration.is_voter(status.id);
+    let has_joined = status.configuration.is_voter(status.id) || is_standby(&status.configuration, status.id);
     let has_stored_promotion = status.configuration_index <= status.applied_index.min(status.durable_index);
     // Without a leader, the cluster may have lost its quorum, and the operator may need every copy.
-    is_voter && has_stored_promotion && status.leader.is_some()
+    has_joined && has_stored_promotion && status.leader.is_some()
 }
 
 /// Handles a record that is unreadable in the snapshot. Returns true if the record may still be needed.

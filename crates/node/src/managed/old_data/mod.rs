@@ -13,8 +13,8 @@
 //! Apart from the partial copies that repeated attempts to rejoin leave behind (see [`superseded()`]), old data is
 //! deleted in only two cases:
 //!
-//! 1. The member has verified its own copy: it votes and has caught up. If its state machine stores records in segment
-//!    files, it has also read every record of its snapshot that is still needed.
+//! 1. The member has verified its own copy: it is a voter or standby, and has caught up. If its state machine stores
+//!    records in segment files, it has also read every record of its snapshot that is still needed.
 //! 2. The member cannot get its own copy, because it is a witness or the disk cannot hold both, and two other voters
 //!    report intact copies.
 //!

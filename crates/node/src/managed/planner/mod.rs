@@ -10,6 +10,7 @@
 //! - A *newcomer* is a learner that the pending change will promote. Raft changes no voter until all newcomers have
 //!   caught up. Until then, the leader can replace the pending change with another.
 //! - A *witness* is a voter that stores no data.
+//! - A *standby* is a listed member of the site that does not vote. [`standbys`] plans for those.
 //! - A [`Target`] is a membership to reach. `Target::of` returns that of the pending change, or else the current
 //!   membership. Its `info()` has an entry for each voter and learner.
 //!
@@ -23,13 +24,16 @@
 //! The caller proposes the result on the condition that the configuration is unchanged, so a stale plan has no effect.
 //! The planner stores nothing. After a crash, the next leader plans again from the configuration in the Raft log.
 
+mod standbys;
 mod voter_choice;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::{MemberInfo, NodeId, RoleKind, Status, Target};
 
-use super::{Answers, Membership, Wanted, WantedMember, is_active, name_of};
+pub(super) use self::standbys::is_switchover_pending;
+use super::site::managed_members;
+use super::{Answers, Membership, Site, Wanted, WantedMember, is_active, name_of};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::roster::address_of;
@@ -105,28 +109,45 @@ impl Planner<'_> {
         target.voters() != members.voters() || members.learners().iter().any(is_removed)
     }
 
-    /// Returns the listed members to plan for.
+    /// Returns the listed members that should vote.
     fn effective_list(&self) -> Vec<WantedMember> {
-        // Without this check, one outdated or mistyped file would remove members whenever its process became leader.
-        if self.quorum_has_same_file() {
-            return self.wanted.members().to_vec();
+        if let Some(active) = self.agreed_active_site() {
+            return self.wanted.members_of(active).cloned().collect();
         }
 
         // Keep the planned names and addresses. This still replaces a member that has lost its data.
-        let members = &self.status.configuration;
-        // A voter without a recorded address is omitted, and so counts as unlisted.
-        let as_listed_member = |node: &NodeId| {
-            Some(WantedMember {
-                name: self.name_of(*node),
-                address: address_of(members, *node)?,
-                kind: members.kind(*node),
-            })
-        };
-        Target::of(members)
+        let target = Target::of(&self.status.configuration);
+        target
             .voters()
             .iter()
-            .filter_map(as_listed_member)
+            .filter_map(|node| self.as_listed_member(*node))
             .collect()
+    }
+
+    /// Returns the site of the members file that votes, or `None` if the file must not be applied.
+    fn agreed_active_site(&self) -> Option<Site> {
+        // Without this check, one outdated or mistyped file would remove members whenever its process became leader.
+        if self.quorum_has_same_file() {
+            // This is `None` if the file would promote a standby or demote a voter.
+            return self.wanted.active_site(&self.status.configuration);
+        }
+        None
+    }
+
+    /// Derives an entry from the configuration. A member without a recorded address has none, and so is unlisted.
+    fn as_listed_member(&self, node: NodeId) -> Option<WantedMember> {
+        let members = &self.status.configuration;
+        let address = address_of(members, node)?;
+        Some(WantedMember {
+            name: self.name_of(node),
+            kind: members.kind(node),
+            // The site only matters when this entry is compared with the file.
+            site: self
+                .wanted
+                .at_address(&address)
+                .map_or(Site::Primary, |listed| listed.site),
+            address,
+        })
     }
 
     /// The leader counts without an answer, because it usually does not poll itself. A voter that has not answered, or
@@ -160,14 +181,15 @@ impl Planner<'_> {
         // unlisted.
         let is_unlisted = |node: &NodeId| !voters.contains_key(node) && !self.has_listed_address(*node, list);
         let unlisted_voters: Vec<_> = members.voters().iter().copied().filter(is_unlisted).collect();
-        // Unlisted learners belong to the operator, who adds and removes them manually.
-        let learners: Vec<_> = Target::of(members)
+        // Apart from standbys, unlisted learners belong to the operator, who adds and removes them manually.
+        let mut learners = Target::of(members)
             .learners()
             .iter()
             .copied()
             .filter(is_unlisted)
             .map(|node| (node, members.info(node)))
             .collect();
+        self.update_standbys(&mut learners);
 
         voters.extend(unlisted_voters.iter().map(|node| (*node, members.info(*node))));
         let all_voters = voters.keys().copied().collect();
@@ -210,7 +232,7 @@ impl Planner<'_> {
         leaving
     }
 
-    /// True if there is enough evidence that the operator wants an unlisted voter removed.
+    /// True if there is enough evidence that the operator wants an unlisted voter or standby removed.
     fn may_leave(&self, node: NodeId, list: &[WantedMember]) -> bool {
         let name = self.name_of(node);
         if list.iter().any(|listed| listed.name == name) {
@@ -281,8 +303,8 @@ impl Planner<'_> {
         );
     }
 
-    fn is_removal_pending(&self, voter: NodeId) -> bool {
-        !Target::of(&self.status.configuration).voters().contains(&voter)
+    fn is_removal_pending(&self, node: NodeId) -> bool {
+        !managed_members(&Target::of(&self.status.configuration)).any(|staying| staying == node)
     }
 
     /// True if the configuration has `node` at an address in `list`, and `node` is not known to have moved away.

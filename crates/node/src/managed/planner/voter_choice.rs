@@ -64,7 +64,7 @@ impl Planner<'_> {
     }
 
     /// True if `node` remains a member after the pending membership change, if there is one.
-    fn is_staying(&self, node: NodeId) -> bool {
+    pub(super) fn is_staying(&self, node: NodeId) -> bool {
         Target::of(&self.status.configuration).info().contains_key(&node)
     }
 
@@ -111,6 +111,11 @@ impl Planner<'_> {
         // The address does not change. The check below would mistake a voter for one that displaces itself.
         if recorded_address == listed.address {
             return false;
+        }
+
+        // Under both a new name and a new address, a standby could take a voter's entry or the reverse.
+        if self.has_two_sites() && self.name_of(node) != listed.name {
+            return true;
         }
 
         // If one voter's directory was copied over another's, accepting the move would merge two voters into one.

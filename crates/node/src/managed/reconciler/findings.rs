@@ -22,6 +22,7 @@ use quorate_raft::{MemberKind, NodeId, Status, Target};
 use super::Reconciler;
 use crate::codec::MemberContext;
 use crate::health::{Cause, Effect, Finding};
+use crate::managed::site::managed_members;
 use crate::managed::{Answers, PriorData, Recovery, State, Wanted, WantedMember, is_active, name_of};
 use crate::roster::address_of;
 
@@ -156,7 +157,7 @@ impl Reconciler {
         ))
     }
 
-    /// Describes how the members file differs from the voters, counting a pending change as done.
+    /// Describes how the members file differs from the voters and standbys, counting a pending change as done.
     fn differences(&self, status: &Status, wanted: &Wanted, now: Duration) -> Option<String> {
         let members = &status.configuration;
         // A node that is still joining has no configuration (it is unknown), or one from before it was added. Comparing
@@ -172,20 +173,25 @@ impl Reconciler {
             return None;
         }
 
-        let voters_by_address: BTreeMap<_, _> = Target::of(members)
-            .voters()
-            .iter()
-            .filter_map(|node| Some((address_of(members, *node)?, *node)))
+        let Some(active_site) = wanted.active_site(members) else {
+            return Some(SITES_DIFFER.to_owned());
+        };
+        let by_address: BTreeMap<_, _> = managed_members(&Target::of(members))
+            .filter_map(|node| Some((address_of(members, node)?, node)))
             .collect();
 
         let mut differences = Vec::new();
         for listed in wanted.members() {
-            let voter = voters_by_address.get(&listed.address).copied();
-            if let Some(problem) = self.mismatch(status, listed, voter) {
+            let problem = match by_address.get(&listed.address) {
+                Some(node) => self.mismatch(status, listed, *node),
+                None if listed.site == active_site => Some(Mismatch::NotVoter),
+                None => Some(Mismatch::NotStandby),
+            };
+            if let Some(problem) = problem {
                 differences.push(format!("{}={} {problem}", listed.name, listed.address));
             }
         }
-        for (address, node) in &voters_by_address {
+        for (address, node) in &by_address {
             if wanted.at_address(address).is_none() {
                 differences.push(format!(
                     "{}={address} is missing from the file",
@@ -203,25 +209,21 @@ impl Reconciler {
         ))
     }
 
-    /// Compares a listed member with the `voter` at its address.
-    fn mismatch(&self, status: &Status, listed: &WantedMember, voter: Option<NodeId>) -> Option<Mismatch> {
-        let Some(voter) = voter else {
-            return Some(Mismatch::NotVoter);
-        };
-
+    /// Compares a listed member with the voter or standby at its address.
+    fn mismatch(&self, status: &Status, listed: &WantedMember, node: NodeId) -> Option<Mismatch> {
         // Members that were added before the cluster had a members file may have no name.
-        let recorded_name = name_of(&status.configuration, voter);
+        let recorded_name = name_of(&status.configuration, node);
         if !recorded_name.is_empty() && recorded_name != listed.name {
             return Some(Mismatch::RecordedName(recorded_name));
         }
         // `self.name` is the name with which this process was started. It can be wrong although the file and the
         // configuration agree. Each member checks only its own.
-        if voter == status.id && listed.name != self.name {
+        if node == status.id && listed.name != self.name {
             return Some(Mismatch::ProcessName);
         }
 
         // The kind of a member ID never changes, so the operator has to replace the member.
-        if status.configuration.kind(voter) == listed.kind {
+        if status.configuration.kind(node) == listed.kind {
             return None;
         }
         Some(match listed.kind {
@@ -231,11 +233,13 @@ impl Reconciler {
     }
 }
 
-/// How a listed member differs from the voter at its address.
+/// How a listed member differs from the member at its address.
 #[derive(derive_more::Display)]
 enum Mismatch {
     #[display("is not a voting member")]
     NotVoter,
+    #[display("has not joined as a standby")]
+    NotStandby,
     #[display("is still named {_0:?} (restart it with the listed name, or correct the file)")]
     RecordedName(String),
     #[display("owns this data directory, but the process was started with a different name")]
@@ -245,3 +249,7 @@ enum Mismatch {
     #[display("remains a witness until it is restarted with an empty data directory")]
     StillWitness,
 }
+
+const SITES_DIFFER: &str = "has a members file that is not applied, because it does not list the voters in one \
+    site and the standbys in the other; undo the edit. To move the votes, run `quorate recover --switchover NAME`. \
+    To move one member to the other site, remove it from the file, and add it again once it has left the cluster";

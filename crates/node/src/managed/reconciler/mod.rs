@@ -24,8 +24,9 @@ use std::time::Duration;
 
 use quorate_raft::{Configuration, Index, NodeId, RoleKind, Status, Target};
 
-use super::planner::Planner;
-use super::{Answers, State, Wanted, is_active, name_of};
+use super::planner::{Planner, is_switchover_pending};
+use super::site::managed_members;
+use super::{Answers, Site, State, Wanted, is_active, name_of};
 use crate::codec::frame::ClusterId;
 use crate::roster::address_of;
 
@@ -48,6 +49,12 @@ pub struct Reconciler {
     moved: BTreeMap<NodeId, String>,
     /// A commit index at which this node was a member, if it has just joined. Its own log may not show that yet.
     joined_at: Index,
+    /// The site to which an operator has asked to move the votes since the current round started.
+    requested_site: Option<Site>,
+    /// The request that the current round acts on.
+    switching_to: Option<Site>,
+    /// Since when a switchover has been waiting for the new site to catch up.
+    switchover_since: Option<Duration>,
 }
 
 /// The current members file, and bounds on when it changed. The bounds are far apart if the process was paused.
@@ -108,6 +115,9 @@ impl Reconciler {
             last_observed: None,
             moved: BTreeMap::new(),
             joined_at: Index::ZERO,
+            requested_site: None,
+            switching_to: None,
+            switchover_since: None,
         }
     }
 
@@ -117,12 +127,18 @@ impl Reconciler {
         Self { joined_at, ..self }
     }
 
+    /// See [`Lifecycle::switch_over`](super::Lifecycle::switch_over).
+    pub(super) fn switch_over(&mut self, site: Site) {
+        self.requested_site = Some(site);
+    }
+
     /// Starts a round. Returns the addresses to poll.
     pub fn addresses_to_poll(&mut self, status: &Status, wanted: &Wanted, now: Duration) -> Vec<String> {
         self.observe(status, wanted, now);
+        self.switching_to = self.requested_site.take();
 
         let needs_answers = if status.role == RoleKind::Leader {
-            !self.is_converged(status, wanted)
+            self.switching_to.is_some() || !self.is_converged(status, wanted)
         } else {
             self.has_lasted(self.leaderless_since, now)
         };
@@ -167,7 +183,7 @@ impl Reconciler {
                 moved: &self.moved,
                 unreachable: self.unreachable_members(now),
             };
-            return planner.target().map(Action::Change);
+            return self.plan(&planner, now).map(Action::Change);
         }
 
         // An ordinary election must not be reported as quorum loss, or trigger a recovery.
@@ -184,6 +200,21 @@ impl Reconciler {
         &self.moved
     }
 
+    /// Returns the membership that the leader proposes.
+    fn plan(&self, planner: &Planner, now: Duration) -> Option<Target> {
+        // A stalled switchover would block replacements, and could complete long after the operator has given up.
+        if self.has_lasted(self.switchover_since, now) {
+            return planner.cancel_switchover();
+        }
+        // Revising a pending switchover could hand the votes to only a part of the new site.
+        if self.switchover_since.is_some() {
+            return None;
+        }
+        planner
+            .target()
+            .or_else(|| planner.switchover(self.switching_to?))
+    }
+
     /// True if the leader has nothing to add, remove, rename, move or replace, and so needs no answers.
     fn is_converged(&self, status: &Status, wanted: &Wanted) -> bool {
         let members = &status.configuration;
@@ -193,11 +224,9 @@ impl Reconciler {
         // change, or record the address of a redirected member.
         let is_change_pending = Target::of(members).voters() != members.voters() || !self.moved.is_empty();
         // A difference in addresses calls for an addition, removal or move, and one in names for a rename.
-        let addresses_match = recorded_addresses(members, members.voters()) == listed;
-        let names_match = members
-            .voters()
-            .iter()
-            .all(|node| has_listed_name(members, *node, wanted));
+        let managed = managed_members(&Target::of(members)).collect();
+        let addresses_match = recorded_addresses(members, &managed) == listed;
+        let names_match = managed.iter().all(|node| has_listed_name(members, *node, wanted));
 
         // A process that has lost its data does not announce itself. The leader finds it by polling.
         let mut active = members.members();
@@ -242,6 +271,9 @@ impl Reconciler {
         } else {
             self.leaderless_since.get_or_insert(now);
         }
+
+        let is_switching = is_switchover_pending(&status.configuration);
+        self.switchover_since = is_switching.then(|| self.switchover_since.unwrap_or(now));
 
         // `progress` is empty unless this node leads, so these timers end with its leadership.
         let previous = std::mem::take(&mut self.inactive_since);
