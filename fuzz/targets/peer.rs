@@ -15,12 +15,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use quorate::codec::frame::{self, Frame, MAX_HANDSHAKE_BYTES};
 use quorate_node::health::{Monitor, Report, Sample, TICK};
+use quorate_node::recovery::wire;
 use quorate_raft::{
     Config, Configuration, Consistency, Delivery, GroupId, Input, Limits, LogReadError, MemberKind, Node,
     NodeId, Proposal, Ready, Session, Stored, Ticket,
 };
 
 fuzz_target!(|data: &[u8]| {
+    if let Ok(request) = wire::Request::decode(&[wire::PREFIX, data].concat()) {
+        assert_eq!(wire::Request::decode(&request.encode()), Ok(request));
+    }
+    if let Ok(response) = wire::Response::decode(data) {
+        assert!(wire::Response::decode(&response.encode()).is_ok());
+    }
+
     let mut member = Member::new();
     let mut rest = data;
     while let [action, count, tail @ ..] = rest {

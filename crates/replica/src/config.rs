@@ -159,6 +159,9 @@ pub struct Config {
     /// may be a copy from before they joined.
     #[doc(hidden)]
     pub has_listed_peers: bool,
+    /// Set if the process takes part in recoveries.
+    #[doc(hidden)]
+    pub gate: Option<crate::recovery::Gate>,
     /// The id by which clients know a managed cluster, whose own id is random.
     pub(crate) cluster_alias: Option<ClusterId>,
     /// See [`Config::assume_no_import`].
@@ -269,6 +272,7 @@ impl Config {
             host: Host::Library,
             is_managed: false,
             has_listed_peers: false,
+            gate: None,
             cluster_alias: None,
             founders: Founders::All,
         }

@@ -54,6 +54,10 @@ pub enum Stopped {
     /// Contains the error message.
     #[error("{0}; the node is still running")]
     MigrationFailed(Arc<str>),
+    /// A [recovery](crate::recovery) has stopped the node. Call [`Managed::start`](crate::managed::Managed::start) again,
+    /// which waits until the member may continue.
+    #[error("the node was stopped for a recovery")]
+    Fenced,
 }
 
 impl Stopped {

@@ -66,6 +66,14 @@ impl Host {
         }
     }
 
+    /// The call or command that completes an interrupted recovery.
+    pub(crate) fn complete_recovery(self) -> &'static str {
+        match self {
+            Self::Library => "`quorate::recovery`",
+            Self::Server => "`quorate recover`",
+        }
+    }
+
     /// The name of the client port in log messages.
     pub(crate) fn client_port(self) -> &'static str {
         match self {

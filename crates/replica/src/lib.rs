@@ -107,6 +107,7 @@ pub mod machine;
 pub mod managed;
 pub mod members;
 pub mod raft;
+pub mod recovery;
 #[doc(hidden)]
 pub mod replica;
 pub mod sessions;

@@ -420,7 +420,7 @@ impl<M: Machine> Replica<M> {
     pub async fn shutdown(&self) -> Stopped {
         self.step_down().await;
         self.flush_archive().await;
-        self.shared.stop_signal.stop_in_good_order();
+        self.shared.stop_signal.stop_in_good_order(Stopped::Shutdown);
         self.closed().await
     }
 
@@ -443,7 +443,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    async fn flush_archive(&self) {
+    pub(crate) async fn flush_archive(&self) {
         if let Some(archiving) = self
             .shared
             .archiving

@@ -37,6 +37,8 @@ mod member_names;
 mod metrics;
 mod node;
 mod pages;
+mod process;
+mod rebuild;
 mod reflection;
 mod remedy;
 mod reply;
@@ -62,6 +64,7 @@ pub use corruption::CorruptionChecks;
 pub use dashboard::DashboardMode;
 pub use managed::ManagedServer;
 pub use pages::web::Web;
+pub use process::ServerProcess;
 pub use quorate::archive;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
@@ -70,6 +73,7 @@ pub use quorate_backup::{
     Status as BackupStatus,
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};
+pub use rebuild::cluster_builder;
 pub use remedy::RepairSteps;
 pub use restore::{ArchiveRestore, Bump, CheckedRestore, Restore, RestoreError, Restored};
 pub use server::{Server, StartError, StartOptions};

@@ -36,10 +36,10 @@ use crate::identity::{StartIdentity, start_identity};
 use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
-use crate::managed::ManagedStart;
 use crate::metrics::{Metrics, ReplicaObserver};
 use crate::node::{Node, Parts};
 use crate::pages::http::Pages;
+use crate::process::ProcessStart;
 use crate::routing::request_router::RequestRouter;
 use crate::routing::rpc::Methods;
 use crate::threads::blocking;
@@ -130,7 +130,7 @@ impl Server {
         options: StartOptions,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
-            match Self::open_and_serve(config.clone(), options, None).await {
+            match Self::open_and_serve(config.clone(), options, ProcessStart::default()).await {
                 Ok(server) => Ok(server),
                 Err(error) => Err(error.with_remedy(&config).await),
             }
@@ -141,9 +141,9 @@ impl Server {
     pub(crate) async fn open_and_serve(
         config: ServerConfig,
         options: StartOptions,
-        managed_start: Option<ManagedStart<'_>>,
+        process: ProcessStart<'_>,
     ) -> Result<Server, StartError> {
-        let managed = managed_start.as_ref().map(|start| start.managed);
+        let managed = process.managed;
         let configured = config.check()?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         crate::etcd_guard::check(&config.data_dir)?;
@@ -159,8 +159,8 @@ impl Server {
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
         let security = Security::open(&config, options.peer_client_pair.as_ref(), managed)?;
 
-        let start = match managed_start {
-            Some(managed_start) => managed_start.identity,
+        let start = match process.identity {
+            Some(identity) => identity,
             None => resolve_identity(&config, configured, &security.peers).await?,
         };
         let has_joined = joins(&config, &start);
@@ -176,6 +176,7 @@ impl Server {
         settings.tls = security.peers.tls;
         settings.tls_client_pair = security.peers.client_pair;
         settings.archive = options.backup.clone();
+        settings.gate = process.gate.cloned();
         settings.is_managed = managed.is_some();
         settings.has_listed_peers = managed.is_some_and(|managed| managed.has_peers());
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
@@ -446,7 +447,15 @@ async fn start_replica(
 ) -> Result<Replica<KvMachine>, StartError> {
     shared.memory.fit(&mut replica_config);
     let machine = KvMachine::new(Arc::clone(shared), Meter::new(metrics, config.warn_after.apply));
-    Ok(blocking(move || Replica::start(replica_config, machine)).await?)
+    let gate = replica_config.gate.clone();
+    let observer = replica_config.observer.clone();
+    let replica = blocking(move || Replica::start(replica_config, machine)).await?;
+    if let Some(gate) = gate {
+        gate.attach(&replica, observer);
+        let shared = Arc::clone(shared);
+        replica.report_revision(move || shared.revision().0.unsigned_abs());
+    }
+    Ok(replica)
 }
 
 /// True if the member is about to join a cluster with an empty directory.

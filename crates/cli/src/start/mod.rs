@@ -29,8 +29,8 @@ use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, Args, ValueEnum};
 use etcd_flags::unserved;
 use quorate_server::{
-    AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion,
-    ManagedServer, MemberTls, Scheme, Server, ServerConfig, StartError, StartOptions, Url,
+    AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
+    Scheme, Server, ServerConfig, ServerProcess, StartError, StartOptions, Url,
 };
 use std::convert::Infallible;
 use std::env;
@@ -127,21 +127,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let settings = options.settings.clone();
     let config = options.into_config()?;
     let name = config.name.clone();
-    let managed = members_file.map(|file| ManagedServer::new(config.clone(), further.clone(), file));
-    let managed = managed.transpose()?;
-    log_settings(&managed.as_ref().map_or(config.clone(), ManagedServer::config))?;
+    let is_managed = members_file.is_some();
+    let member = ServerProcess::new(config.clone(), further, members_file)?;
+    log_settings(&member.config())?;
     let supervisor = SystemdNotifier::from_environment();
     let mut stop = pin!(stop);
     loop {
-        let started = match &managed {
-            None => Server::start_with(config.clone(), further.clone()).await,
-            // It may wait for ever.
-            Some(managed) => tokio::select! {
-                started = managed.start() => started,
-                () = &mut stop => return Ok(()),
-                never = supervisor.keep_alive(|| managed.waiting()) => match never {},
-                never = recording::while_waiting(&settings, &config.data_dir, managed) => match never {},
-            },
+        // This may wait indefinitely.
+        let started = tokio::select! {
+            started = member.start() => started,
+            () = &mut stop => return Ok(()),
+            never = supervisor.keep_alive(|| member.waiting()) => match never {},
+            never = recording::while_waiting(&settings, &config.data_dir, &member) => match never {},
         };
         recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
@@ -150,12 +147,12 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
-        if let (Some(managed), Some(reason)) = (&managed, &reason)
-            && managed.comes_back(reason)
+        if let Some(reason) = &reason
+            && member.comes_back(reason)
         {
             if reason.is_directory_replaced() {
                 tracing::warn!("restarting member {name:?}: its data directory was replaced");
-            } else {
+            } else if *reason != quorate::Stopped::Fenced {
                 tracing::warn!(
                     "restarting member {name:?} to either recover from quorum loss or rejoin the cluster, \
                      with a new member ID if needed"
@@ -169,11 +166,10 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             // A removal is intended. With exit code 0, systemd and others that restart failed processes leave
             // the node stopped.
             Some(reason) if reason.is_removal() => {
-                match managed {
-                    Some(_) => {
-                        tracing::warn!("member {name:?} left the cluster: it is not in --members-file")
-                    }
-                    None => tracing::warn!("member {name:?}: {reason}"),
+                if is_managed {
+                    tracing::warn!("member {name:?} left the cluster: it is not in --members-file");
+                } else {
+                    tracing::warn!("member {name:?}: {reason}");
                 }
                 Ok(())
             }

@@ -5,7 +5,7 @@
 use super::Options;
 use crate::local_member::LocalMember;
 use crate::settings_file::Settings;
-use quorate_server::{ManagedServer, Server, StartError, StartOptions};
+use quorate_server::{Server, ServerProcess, StartError, StartOptions};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,9 +14,9 @@ use std::time::Duration;
 pub(super) async fn while_waiting(
     settings: &Settings,
     data_dir: &Path,
-    managed: &ManagedServer,
+    member: &ServerProcess,
 ) -> Infallible {
-    while managed.waiting().is_none() {
+    while member.waiting().is_none() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     settings.record(data_dir);

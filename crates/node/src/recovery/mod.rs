@@ -20,6 +20,7 @@
 //! The caller provides the network and the clock, so the simulator runs this code unmodified. See
 //! `docs/internals/design/recovery.md`.
 
+mod contacts;
 mod coordinator;
 mod fence;
 pub mod inspect;
@@ -27,7 +28,9 @@ mod instruction;
 mod participant;
 mod plan;
 mod planner;
+mod readmission;
 mod survey;
+pub mod wire;
 
 pub use crate::managed::Site;
 pub use coordinator::{Aborted, Coordinator, Stage, Step};
@@ -36,6 +39,7 @@ pub use instruction::{Build, BuildInput, Instruction};
 pub use participant::{Duty, InstructionError, Participant};
 pub use plan::{Action, Intent, Loss, Plan, PlanError, Rebuild};
 pub use planner::plan;
+pub use readmission::{Applicant, NotAdmitted, Readmission};
 pub use survey::{
     Activity, Condition, Data, LogSummary, MemberReport, Peer, Slot, Source, SourceId, Survey, Unreachable,
 };

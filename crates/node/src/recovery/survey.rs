@@ -70,6 +70,10 @@ pub struct MemberReport {
     pub data: BTreeMap<Slot, Data>,
     /// The free space on its disk, if known.
     pub free_bytes: Option<u64>,
+    /// The message that explains why the process runs no node, if it has one.
+    pub waiting: Option<String>,
+    /// The release of the process. Empty if the member is stopped.
+    pub version: String,
 }
 
 /// What a member's process is doing.

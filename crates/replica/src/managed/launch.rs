@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_node::managed::{Assignment, Directory, Next};
+use quorate_node::recovery::Duty;
+use tokio::task::JoinSet;
 
 use super::{Managed, blocking};
 use crate::PeerCredentials;
@@ -130,6 +132,7 @@ impl Managed {
         data_dir: &Path,
         launcher: &mut L,
     ) -> Result<Option<L::Node>, L::Error> {
+        let duty = self.pass_gate(data_dir, launcher).await?;
         let wanted = self.wanted();
         let next = self
             .decide(data_dir, move |lifecycle| lifecycle.start(&wanted))
@@ -142,7 +145,7 @@ impl Managed {
         let questioner = Questioner::new(PeerCredentials::of(&config), self.shared.local.get().cloned());
         let archive = config.archive.clone();
         // `wait` consumes `config`, which frees the peer port for the node.
-        let next = self.wait(next, config, &questioner).await?;
+        let next = self.wait(next, config, &questioner, &duty).await?;
 
         // If this future is dropped, so is this value, which cancels a restore on its blocking thread.
         let cancel_on_drop = Arc::new(());
@@ -183,15 +186,52 @@ impl Managed {
             }
         };
 
+        self.recover(data_dir, launcher, origin, &questioner).await?;
+        Ok(None)
+    }
+
+    /// Waits while an operator's recovery holds the member, and then tells the lifecycle what it has decided.
+    async fn pass_gate<L: Launcher>(&self, data_dir: &Path, launcher: &mut L) -> Result<Duty, L::Error> {
+        let Some(gate) = self.active_gate() else {
+            return Ok(Duty::Run);
+        };
+        let passage = gate.pass(data_dir, launcher).await?;
+        let informed = self.decide(data_dir, move |lifecycle| {
+            if passage.was_instructed {
+                lifecycle.reset();
+            }
+            if let Duty::Rejoin(rejoin) = &passage.duty {
+                lifecycle.rejoin(rejoin.cluster, rejoin.retired);
+            }
+            Ok(passage.duty)
+        });
+        Ok(informed.await?)
+    }
+
+    /// Builds the data of a new cluster, which the next attempt starts if the lifecycle adopts it.
+    async fn recover<L: Launcher>(
+        &self,
+        data_dir: &Path,
+        launcher: &mut L,
+        origin: Origin,
+        questioner: &Questioner,
+    ) -> Result<(), L::Error> {
+        // If this member looked unreachable in the meantime, an operator could build a second cluster without it.
+        let mut port = match self.active_gate() {
+            Some(gate) => gate.answer_on(&launcher.prepare().await?)?,
+            None => JoinSet::new(),
+        };
         let is_restore = matches!(origin, Origin::Backup(..));
         let job = launcher.job(origin, &data_dir.join(Directory::NEW_DATA))?;
         let result = blocking(job).await.map_err(|error| error.to_string());
-        let outcome = if result.is_ok() {
+        let is_fenced = self.gate().duty() != Duty::Run;
+        let outcome = if result.is_ok() && !is_fenced {
             JobOutcome::Complete
         } else {
             JobOutcome::Failed
         };
-        self.end_recovery(data_dir, outcome, &questioner).await?;
+        self.end_recovery(data_dir, outcome, questioner).await?;
+        port.shutdown().await;
 
         match result {
             Ok(()) => {}
@@ -199,7 +239,7 @@ impl Managed {
             Err(problem) if is_restore => self.shared.note_failed_restore(&problem),
             Err(problem) => return Err(L::recovery_failed(problem)),
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Lets the lifecycle adopt or discard the scratch directory of a recovery.

@@ -16,11 +16,12 @@ use quorate_wal::OsDisk;
 
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::PeerCredentials;
-use crate::backup::{Succession, read_stopped};
+use crate::backup::{BackupError, Succession, read_stopped};
 use crate::codec::MemberContext;
 use crate::config::{Config, Start};
 use crate::error::{MEMBERS_SETTING, RECOVERY_SETTING, StartError};
 use crate::machine::Machine;
+use crate::recovery::CorruptSource;
 use crate::replica::Replica;
 use crate::setup::Setup;
 use crate::storage;
@@ -114,6 +115,7 @@ impl<F> Library<'_, F> {
         config.names.clear();
         config.witnesses.clear();
         config.is_managed = true;
+        config.gate = self.managed.active_gate().cloned();
         // The real cluster ID is random, so clients identify the cluster by the configured one.
         config.cluster_alias = Some(config.cluster);
         config.has_listed_peers = self.managed.has_peers();
@@ -176,6 +178,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
         self.managed
             .start_reconciler(&replica, PeerCredentials::of(self.config));
+        self.managed.gate().attach(&replica, None);
         Ok(Some(replica))
     }
 
@@ -221,7 +224,10 @@ fn recover_from_directory<M: Machine>(
     let mut machine = config.for_replay(machine);
     // The replay writes to an embedded store. It gets a copy, so that the original survives a discarded recovery.
     let _copy = crate::store::open_copy(&mut machine, from, &config.data_dir)?;
-    let (replay, old_cluster) = read_stopped(from, machine)?;
+    let (replay, old_cluster) = match read_stopped(from, machine) {
+        Err(error @ BackupError::Directory { .. }) => return Err(CorruptSource(error.to_string()).into()),
+        replayed => replayed?,
+    };
 
     let staging = config.stage()?;
     let succession = Succession {

@@ -101,7 +101,7 @@ impl List {
     }
 
     /// Returns the list, after reading its file again if that is due. A file that cannot be used changes nothing.
-    pub(super) async fn refreshed(&self) -> Arc<Wanted> {
+    pub(crate) async fn refreshed(&self) -> Arc<Wanted> {
         if let Some(file) = self.file.clone()
             && self.reload_throttle.is_due((), Instant::now())
         {

@@ -55,6 +55,7 @@ use crate::config::Config;
 use crate::error::{MEMBERS_SETTING, StartError, Stopped};
 use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
+use crate::recovery::Gate;
 use crate::replica::Replica;
 use crate::storage::{self, StorageError};
 use crate::threads::random;
@@ -74,12 +75,13 @@ pub struct Managed {
 struct Shared {
     name: String,
     list: Arc<List>,
+    gate: Gate,
     /// `None` before the first start.
     lifecycle: Mutex<Option<BoundLifecycle>>,
     /// Set if the process runs in memory.
     local: OnceLock<LocalProcess>,
     /// The message that explains why startup is blocked.
-    waiting: Mutex<Option<Arc<str>>>,
+    waiting: Arc<Mutex<Option<Arc<str>>>>,
     /// The last restore that has failed. Until its pause has passed, the state of the backup counts as unknown.
     failed_restore: Mutex<Option<restoring::Failure>>,
 }
@@ -117,12 +119,15 @@ impl Managed {
     }
 
     fn with(name: String, list: List) -> Self {
+        let list = Arc::new(list);
+        let gate = Gate::managed(&name, Arc::clone(&list));
         let shared = Arc::new(Shared {
             name,
-            list: Arc::new(list),
+            list,
             lifecycle: Mutex::new(None),
             local: OnceLock::new(),
-            waiting: Mutex::new(None),
+            waiting: gate.waiting_slot(),
+            gate,
             failed_restore: Mutex::new(None),
         });
         Self { shared }
@@ -152,6 +157,18 @@ impl Managed {
     /// majority of the voting members have the same list.
     pub fn set_wanted(&self, wanted: Wanted) {
         self.shared.list.set(wanted);
+    }
+
+    /// Returns the gate that belongs in the settings of this member's nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gate(&self) -> &Gate {
+        &self.shared.gate
+    }
+
+    /// Returns the gate, unless the process runs in memory and so cannot take part in a recovery.
+    fn active_gate(&self) -> Option<&Gate> {
+        self.shared.local.get().is_none().then_some(self.gate())
     }
 
     /// True if the list has other members.
@@ -211,7 +228,8 @@ impl Managed {
     /// given reason.
     ///
     /// This is the case if the member needs a new member ID, if its volume was mounted after startup, or if
-    /// another member may have bootstrapped a new cluster to recover from quorum loss.
+    /// another member may have bootstrapped a new cluster to recover from quorum loss. It is also the case
+    /// if a [recovery](crate::recovery) has stopped the node.
     #[must_use]
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         // The reconciler may hold the lock while a disk hangs, and the caller must not block on that. The next start
@@ -219,11 +237,11 @@ impl Managed {
         let Some(mut slot) = self.shared.lifecycle.try_lock_for(LONGEST_LOCK) else {
             let is_listed = self.wanted().named(&self.shared.name).is_some();
             let may_rejoin = is_listed && *stopped != Stopped::Shutdown;
-            return stopped.is_directory_replaced() || may_rejoin;
+            return stopped.is_directory_replaced() || *stopped == Stopped::Fenced || may_rejoin;
         };
         let stop = match stopped {
             Stopped::Shutdown => return false,
-            Stopped::DirectoryReplaced(_) => return true,
+            Stopped::DirectoryReplaced(_) | Stopped::Fenced => return true,
             Stopped::Removed(_) => Stop::Removed,
             Stopped::Recovered(address) => Stop::Recovered(address.to_string()),
             Stopped::Failed(_)
@@ -279,6 +297,12 @@ fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), Stor
         return Ok((Directory::new(disk, shared.name.clone(), lock), None));
     }
 
+    let (directory, id) = open_directory(path)?;
+    Ok((directory, Some(id)))
+}
+
+/// As [`open`], for a directory of the operating system.
+pub(crate) fn open_directory(path: &Path) -> Result<(Directory, DirId), StorageError> {
     // The lifecycle sees only the data directory, and so cannot detect an unfinished restore next to it. Without this
     // check, the member could take a new ID or restore a different state before its startup is refused.
     if crate::backup::Staging::is_unfinished_beside(path) {
@@ -295,16 +319,16 @@ fn open(shared: &Shared, path: &Path) -> Result<(Directory, Option<DirId>), Stor
     let id = disk.id();
     let disk_to_lock = Arc::clone(&disk);
     let lock = Box::new(move || Ok(Box::new(disk_to_lock.lock()?) as _));
-    Ok((Directory::new(disk, name, lock), Some(id)))
+    Ok((Directory::new(disk, name, lock), id))
 }
 
 /// Draws a random member ID. It is never 0, which means "no member" in the etcd API.
-fn random_member_id() -> Result<NodeId, StartError> {
+pub(crate) fn random_member_id() -> Result<NodeId, StartError> {
     Ok(NodeId(random()?.max(1)))
 }
 
 /// Runs disk I/O on a blocking thread, and propagates its panics.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work)
         .await
         .map_err(tokio::task::JoinError::try_into_panic)

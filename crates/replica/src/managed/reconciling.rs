@@ -164,7 +164,12 @@ impl<M: Machine> ReconcilerTask<M> {
         let wanted = self.shared.list.refreshed().await;
         let addresses = self.with_lifecycle({
             let wanted = Arc::clone(&wanted);
-            move |_, lifecycle, status| lifecycle.reconciler_questions(status, &wanted, origin.elapsed())
+            move |task, lifecycle, status| {
+                if let Some(site) = task.shared.gate.take_switchover() {
+                    lifecycle.switch_over(site);
+                }
+                lifecycle.reconciler_questions(status, &wanted, origin.elapsed())
+            }
         });
         let answers = questioner.ask(addresses.await?).await;
 

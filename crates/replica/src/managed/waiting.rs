@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Answers, Blocker, Inputs, Lifecycle, Next, PriorData, ROUND, Wait};
+use quorate_node::recovery::Duty;
 use quorate_node::timeouts::LOG_PERIOD;
 use tokio::task::JoinSet;
 
@@ -47,6 +48,7 @@ impl Managed {
         next: Option<Next>,
         config: Config,
         questioner: &Questioner,
+        duty: &Duty,
     ) -> Result<Next, StartError> {
         if let Some(next) = next {
             return Ok(next);
@@ -56,10 +58,7 @@ impl Managed {
         let begun = Instant::now();
         tracing::info!(name = shared.name.as_str(), "waiting to join the cluster");
         let backup = poll_backup(&config, shared)?;
-        let port = Arc::new(Waiting {
-            process_status: None.into(),
-            caller: None.into(),
-        });
+        let port = Arc::new(Waiting::new(shared.gate.clone()));
         let process_status: Arc<Answering> = {
             let port = Arc::clone(&port);
             Arc::new(move || port.process_status.lock().clone())
@@ -82,7 +81,7 @@ impl Managed {
                 expects_cluster: config.start == Start::Join,
             };
             match self
-                .wait_round(&config.data_dir, inputs, &port, questioner)
+                .wait_round(&config.data_dir, inputs, &port, questioner, duty)
                 .await?
             {
                 RoundOutcome::Decided(next) => break next,
@@ -92,9 +91,17 @@ impl Managed {
                 }
                 RoundOutcome::Undecided => {}
             }
-            tokio::time::sleep(ROUND).await;
+            if tokio::time::timeout(ROUND, shared.gate.duty_changed(duty))
+                .await
+                .is_ok()
+            {
+                break Next::Retry;
+            }
         };
 
+        if let Some(gate) = self.active_gate() {
+            gate.begin_transition().await?;
+        }
         answering.shutdown().await;
         *shared.waiting.lock() = None;
         Ok(next)
@@ -106,6 +113,7 @@ impl Managed {
         mut inputs: Inputs,
         port: &Arc<Waiting>,
         questioner: &Questioner,
+        duty: &Duty,
     ) -> Result<RoundOutcome, StartError> {
         let addresses = self.decide(data_dir, {
             let inputs = inputs.clone();
@@ -116,7 +124,21 @@ impl Managed {
                 Ok(addresses)
             }
         });
-        let answers = questioner.ask(addresses.await?).await;
+        let addresses = addresses.await?;
+        if let Some(gate) = self.active_gate() {
+            // A rejoin can be canceled, and the participant reports its retired ID itself.
+            let needs_new_id = port.process_status.lock().is_some();
+            if needs_new_id && *duty == Duty::Run {
+                gate.note_retired().await?;
+            }
+            gate.note_idle(duty).await?;
+        }
+        let answers = tokio::select! {
+            biased;
+            // A fenced member must neither join nor bootstrap a cluster.
+            () = self.gate().duty_changed(duty) => return Ok(RoundOutcome::Decided(Next::Retry)),
+            answers = questioner.ask(addresses) => answers,
+        };
 
         // `questions` may have used the first ID. A process that withdraws that ID must continue with a different one.
         inputs.fresh_id = random_member_id()?;

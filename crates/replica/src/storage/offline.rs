@@ -283,6 +283,11 @@ fn lock(path: &Path) -> Result<Option<File>, OfflineError> {
     }
 }
 
+/// True if a node or another writer is using the directory. Creates no file.
+pub(crate) fn is_locked(path: &Path) -> bool {
+    matches!(lock(path), Err(OfflineError::InUse(_)))
+}
+
 /// A running node also locks its directory, which reveals it even if the file `LOCK` was deleted.
 fn lock_directory(path: &Path) -> Result<Option<File>, OfflineError> {
     let directory = File::open(path).map_err(|source| failed(path, source))?;

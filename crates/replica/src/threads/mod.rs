@@ -123,7 +123,7 @@ pub(crate) struct Running<M: Machine> {
     /// `None` for a node in memory, or on a disk that the program has given.
     pub(crate) directory: Option<Arc<OsDisk>>,
     disk: DiskWatch,
-    ended: watch::Receiver<bool>,
+    pub(crate) ended: watch::Receiver<bool>,
 }
 
 /// What is known of the disk: its room, and the node's progress on it.
@@ -250,6 +250,7 @@ impl Backend {
             Self::Directory => {
                 let door = transport::listen(config)?;
                 let (disk, lock) = open_directory(config)?;
+                crate::recovery::Gate::check_start(config)?;
                 (disk.clone(), Some((disk, lock)), PeerNetwork::Sockets(door))
             }
             Self::Disk(disk) => (disk, None, PeerNetwork::Sockets(transport::listen(config)?)),

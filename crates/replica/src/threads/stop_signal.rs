@@ -48,6 +48,7 @@ impl<M: Machine> StopSignal<M> {
         if self.cause.set(cause).is_ok() {
             match &reason {
                 Stopped::Shutdown
+                | Stopped::Fenced
                 | Stopped::QueryPanicked
                 | Stopped::QueryAborted
                 | Stopped::MigrationFailed(_) => {
@@ -70,15 +71,16 @@ impl<M: Machine> StopSignal<M> {
     }
 
     /// Ends the node for a caller that waits for the end, so that there is time to save the state.
-    pub(crate) fn stop_in_good_order(&self) {
+    pub(crate) fn stop_in_good_order(&self, reason: Stopped) {
         if self.cause.get().is_none() {
             self.is_in_good_order.store(true, Ordering::SeqCst);
         }
-        self.seal(Stopped::Shutdown);
+        self.seal(reason);
     }
 
     pub(crate) fn is_in_good_order(&self) -> bool {
-        self.is_in_good_order.load(Ordering::SeqCst) && self.reason() == Some(Stopped::Shutdown)
+        self.is_in_good_order.load(Ordering::SeqCst)
+            && matches!(self.reason(), Some(Stopped::Shutdown | Stopped::Fenced))
     }
 
     /// Ends the node because of a failure.

@@ -1,7 +1,8 @@
 //! A TCP connection, plain or with TLS: frames in both directions, and the handshake of either end.
 //!
 //! Before the handshake, a dialer may [ask](Connection::ask) who is there. The protocol has two such questions: one for
-//! the members (`inquiry`), and one for the status of a managed process (`process_status`).
+//! the members (`inquiry`), and one for the status of a managed process (`process_status`). The requests in
+//! `recovery` need no handshake either.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use quorate_node::managed::STATUS_REQUEST;
+use quorate_node::recovery::wire;
 use quorate_node::timeouts::{HANDSHAKE, SLOW_PEER};
 use quorate_node::transfer::TransferError;
 use quorate_raft::NodeId;
@@ -269,7 +271,7 @@ impl Connection {
         Self::outgoing(socket, address, security).await
     }
 
-    async fn outgoing(
+    pub(super) async fn outgoing(
         socket: TcpStream,
         address: &str,
         security: Option<&Security>,
@@ -319,6 +321,17 @@ impl Connection {
                     let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
                     self.write(&shared.requests.process_status()).await?;
+                }
+                Frame::Request(body) if body.starts_with(wire::PREFIX) => {
+                    let admitted = self.check_stranger(shared.security.as_deref());
+                    self.refuse_unless(admitted).await?;
+                    let answer = match &shared.requests.gate {
+                        Some(gate) => gate.answer(body, shared.security.clone()).await,
+                        None => {
+                            Frame::Refusal(Refusal::because("the process does not take part in recoveries"))
+                        }
+                    };
+                    self.write(&answer).await?;
                 }
                 other => return Err(ConnectionError::Unexpected(other.name())),
             }

@@ -253,7 +253,7 @@ fn begin_asking(
     asking
 }
 
-async fn ask(
+pub(super) async fn ask(
     member: &str,
     address: &str,
     security: Option<&Security>,

@@ -38,6 +38,7 @@ mod process_status;
 mod quorum;
 mod reach;
 mod receive;
+pub(crate) mod recovery;
 mod repair;
 mod requests;
 pub(crate) mod roster;
@@ -424,7 +425,7 @@ impl Transport {
             later_members: Arc::default(),
             start_checks: Arc::clone(&start_checks),
         };
-        let (requests, outgoing) = Requests::new(roster_sender.clone());
+        let (requests, outgoing) = Requests::new(roster_sender.clone(), config.gate.clone());
         let shared = TransportContext {
             origin: outbox.origin,
             identity: parts.identity,

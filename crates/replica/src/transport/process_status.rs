@@ -9,6 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::managed::{Answers, ProcessStatus, STATUS_REQUEST};
+use quorate_node::recovery::wire;
 use quorate_node::timeouts::{LOG_PERIOD, QUESTION_TIMEOUT};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -20,6 +21,7 @@ use crate::PeerCredentials;
 use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
 use crate::local::LocalProcess;
+use crate::recovery::Gate;
 use crate::startup::Severity;
 use crate::tls::Security;
 use quorate_connections::LogThrottle;
@@ -97,7 +99,10 @@ impl Questioner {
     }
 }
 
-async fn ask_one(address: &str, security: Option<&Security>) -> Result<ProcessStatus, ConnectionError> {
+pub(super) async fn ask_one(
+    address: &str,
+    security: Option<&Security>,
+) -> Result<ProcessStatus, ConnectionError> {
     let mut connection = Connection::connect_once(address, security).await?;
     let question = Frame::Request(Bytes::from_static(STATUS_REQUEST));
     match connection.ask(&question, MAX_ANSWER_BYTES).await? {
@@ -113,6 +118,17 @@ pub(crate) struct Waiting {
     /// The cluster of a node that has dialed this process as a member. While such calls come, the process begins no new
     /// cluster.
     pub(crate) caller: Mutex<Option<ClusterId>>,
+    gate: Gate,
+}
+
+impl Waiting {
+    pub(crate) fn new(gate: Gate) -> Self {
+        Self {
+            process_status: None.into(),
+            caller: None.into(),
+            gate,
+        }
+    }
 }
 
 /// Answers on the peer port of a process that runs no node, until the returned tasks are dropped.
@@ -143,31 +159,26 @@ async fn accept(listener: TcpListener, security: Option<Arc<Security>>, waiting:
         let security = security.clone();
         let waiting = Arc::clone(&waiting);
         // The asker reports what goes wrong.
-        open.spawn(async move {
-            drop(
-                timeout(
-                    QUESTION_TIMEOUT,
-                    answer_one(socket, security.as_deref(), &waiting),
-                )
-                .await,
-            )
-        });
+        open.spawn(
+            async move { drop(timeout(QUESTION_TIMEOUT, answer_one(socket, security, &waiting)).await) },
+        );
     }
 }
 
 async fn answer_one(
     socket: TcpStream,
-    security: Option<&Security>,
+    security: Option<Arc<Security>>,
     waiting: &Arc<Waiting>,
 ) -> Result<(), ConnectionError> {
-    let mut connection = Connection::incoming(socket, security).await?;
-    connection.check_stranger(security)?;
+    let mut connection = Connection::incoming(socket, security.as_deref()).await?;
+    connection.check_stranger(security.as_deref())?;
     let frame = connection.read(MAX_HANDSHAKE_BYTES).await?;
     let process_status = waiting.process_status.lock().clone();
     let answer = match frame {
         Frame::Request(body) if body == STATUS_REQUEST => {
             Frame::Response(process_status.ok_or(ConnectionError::Closed)?.encode())
         }
+        Frame::Request(body) if body.starts_with(wire::PREFIX) => waiting.gate.answer(body, security).await,
         _ if process_status.is_none() => Frame::Refusal(Refusal::because(
             "the member is waiting to start; check its logs for the reason",
         )),

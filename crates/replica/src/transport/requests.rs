@@ -21,6 +21,7 @@ use super::{LinkState, TransportContext, bulk};
 use crate::codec::frame::{MAX_BODY_BYTES, REQUESTS_SINCE};
 use crate::codec::{Frame, Refusal};
 use crate::machine::Machine;
+use crate::recovery::Gate;
 use crate::replica::Replica;
 
 impl<M: Machine> Replica<M> {
@@ -87,6 +88,8 @@ pub(crate) struct Requests {
     handler: OnceLock<Handler>,
     /// Set if the member is managed.
     listed: OnceLock<Listed>,
+    /// Set if the process takes part in recoveries.
+    pub(crate) gate: Option<Gate>,
     roster: watch::Sender<Arc<Roster>>,
 }
 
@@ -116,7 +119,10 @@ struct Pool {
 }
 
 impl Requests {
-    pub(super) fn new(roster: watch::Sender<Arc<Roster>>) -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
+    pub(super) fn new(
+        roster: watch::Sender<Arc<Roster>>,
+        gate: Option<Gate>,
+    ) -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
         let (outgoing, receiver) = mpsc::channel(MAX_QUEUED);
         let (handler, listed) = (OnceLock::new(), OnceLock::new());
         (
@@ -124,6 +130,7 @@ impl Requests {
                 outgoing,
                 handler,
                 listed,
+                gate,
                 roster,
             }),
             receiver,

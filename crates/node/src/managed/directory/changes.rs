@@ -110,6 +110,24 @@ impl Directory {
             .map_err(|error| self.storage_error(error))
     }
 
+    /// Deletes the builds that interrupted recoveries have left behind, except for the one at `keep`. Each deletion is
+    /// atomic, so a concurrent recovery cannot install a partly deleted build.
+    ///
+    /// # Errors
+    /// Fails if the disk fails, or if a node is running.
+    pub fn delete_other_builds(&self, keep: &str) -> Result<(), StorageError> {
+        self.change_and_complete(|| {
+            self.create_durably(SET_ASIDE)?;
+            for name in self.disk.list(Path::new(SET_ASIDE))? {
+                let path = format!("{SET_ASIDE}/{name}");
+                if name.starts_with("build-") && path != keep {
+                    self.delete_atomically(path)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Makes [`Self::SCRATCH`] an empty directory.
     pub(crate) fn clear_scratch(&self) -> Result<(), StorageError> {
         self.change_and_complete(|| {

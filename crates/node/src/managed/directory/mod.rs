@@ -158,11 +158,15 @@ impl Directory {
             .sum()
     }
 
-    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+    /// Returns the disk whose root is the data directory.
+    #[must_use]
+    pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
-    pub(crate) fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
+    /// Returns a disk whose root is `path` in the data directory.
+    #[must_use]
+    pub fn subdirectory(&self, path: &Path) -> Arc<dyn Disk> {
         Folder::of(&self.disk, path)
     }
 

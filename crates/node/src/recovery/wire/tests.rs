@@ -1,0 +1,147 @@
+use quorate_raft::{EntryId, Index, Term};
+
+use super::*;
+use crate::golden::check_golden;
+use crate::recovery::{Activity, Build, BuildInput, Condition, Data, Fence, LogSummary, Peer, Slot};
+use crate::storage::ancestry::Attempt;
+
+const ATTEMPT: Attempt = Attempt { number: 2, nonce: 9 };
+const CLUSTER: ClusterId = ClusterId(7);
+
+fn members() -> Configuration {
+    Configuration::new([NodeId(1)], [NodeId(2)]).unwrap()
+}
+
+fn report() -> MemberReport {
+    let last = EntryId::new(Index(40), Term(3));
+    let data = Data {
+        log: Some(LogSummary {
+            cluster: CLUSTER,
+            last,
+            committed: Index(39),
+            term_starts: vec![last],
+        }),
+        ancestry: Ancestry::default(),
+        condition: Condition::Retired,
+        membership: Some((NodeId(1), members())),
+        is_disputed: true,
+        revision: Some(12),
+        required_bytes: 4096,
+    };
+    let peer = Peer {
+        address: "b:2380".into(),
+        kind: MemberKind::Witness,
+        site: Site::Standby,
+    };
+    MemberReport {
+        name: "a".into(),
+        is_managed: true,
+        peers: [("b".into(), peer)].into(),
+        activity: Activity::Waiting,
+        fence: Some(Fence::new(ATTEMPT)),
+        failure: Some("disk full".into()),
+        data: [(Slot::Current, data), (Slot::SetAside(1), Data::default())].into(),
+        free_bytes: Some(0),
+        waiting: Some("fenced".into()),
+        version: "1.0.0".into(),
+    }
+}
+
+fn fence_with(builder: &str) -> Response {
+    Response::Order(
+        "a".into(),
+        Instruction::Fence {
+            attempt: ATTEMPT,
+            builder: Some(builder.into()),
+        },
+    )
+}
+
+fn rejoin_at(peer: &str) -> Response {
+    Response::Order(
+        "a".into(),
+        Instruction::Rejoin {
+            attempt: ATTEMPT,
+            cluster: CLUSTER,
+            peers: [peer.into()].into(),
+        },
+    )
+}
+
+fn build_from(input: BuildInput) -> Response {
+    let build = Build {
+        attempt: ATTEMPT,
+        input,
+        ancestry: Ancestry::default(),
+        highest_revision: 12,
+        predecessor: Some(CLUSTER),
+    };
+    Response::Order("a".into(), Instruction::Build(Box::new(build)))
+}
+
+#[test]
+fn requests_keep_their_encoding() {
+    let token = Token(5);
+    let requests = [
+        Request::Report,
+        Request::Instruct {
+            name: "a".into(),
+            address: "a:2380".into(),
+            token,
+        },
+        Request::Redeem(token),
+        Request::Query("status".into(), "payload".into()),
+        Request::Command("status".into(), token),
+        Request::Join("b:2380".into()),
+        Request::Applicant,
+    ];
+    check_golden("recovery_requests.hex", &requests.each_ref().map(Request::encode));
+    for request in requests {
+        assert_eq!(Request::decode(&request.encode()), Ok(request));
+    }
+}
+
+#[test]
+fn responses_keep_their_encoding() {
+    let responses = [
+        Response::Refused("no leader".into()),
+        Response::Done(Bytes::new()),
+        Response::Report(Box::new(report())),
+        fence_with("member b"),
+        build_from(BuildInput::Prepared),
+        build_from(BuildInput::Own(Slot::Current)),
+        build_from(BuildInput::Own(Slot::SetAside(0))),
+        rejoin_at("b:2380"),
+        Response::Order("a".into(), Instruction::Resume(ATTEMPT)),
+        Response::Order("a".into(), Instruction::Cancel(ATTEMPT)),
+        Response::Order("a".into(), Instruction::Switchover(CLUSTER, Site::Standby)),
+        Response::Applicant(Applicant {
+            name: "b".into(),
+            cluster: CLUSTER,
+            node: NodeId(2),
+            kind: MemberKind::Witness,
+        }),
+        Response::Admitted(Box::new(members())),
+    ];
+    check_golden(
+        "recovery_responses.hex",
+        &responses.each_ref().map(Response::encode),
+    );
+    for response in responses {
+        assert_eq!(Response::decode(&response.encode()), Ok(response));
+    }
+}
+
+#[test]
+fn texts_that_cannot_be_stored_are_rejected() {
+    for response in [fence_with(""), fence_with("a\nb"), rejoin_at("b :2380")] {
+        assert!(Response::decode(&response.encode()).is_err(), "{response:?}");
+    }
+    assert!(Request::decode(&Request::Command("a/b".into(), Token(1)).encode()).is_err());
+}
+
+#[test]
+fn control_characters_in_messages_are_replaced() {
+    let decoded = Response::decode(&Response::Refused("a\x1bb".into()).encode());
+    assert_eq!(decoded, Ok(Response::Refused("a b".into())));
+}

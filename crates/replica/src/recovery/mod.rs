@@ -1,0 +1,207 @@
+//! Disaster recovery: survey a cluster's members, plan how it continues, and execute the plan.
+//!
+//! Every member that runs under [`Managed`] takes part automatically. A recovery stops the member's node with
+//! [`Stopped::Fenced`](crate::Stopped::Fenced), and the application's usual loop then calls [`Managed::start`] again.
+//!
+//! Run the recovery on the machine of one member, in any process. It needs write access to that member's data
+//! directory, which is how the other members know that it is authorized.
+//!
+//! ```no_run
+//! use std::ops::ControlFlow;
+//!
+//! use quorate::recovery::{Coordinator, ExecuteOptions, Intent, LocalMember, plan};
+//!
+//! # async fn example(random_nonce: u64) -> Result<(), Box<dyn std::error::Error>> {
+//! let managed = quorate::managed::Managed::from_file("a", "/etc/counter/members")?;
+//! let config = quorate::Config::new(0).data_dir("/var/lib/counter");
+//! let member = LocalMember::managed(&managed, &config);
+//!
+//! let survey = member.survey_for_plan().await?;
+//! let plan = plan(&survey, &Intent::Repair)?;
+//! // An operator must confirm that the members in `survey.unreachable` are lost, and accept `plan.losses`.
+//! let coordinator = Coordinator::new(&survey, plan, random_nonce);
+//! member
+//!     .execute(&survey, coordinator, ExecuteOptions::default(), |_| ControlFlow::Continue(()))
+//!     .await?;
+//! # Ok(())
+//! # }
+//! ```
+
+// `quorate_node::recovery` makes the decisions. `surveying` and `executing` are the operator's side, `gate` is the
+// member's side, and `voucher` connects the two.
+
+mod executing;
+mod gate;
+mod surveying;
+mod voucher;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_node::recovery::wire::{Request, Response};
+pub use quorate_node::recovery::{
+    Aborted, Action, Activity, Build, BuildInput, Condition, Coordinator, Data, Fence, Instruction, Intent,
+    LogSummary, Loss, MemberReport, Peer, Plan, PlanError, Rebuild, Rejoin, Site, Slot, Source, SourceId,
+    Stage, Step, Survey, Unreachable, plan,
+};
+#[doc(hidden)]
+pub use quorate_node::recovery::{inspect, wire};
+pub use quorate_node::storage::ancestry::{Ancestry, Attempt};
+
+pub use self::executing::{Builder, ExecuteOptions, Outcome, Progress};
+#[doc(hidden)]
+pub use self::gate::Gate;
+pub use self::gate::{BuildJob, CorruptSource};
+use self::voucher::Voucher;
+use crate::managed::Managed;
+use crate::tls::Security;
+use crate::transport::recovery::{CallError, call};
+use crate::{Config, PeerCredentials, StartError};
+
+/// The member on this machine, on whose behalf a cluster is surveyed and recovered. Its process may be stopped.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LocalMember {
+    /// The member's name.
+    pub name: String,
+    /// Its data directory.
+    pub data_dir: PathBuf,
+    /// The members in its settings, by name and including itself. A survey learns the others from their reports.
+    pub peers: BTreeMap<String, Peer>,
+    /// True if it has a members file.
+    pub is_managed: bool,
+    /// Its peer TLS settings.
+    pub credentials: PeerCredentials,
+    /// The address (`host:port`) to listen on while its process is stopped. Defaults to its address in `peers`.
+    pub listen: Option<String>,
+}
+
+/// The reason why a survey, recovery or request has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The plan can no longer be executed.
+    #[error(transparent)]
+    Aborted(#[from] Aborted),
+    /// The progress callback has canceled the recovery at this stage.
+    #[error("the recovery was canceled")]
+    Canceled(Stage),
+    /// Some members have stopped making progress.
+    #[error(
+        "timed out waiting for {}; check their logs, then run the recovery again",
+        list(members)
+    )]
+    TimedOut {
+        /// The stage that they have not completed.
+        stage: Stage,
+        /// Their names, each with its last error or state.
+        members: BTreeMap<String, String>,
+    },
+    /// The local data directory, peer port or certificates cannot be used.
+    #[error(transparent)]
+    Local(#[from] StartError),
+    /// A member has refused a request, or has not answered it.
+    #[error("request to the member at {address} failed: {reason}")]
+    Request {
+        /// The member's peer address.
+        address: String,
+        /// The error message.
+        reason: String,
+    },
+}
+
+impl LocalMember {
+    /// Describes an unmanaged member without TLS. Set [`Self::peers`] before using it.
+    #[must_use]
+    pub fn new(name: impl Into<String>, data_dir: impl Into<PathBuf>) -> Self {
+        Self {
+            name: name.into(),
+            data_dir: data_dir.into(),
+            peers: BTreeMap::new(),
+            is_managed: false,
+            credentials: PeerCredentials::default(),
+            listen: None,
+        }
+    }
+
+    /// Describes the member that [`Managed::start`] runs with `config`.
+    #[must_use]
+    pub fn managed(managed: &Managed, config: &Config) -> Self {
+        Self {
+            peers: Peer::listed_in(&managed.wanted()),
+            is_managed: true,
+            credentials: PeerCredentials::of(config),
+            listen: config.listen.clone(),
+            ..Self::new(managed.gate().name(), &config.data_dir)
+        }
+    }
+
+    /// Calls the [query handler](crate::Replica::on_query) of the member at `address`.
+    #[doc(hidden)]
+    pub async fn query(&self, address: &str, topic: &str, payload: Bytes) -> Result<Bytes, RecoveryError> {
+        self.request(address, &Request::Query(topic.to_owned(), payload), CALL_TIMEOUT)
+            .await
+    }
+
+    /// Calls the local member's [command handler](crate::Replica::on_command), at most once. The payload is passed
+    /// through the data directory. An empty one also works on a full disk.
+    #[doc(hidden)]
+    pub async fn command(&self, topic: &str, payload: Bytes) -> Result<Bytes, RecoveryError> {
+        let voucher = Voucher::issue(&self.data_dir, topic, payload).await?;
+        let request = Request::Command(topic.to_owned(), voucher.token);
+        self.request(&self.own_peer()?.address, &request, COMMAND_TIMEOUT)
+            .await
+    }
+
+    async fn request(
+        &self,
+        address: &str,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<Bytes, RecoveryError> {
+        let error = match call(address, self.security()?.as_deref(), request, limit).await {
+            Ok(Response::Done(payload)) => return Ok(payload),
+            Ok(_) => CallError::Unexpected,
+            Err(error) => error,
+        };
+        Err(RecoveryError::Request {
+            address: address.to_owned(),
+            reason: error.to_string(),
+        })
+    }
+
+    fn own_peer(&self) -> Result<&Peer, StartError> {
+        self.peers.get(&self.name).ok_or_else(|| {
+            let problem = format!(
+                "member {:?} is not listed; use the machine of a listed member",
+                self.name
+            );
+            StartError::config(crate::error::MEMBERS_SETTING, problem)
+        })
+    }
+
+    fn security(&self) -> Result<Option<Arc<Security>>, StartError> {
+        Ok(self.credentials.open()?)
+    }
+}
+
+fn list(members: &BTreeMap<String, String>) -> String {
+    Vec::from_iter(
+        members
+            .iter()
+            .map(|(name, state)| format!("member {name:?} ({state})")),
+    )
+    .join(", ")
+}
+
+/// The time limit of a request that the receiver answers without contacting another member.
+const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The time limit of a request for which the receiver calls back.
+const CALLBACK_TIMEOUT: Duration = CALL_TIMEOUT.saturating_mul(2);
+/// Lets a command commit an entry, within the time for which a node keeps a connection without a handshake.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
+/// The pause before a request is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);

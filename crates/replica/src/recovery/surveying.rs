@@ -1,0 +1,273 @@
+//! Collects the reports of a cluster's members, in parallel.
+//!
+//! A plan passes over the data of an unreachable member, so a member must not look unreachable by accident:
+//!
+//! - A process closes its peer port briefly between two nodes, so a failed request is repeated.
+//! - A process does not answer while its node opens its data, so a survey for a plan waits for a silent member.
+//! - The local settings may be outdated, so every address in a report is surveyed too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::recovery::wire::{Request, Response};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{
+    Activity, CALL_TIMEOUT, Gate, LocalMember, MemberReport, Peer, RETRY_PAUSE, RecoveryError, Slot,
+    SourceId, Survey, Unreachable,
+};
+use crate::managed::blocking;
+use crate::storage;
+use crate::tls::Security;
+use crate::transport::recovery::{CallError, answers_older_requests, call};
+
+/// The reason why a member has no report.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum NoReport {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("the process does not support recovery requests, probably because it runs an older release")]
+    OlderRelease,
+    #[error("the process at its peer address is member {0:?}")]
+    OtherName(String),
+    #[error("another process is using the data directory, but the peer port does not answer: {0}")]
+    Locked(String),
+    #[error("the member is stopped, and its data cannot be read: {0}")]
+    Unreadable(String),
+}
+
+/// The outcome for each surveyed address.
+type Answers = BTreeMap<String, Result<MemberReport, NoReport>>;
+
+impl LocalMember {
+    /// Asks all members for their reports, waiting about 1.5 seconds for each. If the local member is stopped, its data
+    /// directory is read instead. Use [`Self::survey_for_plan`] to prepare a recovery.
+    ///
+    /// # Errors
+    /// Fails if the certificates cannot be loaded, or the local member is not among [`Self::peers`].
+    pub async fn survey(&self) -> Result<Survey, RecoveryError> {
+        self.assemble(&self.collect().await?)
+    }
+
+    /// Like [`Self::survey`], but waits up to 20 seconds for members that are starting or stopping, because they may
+    /// have the newest data.
+    ///
+    /// # Errors
+    /// Also fails if the local member can be neither reached nor read.
+    pub async fn survey_for_plan(&self) -> Result<Survey, RecoveryError> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let mut answers = self.collect().await?;
+        while answers.values().any(is_in_transition) && Instant::now() < deadline {
+            sleep(RETRY_PAUSE).await;
+            answers = self.collect().await?;
+        }
+        let address = self.own_peer()?.address.clone();
+        match &answers[&address] {
+            Ok(_) | Err(NoReport::OlderRelease) => self.assemble(&answers),
+            Err(error) => Err(RecoveryError::Request {
+                address,
+                reason: error.to_string(),
+            }),
+        }
+    }
+
+    async fn collect(&self) -> Result<Answers, RecoveryError> {
+        let security = self.security()?;
+        let own_address = self.own_peer()?.address.clone();
+        let mut asked = BTreeSet::from([own_address.clone()]);
+        let mut pending = JoinSet::new();
+        pending.spawn(self.clone().own_report(own_address, security.clone()));
+
+        let mut answers = Answers::new();
+        let mut learned = Vec::from_iter(self.peers.values().map(|peer| peer.address.clone()));
+        loop {
+            for address in learned.drain(..) {
+                if asked.len() < MAX_ADDRESSES && asked.insert(address.clone()) {
+                    let security = security.clone();
+                    pending.spawn(async move {
+                        let answer = fetch_report(&address, security.as_deref()).await;
+                        (address, answer)
+                    });
+                }
+            }
+            let Some(finished) = pending.join_next().await else {
+                return Ok(answers);
+            };
+            let (address, answer) = finished.expect("the task is not aborted and does not panic");
+            if let Ok(report) = &answer {
+                learned.extend(report.peers.values().map(|peer| peer.address.clone()));
+                learned.extend(report.former_addresses().into_iter().cloned());
+            }
+            answers.insert(address, answer);
+        }
+    }
+
+    async fn own_report(
+        self,
+        address: String,
+        security: Option<Arc<Security>>,
+    ) -> (String, Result<MemberReport, NoReport>) {
+        let answer = match fetch_report(&address, security.as_deref()).await {
+            Err(NoReport::Call(CallError::Unreached(reason))) => self.read_directory(reason).await,
+            answer => answer.and_then(|report| check_name(&self.name, report)),
+        };
+        (address, answer)
+    }
+
+    async fn read_directory(&self, unreached: String) -> Result<MemberReport, NoReport> {
+        let gate = Gate::of_stopped(self);
+        // Opening the directory would create it.
+        if matches!(self.data_dir.try_exists(), Ok(false)) {
+            return Ok(gate.report_without_data(Activity::Stopped));
+        }
+        let data_dir = self.data_dir.clone();
+        if blocking(move || storage::is_locked(&data_dir)).await {
+            return Err(NoReport::Locked(unreached));
+        }
+        gate.report()
+            .await
+            .map_err(|error| NoReport::Unreadable(error.to_string()))
+    }
+
+    /// Starts at the local member, and adds every member that an included report lists.
+    fn assemble(&self, answers: &Answers) -> Result<Survey, RecoveryError> {
+        let mut survey = Survey::default();
+        survey.local.clone_from(&self.name);
+        add_member(&mut survey, answers, &self.name, self.own_peer()?);
+        // The initial members of an unmanaged cluster may have been removed long ago.
+        if self.is_managed || survey.reports.is_empty() {
+            for (name, peer) in &self.peers {
+                add_member(&mut survey, answers, name, peer);
+            }
+        }
+
+        loop {
+            let count = survey.peers.len();
+            let mut listed = Vec::from_iter(survey.reports.values().flat_map(|report| report.peers.clone()));
+            listed.extend(self.returning_members(&survey, answers));
+            // A stale member may list an old address, which must not hide the process at the current one.
+            listed.sort_by_key(|(name, peer)| {
+                let has_answered = answers.get(&peer.address).is_some_and(Result::is_ok);
+                (!has_answered, *name == peer.address)
+            });
+            for (name, peer) in &listed {
+                add_member(&mut survey, answers, name, peer);
+            }
+            if survey.peers.len() == count {
+                return Ok(survey);
+            }
+        }
+    }
+
+    /// Returns the processes at former members' addresses, unless an unrelated cluster has taken an address over.
+    fn returning_members(&self, survey: &Survey, answers: &Answers) -> Vec<(String, Peer)> {
+        let returning = answers.iter().filter_map(|(address, answer)| {
+            let report = answer.as_ref().ok()?;
+            let is_expected = survey.reports.values().any(|member| {
+                member.knows_address(&self.peers, address)
+                    && (report.fence.is_some() || are_related(member, report))
+            });
+            let peer = Peer {
+                address: address.clone(),
+                ..report.peers.get(&report.name)?.clone()
+            };
+            is_expected.then(|| (report.name.clone(), peer))
+        });
+        returning.collect()
+    }
+}
+
+fn add_member(survey: &mut Survey, answers: &Answers, name: &str, peer: &Peer) {
+    let Some(answer) = answers.get(&peer.address) else {
+        return;
+    };
+    // The name that an unmanaged cluster has recorded may be missing or outdated.
+    let name = match answer {
+        Ok(report) if !report.is_managed && !survey.peers.contains_key(&report.name) => &report.name,
+        Ok(_) | Err(_) => name,
+    };
+    let has_address = survey.peers.values().any(|other| other.address == peer.address);
+    if has_address || survey.peers.contains_key(name) {
+        return;
+    }
+    survey.peers.insert(name.to_owned(), peer.clone());
+    record(survey, name, answer.clone());
+}
+
+/// Stores the outcome of asking the member `name`.
+pub(super) fn record(survey: &mut Survey, name: &str, answer: Result<MemberReport, NoReport>) {
+    match answer.and_then(|report| check_name(name, report)) {
+        Ok(report) => {
+            survey.reports.insert(name.to_owned(), report);
+        }
+        Err(error) => survey.unreachable.push(Unreachable {
+            id: SourceId::Member(name.to_owned(), Slot::Current),
+            reason: error.to_string(),
+            is_older_release: error == NoReport::OlderRelease,
+        }),
+    }
+}
+
+fn check_name(name: &str, report: MemberReport) -> Result<MemberReport, NoReport> {
+    if report.name == name {
+        Ok(report)
+    } else {
+        Err(NoReport::OtherName(report.name))
+    }
+}
+
+/// False if both members have data, and it has no common origin.
+fn are_related(one: &MemberReport, other: &MemberReport) -> bool {
+    let (Some(one), Some(other)) = (one.current(), other.current()) else {
+        return true;
+    };
+    let clusters = one.cluster().zip(other.cluster());
+    clusters.is_none_or(|(own, foreign)| one.ancestry.is_related(own, foreign, &other.ancestry))
+}
+
+fn is_in_transition(answer: &Result<MemberReport, NoReport>) -> bool {
+    match answer {
+        Ok(report) => report.activity == Activity::Busy,
+        Err(error) => matches!(error, NoReport::Call(CallError::Silent) | NoReport::Locked(_)),
+    }
+}
+
+pub(super) async fn fetch_report(
+    address: &str,
+    security: Option<&Security>,
+) -> Result<MemberReport, NoReport> {
+    let begun = Instant::now();
+    let mut was_running = false;
+    loop {
+        let limit = CALL_TIMEOUT.saturating_sub(begun.elapsed());
+        let error = match call(address, security, &Request::Report, limit).await {
+            Ok(Response::Report(report)) => return Ok(*report),
+            Ok(_) => CallError::Unexpected,
+            Err(error) => error,
+        };
+        // A stopping process also closes the connection. Only an older one does so before and after answering.
+        if matches!(error, CallError::Failed(_)) {
+            if was_running {
+                return Err(NoReport::OlderRelease);
+            }
+            was_running =
+                timeout_at(begun + CALL_TIMEOUT, answers_older_requests(address, security)).await == Ok(true);
+            if was_running {
+                continue;
+            }
+        }
+        if begun.elapsed() >= REOPEN_TIMEOUT {
+            return Err(error.into());
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// How long a closed port is tried again.
+const REOPEN_TIMEOUT: Duration = Duration::from_millis(800);
+/// Bounded, because a frozen process would otherwise prevent every recovery.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Far above the size of any cluster.
+const MAX_ADDRESSES: usize = 256;

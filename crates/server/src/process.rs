@@ -1,0 +1,298 @@
+//! The process of a member, which outlives its servers. [`quorate::managed`] and [`quorate::recovery`] make the
+//! decisions.
+//!
+//! While the process runs no server, its client ports are closed, so that clients fail over immediately.
+//! The plain ports of `--listen-metrics-urls` answer probes: it lives, and is not ready.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use axum::response::IntoResponse;
+use futures::future::BoxFuture;
+use http::StatusCode;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use quorate::archive::Goal;
+use quorate::managed::{Assignment, Job, Launcher, Managed, Origin};
+use quorate::recovery::Gate;
+use quorate::{Start, Stopped};
+use tokio::task::JoinSet;
+
+use crate::config::{ClusterState, Identity, ServerConfig};
+use crate::connection::binding::{Binding, PeerPorts, bind_all};
+use crate::connection::security::Security;
+use crate::identity::{StartIdentity, assigned_identity};
+use crate::pages::http::plain;
+use crate::rebuild::rebuild;
+use crate::restore::{ArchiveRestore, Bump};
+use crate::server::{Server, StartError, StartOptions};
+use crate::url::Scheme;
+
+/// The process of one member, which starts a new [`Server`] whenever the member gets a new ID or new data. Unlike a
+/// server from [`Server::start`], it takes part in `quorate recover`.
+pub struct ServerProcess {
+    managed: Option<Managed>,
+    gate: Gate,
+    config: ServerConfig,
+    options: StartOptions,
+}
+
+/// What the start of a server has beyond its configuration.
+#[derive(Default)]
+pub(crate) struct ProcessStart<'a> {
+    pub(crate) managed: Option<&'a Managed>,
+    pub(crate) gate: Option<&'a Gate>,
+    /// `None` if the IDs follow from the directory and the flags.
+    pub(crate) identity: Option<StartIdentity>,
+}
+
+impl ServerProcess {
+    /// Creates the process. A members file has the same effect as in [`ManagedServer::new`](crate::ManagedServer::new).
+    ///
+    /// # Errors
+    /// If the file cannot be read or parsed.
+    pub fn new(
+        config: ServerConfig,
+        options: StartOptions,
+        members_file: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
+        let managed = members_file
+            .map(|file| Managed::from_file(&config.name, file))
+            .transpose()?;
+        let gate = match &managed {
+            Some(managed) => managed.gate().clone(),
+            None => Gate::unmanaged(&config.name, config.initial_peers()),
+        };
+        Ok(Self {
+            managed,
+            gate,
+            config,
+            options,
+        })
+    }
+
+    /// The configuration by the present list.
+    pub fn config(&self) -> ServerConfig {
+        let mut config = self.config.clone();
+        let Some(managed) = &self.managed else {
+            return config;
+        };
+        let wanted = managed.wanted();
+        let listed = wanted.named(&config.name);
+        let url = listed.map(|own| format!("{}{}", config.peer_scheme().prefix(), own.address));
+        if let Some(url) = url.and_then(|url| url.parse().ok()) {
+            config.initial_advertise_peer_urls = vec![url];
+        }
+        config.alone()
+    }
+
+    /// Starts a server. This waits without a timeout during a recovery, and while a managed member needs a new ID.
+    ///
+    /// # Errors
+    /// As [`Server::start`]. A managed member with peers repairs corruption automatically.
+    pub async fn start(&self) -> Result<Server, StartError> {
+        self.start_boxed().await
+    }
+
+    /// True if [`Self::start`] must be called again after a server has stopped for this reason.
+    pub fn comes_back(&self, stopped: &Stopped) -> bool {
+        match &self.managed {
+            Some(managed) => managed.comes_back(stopped),
+            None => *stopped == Stopped::Fenced,
+        }
+    }
+
+    /// The sentence that says why [`Self::start`] waits and what to do, while it waits.
+    pub fn waiting(&self) -> Option<Arc<str>> {
+        self.gate.waiting()
+    }
+
+    /// The box keeps the replica's loops in this crate, as for [`Server::start`].
+    #[inline(never)]
+    fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
+        Box::pin(async move {
+            self.config().check()?;
+            // Storage would take a `member` that is alone for etcd's.
+            crate::etcd_guard::check(&self.config.data_dir)?;
+            if let Some(managed) = &self.managed
+                && self.config.peer_tls.is_none()
+            {
+                managed.refuse_https()?;
+            }
+            let mut launch = Launch {
+                server: self,
+                probes: JoinSet::new(),
+            };
+            let data_dir = &self.config.data_dir;
+            let started = match &self.managed {
+                Some(managed) => managed.run(data_dir, &mut launch).await,
+                None => self.gate.run_unmanaged(data_dir, &mut launch).await,
+            };
+            match started {
+                Ok(server) => Ok(server),
+                Err(error) => Err(error.with_remedy(&self.config()).await),
+            }
+        })
+    }
+}
+
+/// One call of [`ServerProcess::start`].
+struct Launch<'a> {
+    server: &'a ServerProcess,
+    /// They are answered during a recovery too, which may take long.
+    probes: JoinSet<()>,
+}
+
+impl Launcher for Launch<'_> {
+    type Node = Server;
+    type Error = StartError;
+
+    async fn prepare(&mut self) -> Result<quorate::Config, StartError> {
+        self.probes.shutdown().await;
+        let server = self.server;
+        let config = self.server.config();
+        crate::etcd_guard::check(&config.data_dir)?;
+
+        let reuse = config.reuse_port;
+        let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
+        let plain = pages.into_iter().filter(|binding| binding.serves(Scheme::Http));
+        self.probes = plain
+            .map(|binding| answer_probes(binding, server.gate.clone()))
+            .collect();
+
+        // A port that is taken is reported now, and not after the cluster has changed its members for this one.
+        drop(bind_all(
+            &config.listen_client_urls,
+            "--listen-client-urls",
+            reuse,
+        )?);
+        let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
+
+        let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
+        let client_pair = server.options.peer_client_pair.as_ref();
+        let credentials = Security::open(&config, client_pair, server.managed.as_ref())?.peers;
+        waiting.host = quorate::config::Host::Server;
+        waiting.tls = credentials.tls;
+        waiting.tls_client_pair = credentials.client_pair;
+        waiting.archive = server.options.backup.clone();
+        waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
+        if server.config.initial_cluster_state == ClusterState::Existing {
+            waiting.start = Start::Join;
+        }
+        Ok(waiting)
+    }
+
+    async fn launch(
+        &mut self,
+        assignment: Option<(Assignment, Start)>,
+    ) -> Result<Option<Server>, StartError> {
+        self.probes.shutdown().await;
+        let managed = self.server.managed.as_ref();
+        let config = self.server.config();
+        let identity = match assignment {
+            Some((assignment, start)) => Some(assigned_identity(&assignment, start, &config)),
+            None if managed.is_none() => None,
+            None => of_directory(&config, config.check()?)?,
+        };
+        if managed.is_some() && identity.is_none() {
+            return Ok(None);
+        }
+        let start = ProcessStart {
+            managed,
+            gate: Some(&self.server.gate),
+            identity,
+        };
+        Server::open_and_serve(config, self.server.options.clone(), start)
+            .await
+            .map(Some)
+    }
+
+    /// Clients may have seen later revisions, so the revision jumps.
+    fn job(&mut self, origin: Origin, into: &Path) -> Result<Job, StartError> {
+        let member = self.server.config().new_cluster_in(into)?;
+        let never_stop = AtomicBool::new(false);
+        Ok(match origin {
+            Origin::Backup(archive, progress) => Box::new(move || {
+                let restore = ArchiveRestore::new(*archive, Goal::default(), Bump::BeyondClients, member);
+                restore.run(&mut |step| progress(step.done, step.total), &never_stop)?;
+                Ok(())
+            }),
+            Origin::OldData {
+                from,
+                predecessor,
+                revision_floor,
+            } => Box::new(move || rebuild(&from, &member, predecessor, revision_floor)),
+        })
+    }
+
+    fn cause(error: &StartError) -> Option<&quorate::StartError> {
+        let StartError::Replica(cause) = error else {
+            return None;
+        };
+        Some(cause)
+    }
+
+    fn recovery_failed(problem: String) -> StartError {
+        StartError::Recovery(problem)
+    }
+}
+
+/// The ids in a data directory. The members come from the directory alone, never from the list.
+fn of_directory(config: &ServerConfig, told: Identity) -> Result<Option<StartIdentity>, quorate::StartError> {
+    // Without an owner this reports what else is in the directory.
+    quorate::storage::inspect(&config.data_dir)?;
+    let Some(owner) = quorate::storage::owner(&config.data_dir)? else {
+        return Ok(None);
+    };
+    let cluster_id = owner.cluster.0;
+    let member_id = owner.node.0;
+    let own = told.members.into_values().map(|own| (member_id, own));
+    let identity = Identity {
+        cluster_id,
+        member_id,
+        members: own.collect(),
+        witnesses: Vec::new(),
+    };
+    Ok(Some(StartIdentity {
+        identity,
+        start: Start::Join,
+    }))
+}
+
+/// Answers the probes of liveness with success, and all other pages with the reason for the wait.
+async fn answer_probes(binding: Binding, gate: Gate) {
+    let mut open = JoinSet::new();
+    loop {
+        while open.try_join_next().is_some() {}
+        if open.len() >= MAX_PROBES {
+            open.join_next().await;
+        }
+        let Ok((stream, _)) = binding.listener.accept().await else {
+            // For example too many open files, which passes.
+            tokio::time::sleep(PROBE_TIMEOUT).await;
+            continue;
+        };
+        let reason = gate.waiting().unwrap_or_else(|| "this member is starting".into());
+        let answer = service_fn(move |request| {
+            let query = request.uri().query().unwrap_or_default();
+            std::future::ready(Ok::<_, Infallible>(match request.uri().path() {
+                "/livez" => plain(StatusCode::OK, "ok\n".to_owned()),
+                "/health" if query.contains("serializable=true") => {
+                    axum::Json(serde_json::json!({ "health": "true", "reason": "" })).into_response()
+                }
+                _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+            }))
+        });
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(stream), answer);
+        open.spawn(tokio::time::timeout(PROBE_TIMEOUT, connection));
+    }
+}
+
+const MAX_PROBES: usize = 64;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
