@@ -451,7 +451,7 @@ def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, clus
     assert cluster.wait("a second recovery", next_cluster) != new_cluster, "two clusters have one id"
 
     scenario.start(others)
-    cluster.wait("health to name the two clusters", lambda: any("cause=other_cluster" in it.log() for it in others))
+    cluster.wait("health to name the two clusters", lambda: any("cause=split_brain" in it.log() for it in others))
     put_back()
     scenario.wait_until_healed(ids, [survivor])
 

@@ -72,8 +72,8 @@ impl Archive {
     #[must_use]
     pub fn look(&self, may_restore: bool) -> Backup {
         match self.is_empty() {
-            // An unmounted backup volume also looks empty, and a member without data cannot tell the difference. If no
-            // member has data or sees the backup, only `--initial-cluster-state existing` prevents an empty cluster.
+            // An unmounted backup volume also looks empty. Unless the caller has detected that, or a member has data or
+            // sees the backup, only `--initial-cluster-state existing` prevents an empty cluster.
             Ok(true) => Backup::Absent,
             Ok(false) if may_restore => Backup::Restorable,
             // The operator decides: an empty cluster would hide the data loss from clients.

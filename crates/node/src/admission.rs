@@ -3,8 +3,8 @@
 //!
 //! - Nothing is recorded about a non-member, nor about a caller that does not answer at its member's address.
 //! - The random id of a peer's directory (its incarnation) is stored durably before the peer is admitted.
-//! - A *survivor* is the member from which an operator has recovered a lost cluster. It tells the old cluster's members
-//!   of the recovery, and those that have no leader then stop.
+//! - The members of a cluster that an operator has recovered tell the old cluster's members of the recovery, and those
+//!   that have no leader then stop.
 //!
 //! Left out: sockets and certificates. The owner does what each [`Need`] asks for, and calls again.
 
@@ -18,10 +18,10 @@ use crate::codec::frame::{self, ClusterId, Hello};
 use crate::codec::{Incarnation, Origin, Refusal, StartRecord, StreamKind, Welcome};
 use crate::founding::{Founding, OriginError};
 use crate::roster::Roster;
-use crate::storage::predecessor::Predecessor;
 use crate::storage::{
     AtAddress, Identity, KnownPeers, OldCopy, PeerStarts, ProgressFile, StorageError, Unproven,
 };
+use crate::succession::Relatives;
 
 /// What a node has recorded about its peers, and the identity that it presents to them.
 #[derive(Debug)]
@@ -36,12 +36,10 @@ pub struct Admission {
     pub founding: Founding,
     /// The peers that say that this node was removed.
     removed_by: BTreeSet<NodeId>,
-    /// The cluster of which this node is the survivor.
-    recovered: Option<ClusterId>,
+    /// The clusters that have a common origin with this one.
+    pub relatives: Relatives,
     /// True if the last status had a leader.
     has_leader: bool,
-    /// True if this node had a leader when a survivor refused it. No survivor can then stop this run.
-    ignores_survivor: bool,
 }
 
 /// The reason why a peer is not admitted, or not yet.
@@ -109,8 +107,6 @@ impl Admission {
         progress: &ProgressFile,
     ) -> Result<Self, StorageError> {
         let within = |error: StorageError| error.within(directory);
-        // A file that cannot be read only costs the old members a warning, and must not keep the survivor from starting.
-        let predecessor = Predecessor::read(disk.as_ref()).ok().flatten();
         Ok(Self {
             identity,
             start: progress.start(),
@@ -118,9 +114,8 @@ impl Admission {
             starts: PeerStarts::open(Arc::clone(disk), directory).map_err(within)?,
             founding: Founding::default(),
             removed_by: BTreeSet::new(),
-            recovered: predecessor.filter(|it| it.end.is_none()).map(|it| it.cluster),
+            relatives: Relatives::open(disk.as_ref(), identity.cluster),
             has_leader: false,
-            ignores_survivor: false,
         })
     }
 
@@ -152,7 +147,7 @@ impl Admission {
     ) -> Result<Welcome, Objection> {
         self.check_direction(hello).map_err(|mismatch| {
             Objection::Misdirected(Refusal {
-                recovered: self.recovered == Some(hello.cluster),
+                recovered: self.relatives.has_replaced(hello.cluster),
                 ..Refusal::because(mismatch.to_string())
             })
         })?;
@@ -218,12 +213,9 @@ impl Admission {
         roster.was_removed(|node| self.removed_by.contains(&node))
     }
 
-    /// Notes that a survivor of this node's cluster has answered at a peer's address. True if this node must stop.
-    ///
-    /// If the old cluster still has a leader, there are two histories, and one process must not decide which ends.
+    /// Notes that a peer belongs to a cluster that has replaced this one in a recovery. True if this node must stop.
     pub fn on_recovered(&mut self) -> bool {
-        self.ignores_survivor |= self.has_leader;
-        !self.ignores_survivor
+        self.relatives.on_replaced()
     }
 
     /// True if the last status had a leader.
@@ -235,6 +227,7 @@ impl Admission {
     /// Notes whether there is a leader. A leader also records the committed entries that its followers have acknowledged.
     pub fn note_status(&mut self, status: &Status) {
         self.has_leader = status.leader.is_some();
+        self.relatives.note_status(status);
         if status.role != RoleKind::Leader {
             return;
         }

@@ -97,6 +97,7 @@ pub mod replay;
 pub mod roster;
 pub mod saver;
 pub mod storage;
+pub mod succession;
 pub mod timeouts;
 pub mod transfer;
 pub mod tuning;

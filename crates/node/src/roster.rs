@@ -229,7 +229,8 @@ pub fn shares_address(members: &Configuration, node: NodeId) -> bool {
 }
 
 /// The address of a member according to the configuration.
-pub(crate) fn address_of(members: &Configuration, node: NodeId) -> Option<String> {
+#[must_use]
+pub fn address_of(members: &Configuration, node: NodeId) -> Option<String> {
     let MemberContext { addresses, .. } = MemberContext::of(&members.info(node));
     addresses.into_iter().next()
 }

@@ -307,7 +307,7 @@ async fn a_cluster_without_data_waits_beside_its_backup_and_restores_it_if_it_ma
 
 /// A rename has the same effect on a path as a mount.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_outlasts_an_unmount_and_starts_again_from_a_volume_that_is_mounted_late() {
+async fn member_outlasts_an_unmount_and_keeps_both_clusters_after_a_late_mount() {
     let mut processes = Processes::started(1).await;
     let first = processes.settled().await;
     processes.stop(1).await;
@@ -328,6 +328,10 @@ async fn a_member_outlasts_an_unmount_and_starts_again_from_a_volume_that_is_mou
     fs::rename(&volume, &path).unwrap();
     let stopped = tokio::time::timeout(TIMEOUT, node.closed()).await.unwrap();
     assert!(stopped.to_string().contains("beneath the mount"), "{stopped}");
+    processes.waits(1, "would hide acknowledged writes").await;
+    let cluster_in = |path: &std::path::Path| quorate::storage::owner(path).unwrap().unwrap().cluster;
+    assert_ne!(cluster_in(&path.join("set-aside/1")), cluster_in(&path));
+    fs::remove_dir(path.join(format!("set-aside/undecided-{}", cluster_in(&path)))).unwrap();
     assert_eq!(processes.settled().await, first);
     processes.stop_all().await;
 }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use quorate::managed::Assignment;
 use quorate::storage::{OfflineDirectory, OsDisk, Snapshots};
+use quorate::succession::FirstStart;
 use quorate::{Introduced, MemberContext, MemberKind, NodeId, Payload, PeerCredentials, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
@@ -40,6 +41,9 @@ pub(crate) fn start_identity(
     peer_tls: &PeerCredentials,
 ) -> Result<StartIdentity, StartError> {
     let owner = quorate::storage::owner(&config.data_dir).map_err(quorate::StartError::from)?;
+    if owner.is_some() {
+        check_restored_data(config, peer_tls)?;
+    }
     if let Some(owner) = owner
         && let Some(introduced) = resume_join(config, &told, owner, peer_tls)
     {
@@ -87,6 +91,25 @@ pub(crate) fn start_identity(
             Ok(joining(introduced, config))
         }
     }
+}
+
+/// Refuses the first start of restored data while a member in `--initial-cluster` runs another cluster.
+fn check_restored_data(config: &ServerConfig, peer_tls: &PeerCredentials) -> Result<(), StartError> {
+    let disk = OsDisk::open(&config.data_dir).map_err(quorate::StartError::System)?;
+    let Some(first_start) = FirstStart::of(&disk).map_err(quorate::StartError::from)? else {
+        return Ok(());
+    };
+    let mut peers = Vec::new();
+    for (name, urls) in config
+        .initial_cluster
+        .iter()
+        .filter(|(name, _)| *name != config.name)
+    {
+        peers.extend(urls.iter().map(|url| (name, url.authority())));
+    }
+    peer_tls
+        .check_first_start(first_start, &peers)
+        .map_err(StartError::RestoreConflict)
 }
 
 /// Repeats the inquiry of a member that stopped before it stored a configuration that includes it.

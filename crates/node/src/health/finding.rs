@@ -228,6 +228,16 @@ causes! {
     EngineDiffers = "engine_differs",
         "Different database versions can execute a command differently, which makes the members diverge. \
          Complete the rolling upgrade, or deploy a build with the same database version on all members.";
+    /// Two clusters with a common origin are running, for example the original and one that was restored from its backup.
+    SplitBrain = "split_brain",
+        "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
+         the clients, and run `quorate recover` on a member's machine to compare the clusters and choose \
+         one.";
+    /// A volume that was mounted after an automatic restore has log entries that the backup lacked.
+    UnmergedData = "unmerged_data",
+        "The cluster has kept all writes since the restore. Run `quorate recover --dry-run` to compare the \
+         two copies. Copy any values that you need, and then move the reported directory out of the data \
+         directory.";
 }
 
 impl Finding {

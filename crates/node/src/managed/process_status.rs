@@ -20,6 +20,8 @@ use quorate_raft::{Configuration, Index, NodeId, Status};
 use super::{Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
 use crate::codec::{DecodeError, WireConfiguration};
+use crate::storage::ancestry::Ancestry;
+use crate::succession::{PeerData, Provenance, WireProvenance};
 
 /// The body of a status request. Released versions expect exactly these bytes.
 pub const STATUS_REQUEST: &[u8] = b"standing";
@@ -31,6 +33,8 @@ pub struct ProcessStatus {
     pub name: String,
     /// Whether the process runs a node.
     pub state: State,
+    /// The data of its node, or else its newest data that could be recovered. Releases up to 0.2.1 do not report it.
+    pub provenance: Option<Provenance>,
 }
 
 /// The two states of a process.
@@ -183,6 +187,30 @@ impl ProcessStatus {
         Self {
             name: name.to_owned(),
             state: State::Member(Box::new(member)),
+            provenance: Some(Provenance {
+                cluster,
+                last: status.last,
+                is_active: status.leader.is_some(),
+                ancestry: Ancestry::default(),
+            }),
+        }
+    }
+
+    /// Adds the ancestry of a running node's cluster.
+    #[must_use]
+    pub fn with_ancestry(mut self, ancestry: &Ancestry) -> Self {
+        if let Some(provenance) = &mut self.provenance {
+            provenance.ancestry.clone_from(ancestry);
+        }
+        self
+    }
+
+    /// Summarizes the process's data for a peer that was restored from a backup.
+    pub(super) fn data(&self) -> PeerData<'_> {
+        match &self.state {
+            State::Member(member) if member.has_leader => PeerData::Serving(member.cluster),
+            State::Member(member) => PeerData::Leaderless(member.cluster),
+            State::Unjoined(_) => self.provenance.as_ref().map_or(PeerData::Empty, PeerData::Idle),
         }
     }
 
@@ -217,6 +245,7 @@ impl ProcessStatus {
         let wire = WireProcessStatus {
             name: self.name.clone(),
             state: Some(state),
+            provenance: self.provenance.as_ref().map(WireProvenance::from),
         };
         [&[VERSION][..], &wire.encode_to_vec()].concat().into()
     }
@@ -226,7 +255,11 @@ impl ProcessStatus {
     /// # Errors
     /// Fails if the bytes are malformed or have an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let WireProcessStatus { name, state } = match bytes {
+        let WireProcessStatus {
+            name,
+            state,
+            provenance,
+        } = match bytes {
             [] => return Err(DecodeError::Empty),
             [VERSION, body @ ..] => WireProcessStatus::decode(body)?,
             // Another version's fields could decode successfully but mean something else.
@@ -260,7 +293,11 @@ impl ProcessStatus {
                 is_intact: wire.is_intact,
             })),
         };
-        Ok(Self { name, state })
+        Ok(Self {
+            name,
+            state,
+            provenance: provenance.map(Provenance::from),
+        })
     }
 }
 
@@ -282,6 +319,8 @@ struct WireProcessStatus {
     name: String,
     #[prost(oneof = "WireState", tags = "2, 3")]
     state: Option<WireState>,
+    #[prost(message, optional, tag = "4")]
+    provenance: Option<WireProvenance>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]

@@ -367,6 +367,7 @@ fn examples() -> [ProcessStatus; 3] {
     .map(|state| ProcessStatus {
         name: "a".into(),
         state,
+        provenance: None,
     })
 }
 

@@ -72,6 +72,18 @@ impl Ancestry {
         successor
     }
 
+    /// False for the default value.
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// True if a recovery has created this cluster to replace `cluster`, which must not run again.
+    #[must_use]
+    pub fn replaces(&self, cluster: ClusterId) -> bool {
+        self.recovery.is_some() && self.ancestors.contains_key(&cluster)
+    }
+
     /// True if a log of `cluster` that ends at `last` has nothing that is unaccounted for.
     #[must_use]
     pub fn accounts_for(&self, cluster: ClusterId, last: EntryId) -> bool {

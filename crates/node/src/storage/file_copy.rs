@@ -7,14 +7,14 @@ use std::sync::Arc;
 use quorate_wal::{Disk, DiskFile, OpenMode};
 
 /// A durable copy that still has a temporary name.
-pub(super) struct Draft {
-    pub(super) path: PathBuf,
+pub(crate) struct Draft {
+    pub(crate) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
 }
 
 impl Draft {
     /// Copies `source` to a temporary name beside `target`. After an error, nothing is left there.
-    pub(super) fn write(disk: &dyn Disk, source: &dyn DiskFile, target: &Path) -> io::Result<Self> {
+    pub(crate) fn write(disk: &dyn Disk, source: &dyn DiskFile, target: &Path) -> io::Result<Self> {
         let path = PathBuf::from(format!("{}{UNFINISHED}", target.display()));
         remove_if_present(disk, &path)?;
         let length = source.len()?;
@@ -53,7 +53,7 @@ pub(super) fn remove_if_present(disk: &dyn Disk, path: &Path) -> io::Result<()> 
     }
 }
 
-pub(super) fn parent_of(path: &Path) -> &Path {
+pub(crate) fn parent_of(path: &Path) -> &Path {
     path.parent().unwrap_or(path)
 }
 

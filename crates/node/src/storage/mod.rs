@@ -33,7 +33,7 @@ mod bootstrap;
 mod compat;
 mod damage;
 mod error;
-mod file_copy;
+pub(crate) mod file_copy;
 mod first_use;
 mod flipped;
 mod guard;

@@ -22,6 +22,7 @@
 //! credentials, retention and backup lineages (timelines).
 
 mod archiving;
+mod mounts;
 mod restore;
 
 use std::fs::File;
@@ -148,7 +149,14 @@ impl ArchiveConfig {
         let store = Arc::new(Store::open(self.location.clone())?);
         let archive = Archive::new(store, self.keys_for_writing()?);
         let may_restore = self.auto_restore;
-        Ok(move || archive.look(may_restore))
+        let directory = PathBuf::from(self.url());
+        Ok(move || match mounts::missing_mount(&directory) {
+            Some(point) => Backup::Unknown(format!(
+                "{} is listed in /etc/fstab, but is not mounted",
+                point.display()
+            )),
+            None => archive.look(may_restore),
+        })
     }
 }
 

@@ -47,4 +47,4 @@ pub(crate) use files::FileWatcher;
 pub(crate) use probe::probe_disk;
 pub(crate) use space_meter::SpaceMeter;
 pub(crate) use watched_disk::{DiskActivity, WatchedDisk};
-pub(crate) use watcher::{Certificates, ImportWait, Peers, Sources, Watcher};
+pub(crate) use watcher::{AdmissionFinding, Certificates, Peers, Sources, Watcher};

@@ -39,15 +39,15 @@ pub(crate) enum Peers {
 /// The watcher uses the dates to warn of expiry.
 pub(crate) type Certificates = Box<dyn Fn() -> Vec<(&'static str, RangeInclusive<i64>)> + Send>;
 
-/// Returns a finding while the node is waiting for another member's import.
-pub(crate) type ImportWait = Box<dyn Fn(&Status) -> Option<Finding> + Send>;
+/// Returns a finding while the node is waiting for another member's import, or has detected split brain.
+pub(crate) type AdmissionFinding = Box<dyn Fn(&Status) -> Option<Finding> + Send>;
 
 /// The parts of a node that are measured. `W` is the work of its apply thread.
 pub(crate) struct Sources<W> {
     pub(crate) status: watch::Receiver<Arc<Status>>,
     pub(crate) peers: Peers,
     pub(crate) certificates: Certificates,
-    pub(crate) import_wait: ImportWait,
+    pub(crate) admission_finding: AdmissionFinding,
     /// The name and version of the embedded database.
     pub(crate) engine_version: Option<String>,
     pub(crate) disk: Arc<DiskActivity>,
@@ -224,7 +224,7 @@ impl<W> Watcher<W> {
         let (node, mut findings) = (status.id, self.board.given());
         findings.extend(self.sources.archiving.iter().flat_map(|it| it.findings()));
         findings.extend(self.sources.supervision.iter().flat_map(|own| own.findings(node)));
-        findings.extend((self.sources.import_wait)(status));
+        findings.extend((self.sources.admission_finding)(status));
         if let Peers::Sockets(links) = &self.sources.peers {
             for mismatch in links.outdated() {
                 let detail = format!(

@@ -117,7 +117,7 @@ impl Managed {
             let shared = Arc::clone(&self.shared);
             let process_status = process_status.clone();
             requests.set_listed(Listed {
-                process_status: Box::new(move || process_status().encode()),
+                process_status: Box::new(move |ancestry| process_status().with_ancestry(ancestry).encode()),
                 addresses: Box::new(move || {
                     let wanted = shared.list.get();
                     wanted

@@ -7,7 +7,7 @@ use super::ports::PeerOutbox;
 use super::{PeerNetwork, random};
 use crate::config::Config;
 use crate::error::StartError;
-use crate::health::{Certificates, ImportWait, Peers};
+use crate::health::{AdmissionFinding, Certificates, Peers};
 use crate::local::{LocalCourier, LocalStopper};
 use crate::transport::{Deliver, Requests, Transport, TransportParts};
 
@@ -16,7 +16,7 @@ pub(super) struct Connection {
     pub(super) post: PeerOutbox,
     pub(super) carrier: PeerWork,
     /// The links for health reports, and the sources of the findings that only the transport knows.
-    pub(super) reports: (Peers, Certificates, ImportWait),
+    pub(super) reports: (Peers, Certificates, AdmissionFinding),
     /// The address on which the node listens, if it does.
     pub(super) address: Option<SocketAddr>,
     /// The channel for requests between the members' programs, outside of Raft. `None` within a process.
@@ -47,7 +47,7 @@ impl Connection {
                     reports: (
                         Peers::Sockets(transport.links()),
                         transport.certificates(),
-                        transport.import_wait(),
+                        transport.admission_finding(),
                     ),
                     carrier: PeerWork::Sockets(Box::new(transport)),
                 }

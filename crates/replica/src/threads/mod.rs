@@ -69,7 +69,7 @@ use crate::codec::frame::ClusterId;
 use crate::config::{Config, FIRST_GROUP};
 use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
-use crate::health::{Board, Certificates, DiskActivity, ImportWait, Peers, Sources, WatchedDisk};
+use crate::health::{AdmissionFinding, Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
 use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::metrics::Metrics;
@@ -157,7 +157,7 @@ impl<M: Machine> Running<M> {
     /// The parts of the node that health measures.
     fn sources(
         &self,
-        (peers, certificates, import_wait): (Peers, Certificates, ImportWait),
+        (peers, certificates, admission_finding): (Peers, Certificates, AdmissionFinding),
         engine_version: Option<String>,
         disk: Arc<DiskActivity>,
         main: &MainLoop<M>,
@@ -172,7 +172,7 @@ impl<M: Machine> Running<M> {
             status: self.status.clone(),
             peers,
             certificates,
-            import_wait,
+            admission_finding,
             engine_version,
             disk,
             has_log_reserve: Arc::clone(&self.disk.has_log_reserve),

@@ -320,7 +320,8 @@ impl Connection {
                 Frame::Request(body) if body == STATUS_REQUEST => {
                     let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
-                    self.write(&shared.requests.process_status()).await?;
+                    let ancestry = shared.admission().relatives.provenance().ancestry.clone();
+                    self.write(&shared.requests.process_status(&ancestry)).await?;
                 }
                 Frame::Request(body) if body.starts_with(wire::PREFIX) => {
                     let admitted = self.check_stranger(shared.security.as_deref());

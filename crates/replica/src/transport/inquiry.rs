@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::succession::{FirstStart, PeerData, RestoreConflict};
 use quorate_node::timeouts::HANDSHAKE;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 use tokio::task::JoinSet;
@@ -151,6 +152,33 @@ impl PeerCredentials {
         self.answers(members, address).map(recognition)
     }
 
+    /// Asks `peers`, which are pairs of a name and an address, whether restored data may be started. Blocks meanwhile.
+    ///
+    /// This is for `quorate-server`, and may change in any release.
+    #[doc(hidden)]
+    pub fn check_first_start(
+        &self,
+        mut first_start: FirstStart,
+        peers: &[(&str, String)],
+    ) -> Result<(), RestoreConflict> {
+        let addresses = Vec::from_iter(peers.iter().map(|(_, address)| address.clone()));
+        // The start itself reports unusable certificates.
+        let answers = self.answers(&addresses, "").unwrap_or_default();
+        let data_at = |address: &String| {
+            let Some((_, answer)) = answers.iter().find(|(member, _)| member == address) else {
+                return PeerData::Unreachable;
+            };
+            if answer.provenance.as_ref().is_some_and(|data| data.is_active) {
+                PeerData::Serving(answer.cluster)
+            } else {
+                PeerData::Leaderless(answer.cluster)
+            }
+        };
+        first_start.check(&Vec::from_iter(
+            peers.iter().map(|(name, address)| (*name, data_at(address))),
+        ))
+    }
+
     fn answers(&self, members: &[String], address: &str) -> Result<Answers, InquiryError> {
         let asking = ask_all(members, address, self.open()?);
         // Without a runtime, no member can be reached.
@@ -262,11 +290,24 @@ pub(super) async fn ask(
 }
 
 async fn ask_on(mut connection: Connection, address: &str) -> Result<Introduction, ConnectionError> {
-    let inquiry = Frame::Inquiry(Inquiry {
+    send(&mut connection, about(address)).await
+}
+
+/// Returns the inquiry for the member at `address`.
+pub(super) fn about(address: &str) -> Inquiry {
+    Inquiry {
         version: frame::VERSION,
         oldest_version: frame::OLDEST_VERSION,
         address: address.to_owned(),
-    });
+        rival: None,
+    }
+}
+
+pub(super) async fn send(
+    connection: &mut Connection,
+    inquiry: Inquiry,
+) -> Result<Introduction, ConnectionError> {
+    let inquiry = Frame::Inquiry(inquiry);
     match timeout(HANDSHAKE, connection.ask(&inquiry, MAX_BODY_BYTES)).await?? {
         Frame::Introduction(introduction) => Ok(introduction),
         other => Err(ConnectionError::Unexpected(other.name())),
@@ -301,11 +342,16 @@ impl TransportContext {
             context.addresses.contains(&inquiry.address)
         };
         let node = members.members().into_iter().find(is_there);
+        let mut admission = self.admission();
+        if let Some(rival) = inquiry.rival {
+            admission.relatives.on_reported_by(ClusterId(rival));
+        }
         Introduction {
             cluster: self.identity.cluster,
             node,
             members: members.as_ref().clone(),
-            was_here: node.is_some_and(|node| self.admission().known.has_seen(node)),
+            was_here: node.is_some_and(|node| admission.known.has_seen(node)),
+            provenance: Some(Box::new(admission.relatives.provenance().clone())),
             start: self
                 .start_checks
                 .own_start()
@@ -324,6 +370,7 @@ mod tests {
     /// The answer of a member that has node 4 at the address as a learner, if `id` is 4, and else as a voter.
     fn answer(id: u64, was_here: bool) -> (String, Introduction) {
         let answer = Introduction {
+            provenance: None,
             cluster: ClusterId(7),
             node: Some(NodeId(id)),
             members: Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap(),

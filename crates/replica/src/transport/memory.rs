@@ -232,7 +232,7 @@ impl TransportContext {
     }
 
     /// Runs a write that a handshake waits for. Such writes run one at a time, and never on the loop's thread.
-    async fn persist(
+    pub(super) async fn persist(
         &self,
         record: impl FnOnce(&mut KnownPeers) -> Result<(), StorageError> + Send + 'static,
     ) -> Result<(), Refusal> {

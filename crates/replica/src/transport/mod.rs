@@ -39,6 +39,7 @@ mod quorum;
 mod reach;
 mod receive;
 pub(crate) mod recovery;
+mod relatives;
 mod repair;
 mod requests;
 pub(crate) mod roster;
@@ -493,10 +494,13 @@ impl Transport {
         })
     }
 
-    /// Returns a function that reports whether this node is waiting for an import.
-    pub(crate) fn import_wait(&self) -> crate::health::ImportWait {
+    /// Returns a function that reports split brain, or that this node is waiting for an import.
+    pub(crate) fn admission_finding(&self) -> crate::health::AdmissionFinding {
         let checks = Arc::clone(&self.shared.start_checks);
-        Box::new(move |status| import_finding(&checks.admission.lock().founding, status))
+        Box::new(move |status| {
+            let admission = checks.admission.lock();
+            import_finding(&admission.founding, status).or_else(|| admission.relatives.finding(status.id))
+        })
     }
 
     /// The means to get copies of damaged records from the peers.
@@ -532,6 +536,7 @@ impl Transport {
         tokio::spawn(repair::serve(Arc::clone(&self.shared), self.repairs.1));
         tokio::spawn(requests::send(Arc::clone(&self.shared), self.requests));
         tokio::spawn(snapshot_repair::serve(Arc::clone(&self.shared)));
+        tokio::spawn(relatives::watch(Arc::clone(&self.shared)));
         tokio::spawn(bulk::expire(Arc::clone(&self.shared)));
         tokio::spawn(async move {
             while let Some(request) = self.snapshots.recv().await {

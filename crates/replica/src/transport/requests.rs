@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_node::timeouts::SLOW_PEER;
 use quorate_raft::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -95,8 +96,8 @@ pub(crate) struct Requests {
 
 /// What the transport of a managed member may ask. Both run on the loop's thread.
 pub(crate) struct Listed {
-    /// Encodes the member's process status.
-    pub(crate) process_status: Box<dyn Fn() -> Bytes + Send + Sync>,
+    /// Encodes the member's process status, given the ancestry of its cluster.
+    pub(crate) process_status: Box<dyn Fn(&Ancestry) -> Bytes + Send + Sync>,
     /// Returns the addresses in its list of members. This node also asks there who the members are, because all those
     /// in its log may have lost their data.
     pub(crate) addresses: Box<dyn Fn() -> Vec<String> + Send + Sync>,
@@ -156,9 +157,9 @@ impl Requests {
     }
 
     /// The frame that answers the question for this member's process status.
-    pub(super) fn process_status(&self) -> Frame {
+    pub(super) fn process_status(&self, ancestry: &Ancestry) -> Frame {
         match self.listed.get() {
-            Some(listed) => Frame::Response((listed.process_status)()),
+            Some(listed) => Frame::Response((listed.process_status)(ancestry)),
             None => Frame::Refusal(Refusal::because(
                 "the member is still starting or was started without a members file",
             )),

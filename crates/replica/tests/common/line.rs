@@ -95,6 +95,7 @@ pub(crate) fn hello() -> Hello {
 /// The question of a node that has no address.
 pub(crate) fn inquiry() -> Frame {
     Frame::Inquiry(Inquiry {
+        rival: None,
         version: frame::VERSION,
         oldest_version: frame::OLDEST_VERSION,
         address: String::new(),

@@ -85,6 +85,9 @@ pub enum StartError {
     /// The data cannot be opened, belongs to another member or cluster, or is in use.
     #[error(transparent)]
     Replica(quorate::StartError),
+    /// The data directory is newly restored, and a member in `--initial-cluster` runs another cluster.
+    #[error(transparent)]
+    RestoreConflict(quorate::succession::RestoreConflict),
 }
 
 impl From<quorate::StartError> for StartError {

@@ -44,6 +44,15 @@ spec:
             summary: Quorate cluster {{ $cluster }} has an active {{ "{{ $labels.alarm_type }}" }} alarm.
             description: >-
               Run `quorate ctl alarm list` to identify the member that raised the alarm.
+        - alert: QuorateSplitBrain
+          expr: max by (namespace, job) (quorate_health_trouble{ {{- $ours }},cause="split_brain"}) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Quorate cluster {{ $cluster }} has detected split brain.
+            description: >-
+              Two clusters with a common origin are running. Keep all volumes, stop the clients, and run
+              `quorate recover` in a member's pod to compare the clusters and choose one.
         # The backup_behind health finding also detects invalid credentials on an idle cluster, which has no backup lag.
         - alert: QuorateBackupBehind
           expr: >-
@@ -58,7 +67,7 @@ spec:
               leader's log for the cause.
         # Health findings include slow disks, low disk space and expiring certificates.
         - alert: QuorateTrouble
-          expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }},cause!="backup_behind"}) > 0
+          expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }},cause!~"backup_behind|split_brain"}) > 0
           for: 10m
           labels: {severity: warning}
           annotations:

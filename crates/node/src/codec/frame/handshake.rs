@@ -7,6 +7,7 @@ use crate::codec::DecodeError;
 use crate::codec::members::WireConfiguration;
 use crate::codec::origin::{Origin, WireOrigin};
 use crate::codec::start::{StartRecord, WireStart};
+use crate::succession::{Provenance, WireProvenance};
 
 /// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
 /// its directory and has a new one.
@@ -81,7 +82,7 @@ pub struct Refusal {
     /// True if the dialer's directory is an older copy, or has lost the end of its log. The dialer then stops.
     #[prost(bool, tag = "3")]
     pub outdated: bool,
-    /// True if a person has declared the dialer's cluster lost, and the refusing node is its survivor.
+    /// True if a person has declared the dialer's cluster lost, and the refusing node's cluster has replaced it.
     #[prost(bool, tag = "4")]
     pub recovered: bool,
 }
@@ -109,6 +110,9 @@ pub struct Inquiry {
     /// The address at which peers will reach the dialer, as `host:port`.
     #[prost(string, tag = "3")]
     pub address: String,
+    /// The dialer's cluster ID, if it has detected split brain between that cluster and the receiver's.
+    #[prost(fixed64, optional, tag = "4")]
+    pub rival: Option<u64>,
 }
 
 /// The answer to an [`Inquiry`].
@@ -126,6 +130,8 @@ pub struct Introduction {
     /// The answering node, and the name of its present start. `None` from releases that do not report them. A node that
     /// calls a dialer back compares them with the `Hello`, to detect a process on a copy of a member's data.
     pub start: Option<(NodeId, u64)>,
+    /// The answering node's data. Releases up to 0.2.1 do not report it.
+    pub provenance: Option<Box<Provenance>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -177,6 +183,8 @@ pub(super) struct WireIntroduction {
     start: Option<u64>,
     #[prost(uint64, optional, tag = "6")]
     answering: Option<u64>,
+    #[prost(message, optional, tag = "7")]
+    provenance: Option<WireProvenance>,
 }
 
 impl From<&Introduction> for WireIntroduction {
@@ -188,6 +196,7 @@ impl From<&Introduction> for WireIntroduction {
             was_here: introduction.was_here,
             start: introduction.start.map(|(_, name)| name),
             answering: introduction.start.map(|(node, _)| node.0),
+            provenance: introduction.provenance.as_deref().map(WireProvenance::from),
         }
     }
 }
@@ -202,6 +211,7 @@ impl TryFrom<WireIntroduction> for Introduction {
             members: wire.members.unwrap_or_default().try_into()?,
             was_here: wire.was_here,
             start: wire.answering.map(NodeId).zip(wire.start),
+            provenance: wire.provenance.map(|wire| Box::new(wire.into())),
         })
     }
 }

@@ -144,7 +144,10 @@ impl Directory {
     }
 
     /// Takes the directory lock, runs `change`, and completes the operations of all markers.
-    fn change_and_complete(&self, change: impl FnOnce() -> io::Result<()>) -> Result<(), StorageError> {
+    pub(super) fn change_and_complete(
+        &self,
+        change: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), StorageError> {
         let _lock = (self.lock)()?;
         change().map_err(|error| self.storage_error(error))?;
         self.complete_moves().map_err(|error| self.storage_error(error))
@@ -189,7 +192,7 @@ impl Directory {
         Ok(())
     }
 
-    fn next_numbered_directory(&self) -> io::Result<String> {
+    pub(super) fn next_numbered_directory(&self) -> io::Result<String> {
         let highest = self
             .numbered_directories()?
             .last()
@@ -278,13 +281,13 @@ impl Directory {
         self.disk.remove_dir(path)
     }
 
-    fn create_durably(&self, path: &str) -> io::Result<()> {
+    pub(super) fn create_durably(&self, path: &str) -> io::Result<()> {
         self.disk.create_dir(Path::new(path))?;
         self.sync_markers()
     }
 
     /// Durably renames a directory to `to`, which is in `set-aside`.
-    fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+    pub(super) fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
         self.disk.rename(from.as_ref(), to.as_ref())?;
         self.sync(SET_ASIDE)
     }

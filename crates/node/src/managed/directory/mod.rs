@@ -15,6 +15,7 @@
 //! - Sizes are estimates, which exclude foreign and unreadable files.
 
 mod changes;
+mod rescue;
 
 use std::any::Any;
 use std::io;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use quorate_raft::Configuration;
 use quorate_wal::{Disk, Folder, OpenMode};
 
+pub(super) use self::rescue::Note;
 use super::PriorData;
 use crate::codec::frame::ClusterId;
 use crate::storage::layout::{Contents, names_in};
@@ -102,6 +104,14 @@ impl Directory {
             // An unreadable directory may hold the last copy.
             Err(_) => PriorData::Unknown,
         }
+    }
+
+    /// Returns the current data, or else the data that was set aside last.
+    pub(super) fn newest_data(&self) -> Option<Arc<dyn Disk>> {
+        if self.has_data() {
+            return Some(Arc::clone(&self.disk));
+        }
+        Some(self.subdirectory(self.set_aside_directories().ok()?.last()?))
     }
 
     fn cluster_of(&self, path: &Path) -> PriorData {

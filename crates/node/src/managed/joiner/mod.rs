@@ -144,6 +144,7 @@ impl Joiner {
         ProcessStatus {
             name: self.name.clone(),
             state: State::Unjoined(self.own_status(wanted)),
+            provenance: None,
         }
     }
 

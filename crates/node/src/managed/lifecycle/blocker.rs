@@ -8,7 +8,7 @@
 //! - Nothing here changes any state. Callers that act on the reason use [`Blocker`], never the message text.
 //! - No message advises deleting a data directory, because it may hold the only copy of acknowledged writes.
 
-use super::{Lifecycle, State};
+use super::{Conflict, Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::managed::{PriorData, Recovery, Wait, Wanted};
 use crate::storage::StorageError;
@@ -22,6 +22,8 @@ pub enum Blocker<'a> {
     Recovered(ClusterId, &'a str),
     /// The members file has this recovery line, and its survivor may have bootstrapped a new cluster.
     RecoveryLine(&'a Recovery),
+    /// The data is intact, but another cluster competes with it.
+    Contested(&'a Conflict),
     /// An operator's restore into the data directory is running or was interrupted, so the files are incomplete.
     Restore,
     /// The member has no usable data, and cannot join or bootstrap a cluster yet.
@@ -38,9 +40,13 @@ impl Lifecycle {
     /// Returns the reason why no node can start, or `None` if no reason is known.
     #[must_use]
     pub fn blocker<'a>(&'a self, wanted: &'a Wanted) -> Option<Blocker<'a>> {
-        // A process in either of the next two states is not joining, and would otherwise report no reason.
+        // A process in any of the next three states is not joining, and would otherwise report no reason.
         if let State::AwaitingSpace { error, .. } = &self.state {
             return Some(Blocker::DiskSpace(error));
+        }
+
+        if let State::Contested(contested) = &self.state {
+            return contested.conflict.as_ref().map(Blocker::Contested);
         }
 
         // The process has usable data of `cluster`, but a survivor may have replaced that cluster.
@@ -85,6 +91,7 @@ impl Lifecycle {
                  file only if {0:?} has not bootstrapped a new cluster or has lost its data",
                 line.survivor
             ),
+            Blocker::Contested(conflict) => format!("member {name:?} is not serving: {conflict}"),
             Blocker::Restore => format!(
                 "member {name:?} is waiting for a restore into its data directory to finish; if the \
                  restore was interrupted, run it again, or delete the `unfinished-restore` subdirectory \

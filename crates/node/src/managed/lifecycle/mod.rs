@@ -24,6 +24,9 @@
 //!   installs the result.
 
 mod blocker;
+mod contested;
+mod late_mount;
+mod newer_data;
 mod rejoin;
 mod running;
 mod waiting;
@@ -35,6 +38,9 @@ use std::time::Duration;
 use quorate_raft::{Index, NodeId};
 
 pub use self::blocker::Blocker;
+pub use self::contested::Conflict;
+use self::contested::Contested;
+pub use self::newer_data::{BackupCheck, BackupReader};
 use self::rejoin::Destination;
 use self::running::Running;
 pub use self::running::{Actions, Stop};
@@ -42,6 +48,7 @@ use self::waiting::Joining;
 use super::recovery::RecoveryWatch;
 use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
+use crate::recovery::{Data, SourceId};
 use crate::storage::{Damage, Remedy, StorageError};
 
 /// Decides when a process in a managed cluster starts, stops and replaces its node.
@@ -53,6 +60,14 @@ pub struct Lifecycle {
     /// Set if a disaster recovery has chosen the cluster that this process joins.
     destination: Option<Destination>,
     recovery: RecoveryWatch,
+    /// The directory of the last node, if a volume was mounted over it and its data has not been examined yet.
+    hidden: Option<Arc<Directory>>,
+    /// The newest local data, once a wait has needed to read it.
+    local_data: Option<Data>,
+    /// `None` without a continuous backup.
+    backup_reader: Option<BackupReader>,
+    /// The last `recover` line that was compared with the backup, and the lineage that is newer.
+    checked_line: Option<(Recovery, Option<SourceId>)>,
     state: State,
 }
 
@@ -73,6 +88,8 @@ enum State {
     Stopped,
     /// The process has usable data of this cluster, but must first find out whether a survivor has replaced it.
     AwaitingSurvivor(ClusterId),
+    /// The process has usable data, but another cluster may compete with it.
+    Contested(Box<Contested>),
     /// The data is corrupt, and the disk has no space to set it aside. The process waits for free space, or for a peer
     /// that can repair the data.
     AwaitingSpace {
@@ -148,6 +165,10 @@ impl Lifecycle {
             unusable: None,
             destination: None,
             recovery: RecoveryWatch::default(),
+            hidden: None,
+            local_data: None,
+            backup_reader: None,
+            checked_line: None,
             state: State::Stopped,
         }
     }
@@ -155,7 +176,11 @@ impl Lifecycle {
     /// Switches to the directory that the data path refers to after a mount or unmount. No node may be running. The
     /// caller checks for a changed directory before each call that can move or delete the current data.
     pub fn mount(&mut self, directory: Directory) {
-        self.directory = Arc::new(directory);
+        let previous = std::mem::replace(&mut self.directory, Arc::new(directory));
+        // Clients have seen the data of the node that has just stopped, so it must not vanish beneath the mount point.
+        if matches!(self.state, State::Running(_)) {
+            self.hidden = Some(previous);
+        }
         // The verdict on the previous volume must not cause this one to be moved or deleted.
         self.unusable = None;
         self.destination = None;
@@ -179,6 +204,9 @@ impl Lifecycle {
         self.state = State::Stopped;
         // A partially moved directory would look corrupt or empty.
         self.directory.finish_interrupted_moves()?;
+        self.rescue_hidden_data()?;
+        self.local_data = None;
+        self.checked_line = None;
         if self.has_retired_data() {
             self.unusable = Some(UnusableData::Outdated);
         }
@@ -219,6 +247,12 @@ impl Lifecycle {
         // tells the peers not to bootstrap an empty cluster.
         if !self.has_usable_data() {
             self.state = State::NoUsableData(self.directory.prior_data());
+            return Ok(None);
+        }
+        if let Some(cluster) = cluster
+            && let Some(contested) = self.find_contest(cluster)?
+        {
+            self.state = State::Contested(Box::new(contested));
             return Ok(None);
         }
         // Starting the node could give the old cluster a quorum next to the recovered one. Without a readable identity,
@@ -323,7 +357,8 @@ impl Lifecycle {
                 let would_split_brain = answers
                     .members()
                     .any(|peer| peer.cluster != line.cluster || peer.has_leader);
-                is_still_requested && !would_split_brain
+                let is_newest = newer_data::newer_peer(line, wanted, answers).is_none();
+                is_still_requested && !would_split_brain && is_newest
             }
         }
     }

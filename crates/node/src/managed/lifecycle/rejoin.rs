@@ -1,19 +1,25 @@
 //! Moves a managed process to the cluster that a disaster recovery has chosen.
 //!
 //! The recovery's `Participant` stores that decision, and *fences* the process until it is made: no node may run. The
-//! caller repeats the decision here before each start, because the lifecycle persists nothing.
+//! caller repeats the decision here before each start, because the lifecycle persists nothing. A process that
+//! was down during the recovery learns of it from its peers.
 //!
 //! # Invariants
 //!
 //! - A rejoining process runs a node only in the chosen cluster, and never with the retired member ID.
 //! - It never bootstraps a cluster or restores a backup.
 //! - Its data stays in place until the chosen cluster has committed its new ID.
+//! - Without an operator, it leaves only data that the recovery has *accounted for*: the new cluster contains all its
+//!   entries, or an operator agreed to lose them.
 
 use quorate_raft::NodeId;
 
 use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::managed::recovery::RecoveryWatch;
+use crate::managed::{Answers, PriorData};
+use crate::recovery::{Condition, Data, inspect};
+use crate::succession::Provenance;
 
 /// The cluster that a process must join, and the member ID that it has given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +47,59 @@ impl Lifecycle {
         self.destination = None;
         self.recovery = RecoveryWatch::default();
         self.state = State::Stopped;
+    }
+
+    /// Begins to rejoin if a peer's cluster has replaced that of the local data, and accounts for that data.
+    pub(super) fn follow_successor(&mut self, answers: &Answers) -> bool {
+        // Without a leader, the peer may be a leftover of a recovery that an operator has since discarded.
+        let peers = answers.0.values().filter_map(|answer| answer.provenance.as_ref());
+        let recovered =
+            Vec::from_iter(peers.filter(|peer| peer.is_active && peer.ancestry.recovery.is_some()));
+        if recovered.is_empty() || self.destination.is_some() || self.directory.is_being_restored() {
+            return false;
+        }
+        let PriorData::Cluster(cluster) = self.directory.prior_data() else {
+            return false;
+        };
+        let Some(successor) = recovered.iter().find(|peer| peer.ancestry.replaces(cluster)) else {
+            return false;
+        };
+
+        let data = self.read_local_data();
+        // A corrupt log may have lost its end, and a disputed one differs from its cluster's at the same positions.
+        let is_accounted_for = data.log.as_ref().is_some_and(|log| {
+            let is_comparable =
+                log.cluster == cluster && log.committed <= log.last.index && !data.is_disputed;
+            is_comparable && successor.ancestry.accounts_for(cluster, log.last)
+        });
+        if is_accounted_for {
+            self.rejoin(successor.cluster, None);
+        }
+        is_accounted_for
+    }
+
+    /// Describes the newest local data. This reads the log, so the result is kept until the next start. Unreadable data
+    /// has no known position, and so is never accounted for.
+    pub(super) fn read_local_data(&mut self) -> &Data {
+        self.local_data.get_or_insert_with(|| {
+            let newest = self.directory.newest_data();
+            newest
+                .and_then(|disk| inspect::copy(&disk).ok().flatten())
+                .unwrap_or_default()
+        })
+    }
+
+    /// Describes the local data to the peers, if it has been read and could be recovered.
+    pub(super) fn local_provenance(&self) -> Option<Provenance> {
+        let data = self.local_data.as_ref()?;
+        let log = data.log.as_ref()?;
+        let is_recoverable = data.condition != Condition::Corrupt && !data.is_witness();
+        is_recoverable.then(|| Provenance {
+            cluster: log.cluster,
+            last: log.last,
+            is_active: false,
+            ancestry: data.ancestry.clone(),
+        })
     }
 
     /// True if the process is rejoining, and the current data is not that of its new ID.

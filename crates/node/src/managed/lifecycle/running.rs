@@ -18,12 +18,15 @@ use std::time::Duration;
 
 use quorate_raft::{Index, Status, Target};
 
+use super::late_mount::unmerged_data;
+use super::newer_data::LineVerdict;
 use super::{Assigned, Lifecycle, State, UnusableData};
 use crate::codec::frame::ClusterId;
-use crate::health::Finding;
+use crate::health::{Cause, Effect, Finding};
 use crate::managed::old_data::OldData;
 use crate::managed::recovery::{RecoveryStage, Refusal};
 use crate::managed::{Action, Answers, Examination, GiveUpReason, Reconciler, Recovery, Site, Wanted};
+use crate::recovery::SourceId;
 use crate::storage::{ProgressFile, StorageError};
 
 /// The state that belongs to one run of a node.
@@ -34,6 +37,8 @@ pub(super) struct Running {
     old_data: OldData,
     /// True if the node was stopped only until the survivor's state is known. It keeps its member ID.
     awaits_survivor: bool,
+    /// False once no data from a volume that was mounted late is left to report.
+    may_have_unmerged_data: bool,
 }
 
 /// The reason why a node has stopped without a shutdown request.
@@ -58,6 +63,8 @@ pub struct Actions {
     pub give_up: Option<GiveUpReason>,
     /// The instructions to log if the cluster has lost its quorum.
     pub halted: Option<String>,
+    /// The source whose newer data keeps the `recover` line from taking effect.
+    pub newer_source: Option<SourceId>,
     /// The warnings to include in the health report.
     pub findings: Vec<Finding>,
     /// Disk reads to run on another thread, because they may block. Return the value to [`Lifecycle::on_examined`].
@@ -66,6 +73,26 @@ pub struct Actions {
     pub has_deleted: bool,
     /// The error that prevented the deletion of old data.
     pub deletion_error: Option<StorageError>,
+}
+
+impl Actions {
+    fn refuse_line(&mut self, status: &Status, newer: SourceId) {
+        let detail = format!(
+            "ignores the `recover` line in its members file, because {newer} has newer data. Delete the \
+             line, and run `quorate recover`, which uses the newest data"
+        );
+        self.halted = Some(format!("This member {detail}"));
+        // Each cause has at most one finding, and this one explains the outage.
+        self.findings
+            .retain(|finding| finding.cause != Cause::ListDiffers);
+        self.findings.push(Finding::new(
+            status.id,
+            Cause::ListDiffers,
+            Effect::Warning,
+            detail,
+        ));
+        self.newer_source = Some(newer);
+    }
 }
 
 impl Lifecycle {
@@ -93,6 +120,7 @@ impl Lifecycle {
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
                 .with_superseded(assigned.superseded),
             awaits_survivor: false,
+            may_have_unmerged_data: true,
         }));
         // A survivor's refusal concerned the previous data, and must not stop the new node.
         self.recovery.refusal = None;
@@ -154,6 +182,11 @@ impl Lifecycle {
         let action = running.reconciler.decide(status, wanted, answers, now);
         actions.findings = running.reconciler.findings(status, wanted, answers, now);
         running.old_data.end_round(status, answers, &mut actions);
+        if running.may_have_unmerged_data {
+            let finding = unmerged_data(&self.directory, status.id);
+            running.may_have_unmerged_data = finding.is_some();
+            actions.findings.extend(finding);
+        }
 
         match action {
             None => {}
@@ -174,8 +207,14 @@ impl Lifecycle {
             // recovers only if the file still has that line.
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
-                self.unusable = Some(UnusableData::Survivor(line));
-                actions.stop = Some(SELECTED_AS_SURVIVOR);
+                match self.check_line(&line, wanted, answers) {
+                    LineVerdict::Allowed => {
+                        self.unusable = Some(UnusableData::Survivor(line));
+                        actions.stop = Some(SELECTED_AS_SURVIVOR);
+                    }
+                    LineVerdict::Postponed => {}
+                    LineVerdict::Outdated(newer) => actions.refuse_line(status, newer),
+                }
             }
         }
         actions

@@ -2,9 +2,10 @@
 //!
 //! In each *round*, the caller requests the status of the processes at the addresses from
 //! [`Lifecycle::addresses_to_poll`], and passes the answers to [`Lifecycle::decide`]. The process waits for one of
-//! three things:
+//! four things:
 //!
 //! - An [`Assignment`]: a configuration that includes its new member ID. The [`Joiner`] decides when it has one.
+//! - The end of a conflict between its data and another cluster (see [`super::contested`]).
 //! - Disk space to *set aside* corrupt data, which means moving it to the `set-aside` subdirectory.
 //! - An answer from the *survivor*: the member that a `recover` line in the members file selects to bootstrap a new
 //!   cluster after quorum loss.
@@ -71,7 +72,10 @@ impl Lifecycle {
     /// because a leader responds to this status by replacing the member.
     #[must_use]
     pub fn process_status(&self, wanted: &Wanted) -> Option<ProcessStatus> {
-        Some(self.joining()?.joiner.process_status(wanted))
+        Some(ProcessStatus {
+            provenance: self.local_provenance(),
+            ..self.joining()?.joiner.process_status(wanted)
+        })
     }
 
     /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap. Only a
@@ -87,7 +91,20 @@ impl Lifecycle {
     /// # Errors
     /// See [`Self::start`].
     pub fn decide(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
+        let may_have_missed_recovery = matches!(
+            self.state,
+            State::AwaitingSurvivor(_) | State::Contested(_) | State::Joining(_)
+        );
+        if may_have_missed_recovery && self.follow_successor(answers) {
+            return Ok(Some(Next::Retry));
+        }
+        // Without a leader, a peer may be about to recover or restore the cluster, and must learn what this process has.
+        if self.joining().is_some() && !answers.members().any(|peer| peer.has_leader) {
+            self.read_local_data();
+        }
+
         match self.state {
+            State::Contested(_) => self.decide_contested(&inputs.wanted, answers),
             State::AwaitingSpace { ref mut since, .. } => {
                 // The timer starts in the first round, because `start` is not given the time.
                 let since = *since.get_or_insert(inputs.now);

@@ -15,6 +15,7 @@
 //! - Verification reads a snapshot, not the live segments. A repair is not durable until a snapshot includes it, so a
 //!   crash could bring the corruption back after the old data is gone.
 //! - The scan never advances past a corrupt record that is still needed.
+//! - A scan counts only if no record was repaired since it began, because it may have passed that record earlier.
 //! - Progress is only in memory. After a crash, the scan starts over.
 
 use std::path::{Path, PathBuf};
@@ -49,6 +50,8 @@ pub struct Examination {
     snapshot_segments: Option<Segments>,
     /// The position at which the scan continues.
     resume_at: Position,
+    /// The number of records that the node had repaired when the scan began.
+    repairs_before_scan: u64,
     /// The live segments as of the last step.
     live_segments: Option<Segments>,
     /// The result of [`Self::lacks_space`] in the last step.
@@ -69,6 +72,7 @@ impl Examination {
             old_segments: None,
             snapshot_segments: None,
             resume_at: Position::START,
+            repairs_before_scan: 0,
             live_segments: None,
             lacked_space: false,
             is_verified: false,
@@ -101,7 +105,7 @@ impl Examination {
         let is_still_intact = self
             .live_segments
             .take()
-            .is_none_or(|live| live.damages().is_empty());
+            .is_none_or(|live| live.damages().is_empty() && !self.has_new_repairs(&live));
         self.is_verified && is_still_intact
     }
 
@@ -164,7 +168,8 @@ impl Examination {
             for damage in &damages {
                 self.repair(live, damage.position);
             }
-            // A repair may have failed, and a successful one is not in a snapshot yet.
+            // A repair may have failed. A successful one leaves `damages()` at once, although it is only in memory, so
+            // this check covers only the current step. In later steps, `has_new_repairs` forces another scan.
             if !damages.is_empty() {
                 return false;
             }
@@ -175,7 +180,25 @@ impl Examination {
             return false;
         }
         // Only segment records can be repaired from the old data, so without segments, catching up is enough.
-        live.is_none_or(|live| self.verify_snapshot(snapshots, live))
+        let Some(live) = live else {
+            return true;
+        };
+        if !self.verify_snapshot(snapshots, live) {
+            return false;
+        }
+        // The next scan stops at a repaired record until a snapshot includes the repair. Rewinding only at the end
+        // limits the cost to one more scan, however many records this one has repaired.
+        if self.has_new_repairs(live) {
+            self.repairs_before_scan = live.usage().repaired_records;
+            self.resume_at = Position::START;
+            return false;
+        }
+        true
+    }
+
+    /// This also counts repairs from peers, which can begin and end between two steps.
+    fn has_new_repairs(&self, live: &Segments) -> bool {
+        live.usage().repaired_records != self.repairs_before_scan
     }
 
     /// Replaces a corrupt live record with a readable copy from the old data, if there is one.

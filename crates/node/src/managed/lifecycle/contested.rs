@@ -1,0 +1,122 @@
+//! Keeps a process from starting a node on intact data while another cluster competes with that data.
+//!
+//! Such data is *contested*. The process polls the addresses in its members file in *rounds*, and reports no status of
+//! its own, so no leader replaces it. A disaster recovery resolves the conflict, and then resets the lifecycle.
+//!
+//! # Invariants
+//!
+//! - Nothing here moves or deletes data.
+//! - Data whose cluster has a leader is never contested. Clients see that data already, so waiting would protect nothing.
+
+use super::{Lifecycle, Next, State, UnusableData};
+use crate::codec::frame::ClusterId;
+use crate::managed::directory::Note;
+use crate::managed::recovery::has_survivor_bootstrapped;
+use crate::managed::{Answers, ProcessStatus, Wanted};
+use crate::storage::StorageError;
+use crate::succession::{FirstStart, PeerData, RestoreConflict};
+
+/// The state of a process whose data may be contested.
+pub(super) struct Contested {
+    cluster: ClusterId,
+    /// Set if the data is newly restored. Each round then determines the conflict.
+    first_start: Option<FirstStart>,
+    pub(super) conflict: Option<Conflict>,
+}
+
+/// The reason why a member does not serve its intact data.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict {
+    /// The data is newly restored or imported, and a peer objects.
+    #[error(transparent)]
+    Restore(RestoreConflict),
+    /// This cluster has taken over the continuous backup.
+    #[error(
+        "cluster {0} has replaced this member's cluster in the continuous backup, so the local data lacks \
+         the writes since then. Check that the right volume is mounted, and run `quorate recover` to compare \
+         the two and continue with one"
+    )]
+    Succeeded(ClusterId),
+    /// A volume with the data of this cluster was mounted while the member was serving another cluster.
+    #[error(
+        "a volume with data of cluster {0} was mounted while this member was serving another cluster, and \
+         switching to it would hide acknowledged writes. Those writes are in the newest directory in \
+         `set-aside`, or beneath the mount point if they could not be copied. Run `quorate recover --keep` \
+         with this member's name to continue with the volume's data, or with that directory's path. \
+         Deleting `{note}` in the data directory also starts the volume's data",
+        note = Note::Undecided.path(*.0)
+    )]
+    Mounted(ClusterId),
+}
+
+impl Lifecycle {
+    /// Returns the state in which to wait, unless the usable data of `cluster` can be started immediately.
+    pub(super) fn find_contest(&self, cluster: ClusterId) -> Result<Option<Contested>, StorageError> {
+        let waiting_with = |conflict| Contested {
+            cluster,
+            first_start: None,
+            conflict: Some(conflict),
+        };
+        if self.directory.has_note(Note::Undecided, cluster) {
+            return Ok(Some(waiting_with(Conflict::Mounted(cluster))));
+        }
+        let first_start = FirstStart::of(self.directory.disk().as_ref())?;
+        if first_start.is_some() {
+            return Ok(Some(Contested {
+                cluster,
+                first_start,
+                conflict: None,
+            }));
+        }
+        Ok(self
+            .successor_in_backup(cluster)
+            .map(Conflict::Succeeded)
+            .map(waiting_with))
+    }
+
+    pub(super) fn decide_contested(
+        &mut self,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Result<Option<Next>, StorageError> {
+        let State::Contested(contested) = &mut self.state else {
+            unreachable!("the caller has matched the state");
+        };
+        let cluster = contested.cluster;
+        // An operator has put other data into the directory, or has emptied it so that the member rejoins.
+        let is_replaced = self
+            .directory
+            .owner()
+            .is_none_or(|owner| owner.cluster != cluster);
+        let is_decided = contested.conflict == Some(Conflict::Mounted(cluster))
+            && !self.directory.has_note(Note::Undecided, cluster);
+        if is_replaced || is_decided {
+            return Ok(Some(Next::Retry));
+        }
+
+        if let Some(first_start) = &mut contested.first_start {
+            let others = wanted.members().iter().filter(|listed| listed.name != self.name);
+            let peers = Vec::from_iter(others.map(|listed| {
+                let answer = answers.0.get(&listed.address);
+                (
+                    listed.name.as_str(),
+                    answer.map_or(PeerData::Unreachable, ProcessStatus::data),
+                )
+            }));
+            contested.conflict = first_start.check(&peers).err().map(Conflict::Restore);
+        }
+        let has_leader = answers
+            .members()
+            .any(|peer| peer.cluster == cluster && peer.has_leader);
+        if contested.conflict.is_none() || has_leader {
+            self.directory.remove_note(Note::Undecided, cluster)?;
+            return Ok(Some(Next::Open));
+        }
+        // A `recover` line authorizes joining the cluster that it has created.
+        if has_survivor_bootstrapped(cluster, wanted, answers) {
+            self.unusable = Some(UnusableData::Outdated);
+            return Ok(Some(Next::Retry));
+        }
+        Ok(None)
+    }
+}

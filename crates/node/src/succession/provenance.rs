@@ -1,0 +1,62 @@
+//! The description of a member's data that is part of its answers to status requests and inquiries.
+
+use quorate_raft::{EntryId, Index, Term};
+
+use crate::codec::frame::ClusterId;
+use crate::storage::ancestry::Ancestry;
+
+/// Where a member's data comes from, and how far it extends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Provenance {
+    /// The cluster that wrote the data.
+    pub cluster: ClusterId,
+    /// The last log entry.
+    pub last: EntryId,
+    /// True if the cluster may be accepting writes, so that `last` is not final.
+    pub is_active: bool,
+    /// How the cluster was created.
+    pub ancestry: Ancestry,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct WireProvenance {
+    #[prost(fixed64, tag = "1")]
+    cluster: u64,
+    #[prost(uint64, tag = "2")]
+    last_index: u64,
+    #[prost(uint64, tag = "3")]
+    last_term: u64,
+    #[prost(bool, tag = "4")]
+    is_active: bool,
+    #[prost(string, optional, tag = "5")]
+    ancestry: Option<String>,
+}
+
+impl From<&Provenance> for WireProvenance {
+    fn from(provenance: &Provenance) -> Self {
+        let ancestry = &provenance.ancestry;
+        Self {
+            cluster: provenance.cluster.0,
+            last_index: provenance.last.index.0,
+            last_term: provenance.last.term.0,
+            is_active: provenance.is_active,
+            ancestry: ancestry.is_recorded().then(|| ancestry.format()),
+        }
+    }
+}
+
+impl From<WireProvenance> for Provenance {
+    fn from(wire: WireProvenance) -> Self {
+        Self {
+            cluster: ClusterId(wire.cluster),
+            last: EntryId::new(Index(wire.last_index), Term(wire.last_term)),
+            is_active: wire.is_active,
+            // A newer format must not invalidate the whole answer. The default authorizes nothing.
+            ancestry: wire
+                .ancestry
+                .as_deref()
+                .and_then(Ancestry::parse)
+                .unwrap_or_default(),
+        }
+    }
+}

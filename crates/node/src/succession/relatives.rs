@@ -1,0 +1,234 @@
+//! Tracks the clusters that have a common origin with that of a running node.
+//!
+//! In each *round*, the caller sends inquiries to the addresses at which another cluster may be running. A *rival* is a
+//! related cluster whose writes may differ from this cluster's: split brain. Often only one side knows the other's
+//! addresses, so its inquiries name the rival, and the other side then reports it too.
+//!
+//! # Invariants
+//!
+//! - A rival causes only a health finding. Either side may have acknowledged writes, so an operator must choose.
+//! - An ancestry is adopted only from a member of the same cluster, and never replaces a recorded one.
+
+use std::path::Path;
+
+use quorate_raft::{EntryId, Index, NodeId, Status};
+use quorate_wal::{Disk, OpenMode};
+
+use super::Provenance;
+use crate::codec::frame::ClusterId;
+use crate::health::{Cause, Effect, Finding};
+use crate::roster::Roster;
+use crate::storage::RESTORED;
+use crate::storage::ancestry::Ancestry;
+use crate::storage::predecessor::Predecessor;
+
+/// What a running node knows about its cluster's ancestors, successors and rivals.
+#[derive(Debug)]
+pub struct Relatives {
+    own: Provenance,
+    /// False if `own.ancestry` is empty, or was inferred from files that can be left from earlier data.
+    has_ancestry_file: bool,
+    /// The cluster that an operator declared lost when this node's data was built.
+    recovered: Option<ClusterId>,
+    /// True if this node had a leader when it met a successor. No successor can then stop this run.
+    ignores_successor: bool,
+    /// True if the node has a snapshot, as every member of a restored cluster has once it has caught up.
+    has_snapshot: bool,
+    /// True once another member has reported that the cluster has no recorded ancestry.
+    is_known_original: bool,
+    rival: Option<Rival>,
+}
+
+#[derive(Debug)]
+struct Rival {
+    cluster: ClusterId,
+    /// `None` if the rival has found this node.
+    address: Option<String>,
+    rounds_without_contact: u32,
+}
+
+/// An answer that the caller must act on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Discovery {
+    /// Write this ancestry to the data directory, and then call [`Relatives::on_ancestry_saved`].
+    Ancestry(Ancestry),
+    /// Stop the node, because a recovery has replaced its cluster.
+    Replaced,
+}
+
+impl Relatives {
+    /// Reads the origin of `cluster` from its data directory. Unreadable files count as missing: they only cost other
+    /// clusters a warning, and must not keep this node from starting.
+    #[must_use]
+    pub fn open(disk: &dyn Disk, cluster: ClusterId) -> Self {
+        let predecessor = Predecessor::read(disk).ok().flatten();
+        let mut ancestry = Ancestry::read(disk).unwrap_or_default();
+        let has_ancestry_file = ancestry.is_recorded();
+        // Releases up to 0.2.1 record no ancestry, but their restores leave other files.
+        if !has_ancestry_file {
+            ancestry
+                .ancestors
+                .extend(predecessor.map(|predecessor| (predecessor.cluster, EntryId::ZERO)));
+            if disk
+                .open(Path::new(SERVER_RESTORE_MARKER), OpenMode::Read)
+                .is_ok()
+            {
+                ancestry.first_entry = RESTORED;
+            }
+        }
+        Self {
+            own: Provenance {
+                cluster,
+                ancestry,
+                ..Provenance::default()
+            },
+            recovered: predecessor.filter(|it| it.end.is_none()).map(|it| it.cluster),
+            has_ancestry_file,
+            ignores_successor: false,
+            has_snapshot: false,
+            is_known_original: false,
+            rival: None,
+        }
+    }
+
+    /// Returns the description of this node's data.
+    #[must_use]
+    pub fn provenance(&self) -> &Provenance {
+        &self.own
+    }
+
+    pub(crate) fn note_status(&mut self, status: &Status) {
+        self.own.last = status.last;
+        self.own.is_active = status.leader.is_some() || self.ignores_successor;
+        self.has_snapshot = status.snapshot.index > Index::ZERO;
+    }
+
+    /// True if an operator has declared `cluster` lost, and has created this node's cluster to replace it.
+    pub(crate) fn has_replaced(&self, cluster: ClusterId) -> bool {
+        let is_ancestor = self.recovered == Some(cluster) || self.own.ancestry.replaces(cluster);
+        is_ancestor && cluster != self.own.cluster
+    }
+
+    /// Notes that a recovery has replaced this node's cluster. True if the node must stop. If the cluster still has a
+    /// leader, there are two histories, and one process must not decide which of them ends.
+    pub(crate) fn on_replaced(&mut self) -> bool {
+        self.ignores_successor |= self.own.is_active;
+        !self.ignores_successor
+    }
+
+    /// True if the other members must be asked for the cluster's ancestry. A joining node asks immediately. If it
+    /// crashes before it has stored the answer, it asks again in its next run.
+    #[must_use]
+    pub fn needs_ancestry(&self, roster: &Roster) -> bool {
+        let may_be_restored =
+            roster.configuration().is_unknown() || (self.has_snapshot && self.own.is_active);
+        may_be_restored && !self.has_ancestry_file && !self.is_known_original
+    }
+
+    /// Records that the ancestry from a [`Discovery`] is durable.
+    pub fn on_ancestry_saved(&mut self, ancestry: Ancestry) {
+        self.own.ancestry = ancestry;
+        self.has_ancestry_file = true;
+    }
+
+    /// Ends a round, given the answers by address. Returns an answer to act on, with its address.
+    pub fn end_round(
+        &mut self,
+        answers: &[(String, Provenance)],
+        roster: &Roster,
+    ) -> Option<(String, Discovery)> {
+        if let Some(rival) = &mut self.rival {
+            rival.rounds_without_contact += 1;
+        }
+        self.rival
+            .take_if(|rival| rival.rounds_without_contact > RIVAL_ROUNDS);
+
+        let mut inherited = None;
+        for (address, peer) in answers {
+            if peer.cluster == self.own.cluster {
+                // Every restore records a revision. An ancestry that a peer has only inferred is not passed on.
+                let is_authentic = peer.ancestry.first_revision > 0
+                    || peer.ancestry.is_import
+                    || peer.ancestry.recovery.is_some();
+                if is_authentic && !self.has_ancestry_file {
+                    inherited = Some((address.clone(), Discovery::Ancestry(peer.ancestry.clone())));
+                }
+                // A peer with an empty log has just joined, and may not have the ancestry itself.
+                self.is_known_original |= peer.last != EntryId::ZERO;
+            } else if peer.ancestry.replaces(self.own.cluster) && self.on_replaced() {
+                return Some((address.clone(), Discovery::Replaced));
+            } else if self.is_rival(address, peer, roster) {
+                self.note_rival(peer.cluster, Some(address.clone()));
+            }
+        }
+        // If the write fails, the next round must ask again.
+        self.is_known_original &= inherited.is_none();
+        inherited
+    }
+
+    /// Records that a member of `cluster` has identified this cluster as its rival.
+    pub fn on_reported_by(&mut self, cluster: ClusterId) {
+        if self.found_rival().is_none() {
+            self.note_rival(cluster, None);
+        }
+    }
+
+    /// Returns the rival that this node has found itself, and its address. A rival that was only reported is omitted,
+    /// or two clusters could keep each other's findings alive.
+    #[must_use]
+    pub fn found_rival(&self) -> Option<(ClusterId, &str)> {
+        let rival = self.rival.as_ref()?;
+        Some((rival.cluster, rival.address.as_deref()?))
+    }
+
+    /// Returns the health finding of `node`, if there is a rival.
+    #[must_use]
+    pub fn finding(&self, node: NodeId) -> Option<Finding> {
+        let rival = self.rival.as_ref()?;
+        let location = rival.address.as_ref().map(|address| format!(" at {address}"));
+        let detail = format!(
+            "has detected split brain: its cluster {} and cluster {}{} have a common origin, but run independently",
+            self.own.cluster,
+            rival.cluster,
+            location.unwrap_or_default()
+        );
+        Some(Finding::new(node, Cause::SplitBrain, Effect::Warning, detail))
+    }
+
+    fn note_rival(&mut self, cluster: ClusterId, address: Option<String>) {
+        self.rival = Some(Rival {
+            cluster,
+            address,
+            rounds_without_contact: 0,
+        });
+    }
+
+    fn is_rival(&self, address: &str, peer: &Provenance, roster: &Roster) -> bool {
+        let own = &self.own;
+        // A snapshot file may not name its cluster. If one was restored at a member's address, it is presumably ours.
+        let is_member_address = roster
+            .contacts()
+            .values()
+            .any(|contact| contact.address == address);
+        let is_presumed_related = is_member_address && (has_unknown_origin(peer) || has_unknown_origin(own));
+        let is_related =
+            is_presumed_related || own.ancestry.is_related(own.cluster, peer.cluster, &peer.ancestry);
+        is_related && !has_ended_in(own, peer) && !has_ended_in(peer, own)
+    }
+}
+
+fn has_unknown_origin(data: &Provenance) -> bool {
+    data.ancestry.is_recorded() && data.ancestry.ancestors.is_empty()
+}
+
+/// True if `old` accepts no writes, and either has none that `successor` lacks, or stops when it meets `successor`.
+/// That is the normal state of a member that has not rejoined yet.
+fn has_ended_in(old: &Provenance, successor: &Provenance) -> bool {
+    let ancestry = &successor.ancestry;
+    !old.is_active && (ancestry.accounts_for(old.cluster, old.last) || ancestry.replaces(old.cluster))
+}
+
+/// The rounds for which a rival is reported after the last contact. They outlast one slow round of the other side.
+const RIVAL_ROUNDS: u32 = 5;
+/// The file that the server's restores write in all releases.
+const SERVER_RESTORE_MARKER: &str = "RESTORED";

@@ -1,0 +1,170 @@
+//! Tests for the first start of restored data, and for the detection of split brain.
+
+use std::sync::Arc;
+
+use prost::Message;
+use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
+use quorate_wal::MemDisk;
+
+use super::*;
+use crate::codec::Incarnation;
+use crate::codec::frame::ClusterId;
+use crate::roster::Roster;
+use crate::storage::ancestry::{Ancestry, Attempt};
+use crate::storage::{Identity, RESTORED, identity};
+
+const OLD: ClusterId = ClusterId(1);
+const NEW: ClusterId = ClusterId(2);
+
+fn old_data(index: u64) -> Provenance {
+    Provenance {
+        cluster: OLD,
+        last: EntryId::new(Index(index), Term(3)),
+        ..Provenance::default()
+    }
+}
+
+/// The ancestry of a restore that has the old cluster's entries up to index 10.
+fn restored() -> Ancestry {
+    Ancestry {
+        first_entry: RESTORED,
+        first_revision: 7,
+        ..Ancestry::default().of_successor(OLD, old_data(10).last)
+    }
+}
+
+fn recovered() -> Ancestry {
+    Ancestry {
+        recovery: Some(Attempt { number: 1, nonce: 1 }),
+        ..restored()
+    }
+}
+
+fn directory_with(ancestry: &Ancestry) -> MemDisk {
+    let disk = MemDisk::new();
+    identity::write(
+        &disk,
+        Identity {
+            cluster: NEW,
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+        },
+    )
+    .unwrap();
+    ancestry.write(&disk).unwrap();
+    disk
+}
+
+fn first_start(ancestry: &Ancestry) -> Option<FirstStart> {
+    FirstStart::of(&directory_with(ancestry)).unwrap()
+}
+
+fn round(relatives: &mut Relatives, answer: Option<Provenance>) -> Option<Discovery> {
+    let roster = Roster::new(NodeId(1), Arc::new(Configuration::unknown()), &Default::default());
+    let answers = Vec::from_iter(answer.map(|answer| ("b:1".to_owned(), answer)));
+    relatives
+        .end_round(&answers, &roster)
+        .map(|(_, discovery)| discovery)
+}
+
+#[test]
+fn restored_data_starts_unless_a_peer_runs_another_cluster_or_has_newer_data() {
+    for (peer, may_start) in [
+        (PeerData::Unreachable, true),
+        (PeerData::Empty, true),
+        (PeerData::Leaderless(NEW), true),
+        (PeerData::Idle(&old_data(10)), true),
+        (PeerData::Idle(&old_data(11)), false),
+        (PeerData::Leaderless(OLD), false),
+        (PeerData::Serving(OLD), false),
+    ] {
+        let mut check = first_start(&restored()).unwrap();
+        assert_eq!(check.check(&[("b", peer)]).is_ok(), may_start, "{peer:?}");
+        assert_eq!(
+            check.check(&[("b", PeerData::Unreachable)]).is_ok(),
+            may_start,
+            "{peer:?} is restarting"
+        );
+        assert_eq!(check.check(&[("b", PeerData::Empty)]), Ok(()));
+    }
+    assert!(first_start(&recovered()).is_none());
+}
+
+#[test]
+fn provenance_encoding_matches_the_golden_file() {
+    let provenance = Provenance {
+        cluster: NEW,
+        last: old_data(10).last,
+        is_active: true,
+        ancestry: recovered(),
+    };
+    let bytes = WireProvenance::from(&provenance).encode_to_vec();
+    let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    let golden = include_str!("../../tests/golden/provenance-v1.txt");
+    assert_eq!(golden.lines().nth(1), Some(hex.as_str()));
+    assert_eq!(
+        Provenance::from(WireProvenance::decode(&bytes[..]).unwrap()),
+        provenance
+    );
+}
+
+#[test]
+fn import_waits_for_every_peer() {
+    let mut check = first_start(&Ancestry {
+        is_import: true,
+        ..Ancestry::default()
+    })
+    .unwrap();
+    let conflict = check.check(&[("b", PeerData::Empty), ("c", PeerData::Unreachable)]);
+    assert_eq!(conflict, Err(RestoreConflict::Unconfirmed("c".to_owned())));
+    assert_eq!(
+        check.check(&[("b", PeerData::Empty), ("c", PeerData::Empty)]),
+        Ok(())
+    );
+}
+
+#[test]
+fn split_brain_is_reported_while_a_related_cluster_may_have_other_writes() {
+    let active = Provenance {
+        is_active: true,
+        ..old_data(10)
+    };
+    let unrelated = Provenance {
+        cluster: ClusterId(9),
+        ..active.clone()
+    };
+    for (peer, is_rival) in [
+        (active, true),
+        (old_data(11), true),
+        (old_data(10), false),
+        (unrelated, false),
+    ] {
+        let mut relatives = Relatives::open(&directory_with(&restored()), NEW);
+        assert_eq!(round(&mut relatives, Some(peer.clone())), None);
+        assert_eq!(relatives.finding(NodeId(1)).is_some(), is_rival, "{peer:?}");
+        for _ in 0..10 {
+            round(&mut relatives, None);
+        }
+        assert_eq!(relatives.finding(NodeId(1)), None);
+    }
+}
+
+#[test]
+fn recovered_cluster_passes_on_its_ancestry_and_stops_leaderless_old_members() {
+    let peer = Provenance {
+        cluster: NEW,
+        last: RESTORED,
+        is_active: true,
+        ancestry: recovered(),
+    };
+    let mut joiner = Relatives::open(&MemDisk::new(), NEW);
+    assert_eq!(
+        round(&mut joiner, Some(peer.clone())),
+        Some(Discovery::Ancestry(recovered()))
+    );
+    joiner.on_ancestry_saved(recovered());
+    assert!(joiner.has_replaced(OLD));
+
+    let mut returning = Relatives::open(&MemDisk::new(), OLD);
+    assert_eq!(round(&mut returning, Some(peer)), Some(Discovery::Replaced));
+}

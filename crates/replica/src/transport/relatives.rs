@@ -1,0 +1,127 @@
+//! Sends the inquiries from which a node's `Relatives` detects split brain and learns the cluster's ancestry.
+//!
+//! A healthy cluster sends none, unless a recovery has left the addresses of former members to watch.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_node::roster::address_of;
+use quorate_node::storage::ancestry::Ancestry;
+use quorate_node::succession::{Discovery, Provenance};
+use quorate_raft::{EntryId, Index, Term};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::connection::Connection;
+use super::{LinkState, LinkStep, TransportContext, inquiry};
+use crate::codec::{Inquiry, Introduction};
+use crate::error::Stopped;
+
+/// Runs until the node stops.
+pub(super) async fn watch(shared: Arc<TransportContext>) {
+    let mut beat = shared.beat(ROUND);
+    for round in (0..FORMER_PEER_ROUNDS).cycle() {
+        beat.tick().await;
+        let mut asking = JoinSet::new();
+        for address in addresses_to_ask(&shared, round) {
+            asking.spawn(timeout(ANSWER_TIMEOUT, ask(Arc::clone(&shared), address)));
+        }
+        let mut answers = Vec::from_iter(asking.join_all().await.into_iter().flatten().flatten());
+        // The order of arrival must not change the text of a finding.
+        answers.sort_by(|(one, _), (other, _)| one.cmp(other));
+
+        let roster = shared.roster();
+        let discovery = shared.admission().relatives.end_round(&answers, &roster);
+        match discovery {
+            None => {}
+            Some((_, Discovery::Ancestry(ancestry))) => save(&shared, ancestry).await,
+            Some((address, Discovery::Replaced)) => shared.deliver.leave(Stopped::Recovered(address.into())),
+        }
+    }
+}
+
+fn addresses_to_ask(shared: &TransportContext, round: u32) -> BTreeSet<String> {
+    let roster = shared.roster();
+    let links = shared.links.all();
+    let mut addresses = BTreeSet::from_iter(shared.requests.listed_addresses());
+
+    let admission = shared.admission();
+    let relatives = &admission.relatives;
+    if round == 0 {
+        addresses.extend(relatives.provenance().ancestry.peers.iter().cloned());
+    }
+    addresses.extend(relatives.found_rival().map(|(_, address)| address.to_owned()));
+    if let Some(own) = address_of(roster.configuration(), shared.identity.node) {
+        addresses.remove(&own);
+    }
+
+    // Members are dialed anyway, and another cluster at one of their addresses rejects the handshake.
+    for (node, contact) in roster.contacts() {
+        let state = links.get(node).map(|link| &link.state);
+        let is_rejected = matches!(
+            state,
+            Some(LinkState::Down {
+                step: LinkStep::Rejected,
+                ..
+            })
+        );
+        if is_rejected || relatives.needs_ancestry(&roster) {
+            addresses.insert(contact.address.clone());
+        } else {
+            addresses.remove(&contact.address);
+        }
+    }
+    addresses
+}
+
+async fn ask(shared: Arc<TransportContext>, address: String) -> Option<(String, Provenance)> {
+    let mut connection = Connection::connect(&shared, &address).await.ok()?;
+    let answer = inquiry::send(&mut connection, inquiry::about("")).await.ok()?;
+
+    let rival = shared
+        .admission()
+        .relatives
+        .found_rival()
+        .map(|(cluster, _)| cluster);
+    if rival == Some(answer.cluster) {
+        let report = Inquiry {
+            rival: Some(shared.identity.cluster.0),
+            ..inquiry::about("")
+        };
+        // The next round repeats the report.
+        let _ = inquiry::send(&mut connection, report).await;
+    }
+    Some((address, provenance_of(answer)))
+}
+
+/// Releases up to 0.2.1 report only their cluster ID, so they may have any number of writes.
+fn provenance_of(answer: Introduction) -> Provenance {
+    match answer.provenance {
+        Some(provenance) => *provenance,
+        None => Provenance {
+            cluster: answer.cluster,
+            last: EntryId::new(Index(u64::MAX), Term(u64::MAX)),
+            is_active: true,
+            ancestry: Ancestry::default(),
+        },
+    }
+}
+
+async fn save(shared: &TransportContext, ancestry: Ancestry) {
+    let checks = Arc::clone(&shared.start_checks);
+    let disk = Arc::clone(&shared.disk);
+    let saved = shared.persist(move |_| {
+        ancestry.write(disk.as_ref())?;
+        checks.admission.lock().relatives.on_ancestry_saved(ancestry);
+        Ok(())
+    });
+    // A failed disk stops the node. If the disk is only full or slow, the next round tries again.
+    let _ = saved.await;
+}
+
+const ROUND: Duration = Duration::from_secs(1);
+/// Keeps an unreachable address from delaying the reports to a rival until its finding expires.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Former members are usually gone permanently, so they are asked only once in this many rounds.
+const FORMER_PEER_ROUNDS: u32 = 30;

@@ -1,0 +1,249 @@
+"""The `recover` line, manual and automatic restores, and returning members neither lose writes nor hide split brain."""
+
+import re
+
+import pytest
+from deployment import Deployment
+from launcher import Node
+
+RECOVER_LINE = re.compile(r"`(recover \w+ [0-9a-f]{16} \d+@\d+)`")
+BOTH_KINDS = pytest.mark.parametrize("managed", [True, False], ids=["managed", "unmanaged"])
+
+
+def cluster_id(node: Node) -> str:
+    """The cluster that the data directory belongs to."""
+    return (node.data / "IDENTITY").read_text().split("cluster ")[1].split()[0]
+
+
+def wait_for_refusal(deployment: Deployment, node: Node, reason: str) -> None:
+    """Waits until the node logs the reason and the remedy. Fails if it becomes ready instead."""
+
+    def has_refused() -> bool:
+        if any(reason in line and "quorate recover" in line for line in node.log().splitlines()):
+            return True
+        assert node.probe("/readyz")[0] != 200, f"{node.name} is serving"
+        return False
+
+    deployment.wait(f"{node.name} to log {reason!r}", has_refused)
+
+
+def wait_for_failed_start(node: Node, reason: str) -> None:
+    assert node.wait_for_exit() == 1
+    assert reason in node.log()
+    assert "quorate recover" in node.log()
+
+
+def has_finding(node: Node, cause: str) -> bool:
+    return f'cause="{cause}"' in node.probe("/metrics")[1]
+
+
+def add_recover_line(deployment: Deployment, survivor: Node) -> None:
+    lines = deployment.wait("the survivor's line", lambda: RECOVER_LINE.findall(survivor.log()))
+    deployment.write_file(deployment.listed, lines[-1])
+
+
+def unmount(node: Node) -> None:
+    """A rename has the same effect on the data path as an unmount."""
+    node.data.rename(node.folder / "volume")
+    node.data.mkdir()
+
+
+def mount(node: Node) -> None:
+    node.data.rename(node.folder / "hidden")
+    (node.folder / "volume").rename(node.data)
+
+
+def test_recover_line_does_not_discard_backed_up_writes(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(backup=True)
+    c.kill()
+    deployment.wait_for_backup(deployment.write(a))
+    a.destroy()
+    b.destroy()
+    deployment.start_all()
+    add_recover_line(deployment, c)
+    wait_for_refusal(deployment, c, "the continuous backup (lineage 1) has newer data")
+
+    deployment.expect_new_cluster()
+    deployment.recover(c, "--yes")
+    deployment.verify()
+
+
+def test_recover_line_does_not_discard_writes_of_another_survivor(deployment: Deployment) -> None:
+    older, newer, *lost = deployment.bootstrap("abcde")
+    older.kill()
+    deployment.write(newer)
+    deployment.kill_all()
+    for node in lost:
+        node.destroy()
+    deployment.start_all()
+    add_recover_line(deployment, older)
+    wait_for_refusal(deployment, older, 'member "b" has newer data')
+
+    deployment.expect_new_cluster()
+    add_recover_line(deployment, newer)
+    deployment.verify()
+
+
+@pytest.mark.parametrize("managed", [pytest.param(True, marks=pytest.mark.quick), False], ids=["managed", "unmanaged"])
+def test_restored_member_does_not_serve_next_to_the_original(deployment: Deployment, managed: bool) -> None:
+    a, _, c = deployment.bootstrap(managed=managed, backup=True)
+    c.destroy()
+    deployment.run("backup", "restore", deployment.backup_directory, "--key-file", deployment.backup_key, *c.restore_flags())
+    deployment.write(a)
+    deployment.start(c)
+    if managed:
+        wait_for_refusal(deployment, c, "would cause split brain")
+        assert c.probe("/readyz")[0] == 503
+    else:
+        wait_for_failed_start(c, "would cause split brain")
+
+    deployment.recover(c, "--yes")
+    if not managed:
+        deployment.start(c)
+    deployment.verify()
+
+
+def restore_without_volumes(deployment: Deployment) -> int:
+    """Restarts all members before their volumes are mounted. Returns a revision of the restored cluster."""
+    deployment.kill_all()
+    deployment.expect_new_cluster()
+    for node in deployment.listed:
+        unmount(node)
+        node.flags.append("--backup-auto-restore")
+    deployment.start_all()
+    deployment.settle()
+    return deployment.write(deployment.listed[0])
+
+
+@pytest.mark.quick
+def test_late_mount_keeps_the_writes_of_the_restored_cluster(deployment: Deployment) -> None:
+    nodes = deployment.bootstrap(backup=True)
+    revision = restore_without_volumes(deployment)
+    for node in nodes:
+        mount(node)
+    deployment.wait("restarts", lambda: all(node.log().count("opened data directory") > 1 for node in nodes))
+
+    deployment.verify()
+    assert deployment.write(nodes[0]) > revision
+    for node in nodes:
+        assert (node.data / "set-aside/1/IDENTITY").exists()
+        assert not (node.folder / "hidden/IDENTITY").exists(), "an outdated copy could start after the next reboot"
+
+
+def test_late_mount_reports_writes_that_the_backup_lacked(deployment: Deployment) -> None:
+    (node,) = deployment.bootstrap("a", backup=True)
+    away = deployment.backup_directory.rename(deployment.folder / "away")
+    deployment.call(node, "kv/put", {"key": "b25seQ=="})
+    node.kill()
+    away.rename(deployment.backup_directory)
+    restore_without_volumes(deployment)
+    mount(node)
+    deployment.wait("the finding", lambda: has_finding(node, "unmerged_data"))
+    deployment.verify()
+
+    (node.data / "set-aside/1").rename(node.folder / "kept")
+    deployment.wait("the finding to end", lambda: not has_finding(node, "unmerged_data"))
+
+
+def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(deployment: Deployment) -> None:
+    (node,) = deployment.bootstrap("a")
+    node.kill()
+    unmount(node)
+    deployment.start(node)
+    deployment.wait("the empty cluster", node.is_ready)
+    unrelated = cluster_id(node)
+    mount(node)
+    deployment.wait("the member to wait", lambda: "quorate recover --keep" in node.probe("/readyz")[1])
+    assert unrelated in (node.data / "set-aside/1/IDENTITY").read_text()
+    node.kill()
+    deployment.start(node)
+    wait_for_refusal(deployment, node, "was mounted while")
+
+    deployment.expect_new_cluster()
+    deployment.recover(node, "--keep", "a", "--yes")
+    deployment.verify()
+
+
+def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(deployment: Deployment) -> None:
+    # A short retention shortens the time for which the successor waits before it takes over the backup.
+    deployment.flags += ["--backup-retention", "60s"]
+    nodes = deployment.bootstrap(backup=True)
+    deployment.wait_for_backup(restore_without_volumes(deployment))
+    deployment.kill_all()
+    for node in nodes:
+        mount(node)
+    deployment.start_all()
+    for node in nodes:
+        wait_for_refusal(deployment, node, "in the continuous backup")
+
+    deployment.expect_new_cluster()
+    deployment.recover(nodes[0], "--keep", "backup", "--yes")
+    deployment.verify()
+
+
+@BOTH_KINDS
+def test_both_sides_of_a_manual_takeover_report_split_brain(deployment: Deployment, managed: bool) -> None:
+    a, b, c = deployment.bootstrap(managed=managed)
+    deployment.kill_all()
+    snapshot = deployment.folder / "snapshot.db"
+    deployment.run("snapshot", "save", "--data-dir", c.data, snapshot)
+    c.destroy()
+    deployment.run("snapshot", "restore", snapshot, *c.restore_flags())
+    deployment.start(c)
+    deployment.wait("the takeover", c.is_ready)
+    deployment.start(a)
+    deployment.start(b)
+    deployment.write(a)
+    deployment.wait("both sides to report it", lambda: all(has_finding(node, "split_brain") for node in (a, b, c)))
+    for node in (a, c):
+        status = deployment.status(node, code=5)
+        print(status.stdout, node.log())
+        assert "quorate recover" in status.text
+        assert "empty data directory" not in status.text
+
+    deployment.expect_new_cluster()
+    deployment.recover(a, "--keep", "a", "--yes")
+    deployment.verify()
+    deployment.wait("the finding to end", lambda: not any(has_finding(node, "split_brain") for node in (a, b, c)))
+
+
+def test_returning_member_rejoins_only_if_the_recovery_accounts_for_its_log(deployment: Deployment) -> None:
+    builder, emptied, behind, ahead, lost = deployment.bootstrap("abcde")
+    behind.kill()
+    deployment.expect_new_cluster(kept_until=deployment.write(builder))
+    builder.kill()
+    deployment.write(ahead)
+    deployment.kill_all()
+    for node in (emptied, lost):
+        node.destroy()
+    for node in (builder, emptied, lost):
+        deployment.start(node)
+    deployment.wait("the builder to start", lambda: "opened data directory" in builder.log())
+    deployment.recover(builder, "--yes")
+    for node in (emptied, lost):
+        deployment.wait(f"{node.name} to join", node.is_ready)
+
+    # The members that have joined must know of the recovery too.
+    builder.kill()
+    deployment.start(behind)
+    deployment.start(ahead)
+    deployment.wait("the automatic rejoin", behind.is_ready)
+    wait_for_refusal(deployment, ahead, "was recovered")
+    assert cluster_id(behind) == cluster_id(builder) != cluster_id(ahead)
+
+    deployment.start(builder)
+    deployment.wait("the builder to return", builder.is_ready)
+    deployment.recover(builder, "--keep", builder.name, "--yes")
+    deployment.verify()
+
+
+def test_returning_unmanaged_member_stops(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(managed=False)
+    b.kill()
+    c.kill()
+    deployment.wait("quorum loss", lambda: has_finding(a, "no_majority"))
+    deployment.recover(a, "--yes")
+    deployment.start(b)
+    deployment.start(c)
+    for node in (b, c):
+        wait_for_failed_start(node, "bootstrapped a new cluster")
