@@ -10,6 +10,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_bbolt::{Plan, Writer};
 use quorate_kv::Keyspace;
 use quorate_server::fuzzing::import;
+use quorate_server::{Backup, HashCheck};
 use std::collections::BTreeMap;
 use std::io::Write;
 use tempfile::NamedTempFile;
@@ -66,6 +67,7 @@ fn write<W: Write>(mut writer: Writer<W>, buckets: &Buckets) -> Option<Plan> {
 fn restore(file: &[u8]) {
     let mut on_disk = NamedTempFile::new_in(directory()).expect("there is room for a file");
     on_disk.write_all(file).expect("there is room for a file");
+    let _ = Backup::open(on_disk.path(), HashCheck::Skipped).map(|backup| backup.position());
     let Ok(imported) = import(on_disk.path()) else {
         return;
     };

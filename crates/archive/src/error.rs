@@ -157,7 +157,7 @@ pub(crate) enum DamageKind {
     Undecodable,
     /// The parts of a full backup are readable, but do not form a snapshot.
     InconsistentParts,
-    /// A log chunk was written by another cluster.
+    /// A log chunk or a full backup was written by another cluster.
     ForeignWriter,
     /// A restore found a log chunk that skips or contradicts the entries before it.
     DiscontiguousEntries,

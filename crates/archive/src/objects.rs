@@ -29,6 +29,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use quorate_node::codec::Incarnation;
 use quorate_node::codec::frame::ClusterId;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, Index, Payload, SnapshotMeta};
 
@@ -97,6 +98,8 @@ pub(crate) struct BaseEnd {
     pub(crate) meta: SnapshotMeta,
     /// The number of the state machine's snapshot chunks, if the records of segment files follow them.
     pub(crate) listed_chunks: Option<u32>,
+    /// How the cluster was created, which relates the backup to members of the clusters that it replaced.
+    pub(crate) ancestry: Ancestry,
 }
 
 /// A part of a base: consecutive responses of a recorded snapshot transfer. See

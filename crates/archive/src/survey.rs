@@ -17,6 +17,7 @@
 //!   an error, because it says nothing about the object.
 
 mod inventory;
+mod sources;
 mod spans;
 
 use std::fmt;

@@ -3,9 +3,11 @@
 use std::time::SystemTime;
 
 use quorate::archive::{Archive, ArchiveError, Goal, Moment, Point, Scratch, Watch};
+use quorate::config::ClusterId;
 use quorate::storage::predecessor::Predecessor;
 
 use crate::offline::{Losses, OfflineState};
+use crate::position::Position;
 use crate::replaying::Replaying;
 
 /// A state from a continuous backup. Its values are in the scratch folder that it was read with.
@@ -57,9 +59,17 @@ impl Archived {
         let replayed = scratch.replay(archive, goal, machine, watch)?;
         // An object that is full can end between two points.
         let is_dated = until.is_none() && replayed.point.revision == replayed.revision();
+        let last = replayed.last();
+        let mut state = OfflineState::of(replayed.replay);
+        state.position = Some(Position {
+            cluster: ClusterId(replayed.cluster),
+            last,
+            committed: last.index,
+            ancestry: archive.ancestry(replayed.lineage)?,
+        });
         Ok(Archived {
             source: [replayed.cluster, replayed.lineage],
-            state: OfflineState::of(replayed.replay),
+            state,
             origin: Origin {
                 point: is_dated.then_some(replayed.point),
                 skips_writes: replayed.skips_writes,

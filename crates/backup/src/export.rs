@@ -15,6 +15,7 @@ use crate::format::{
     CONSISTENT_INDEX, FINISHED_COMPACT, KEY, LEASE, LeaseMessage, MEMBERS, MEMBERS_REMOVED, META,
     SCHEDULED_COMPACT, TERM, alarm, revision_key, role, user, version_key, version_value,
 };
+use crate::position::Position;
 
 /// The contents of a backup, except for the versions of keys.
 pub struct Contents<'a> {
@@ -26,6 +27,8 @@ pub struct Contents<'a> {
     members: &'a [Member],
     /// The index and the term of the last command in the state.
     applied: (u64, u64),
+    /// The position in the cluster's history, if it is known.
+    pub position: Option<&'a Position>,
 }
 
 impl<'a> Contents<'a> {
@@ -36,6 +39,7 @@ impl<'a> Contents<'a> {
             time_left: backup.time_left(),
             members,
             applied,
+            position: None,
         }
     }
 }
@@ -71,7 +75,8 @@ pub fn write<E>(
     contents: &Contents<'_>,
     versions: &mut Source<'_, E>,
 ) -> Result<(), ExportError<E>> {
-    let mut writer = Writer::new(out, plan)?;
+    let annotation = contents.position.map(Position::encode).unwrap_or_default();
+    let mut writer = Writer::annotated(out, plan, &annotation)?;
     put_all(&mut writer, contents, versions)?;
     writer.finish()?;
     Ok(())

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use crate::etcd_log;
 use crate::format::{KEY, parse_revision};
+use crate::position::Position;
 
 /// The reason why a backup cannot be used, in one line that says what to do.
 #[derive(Debug, Error)]
@@ -249,6 +250,12 @@ impl Backup {
             }
         }
         Ok(status)
+    }
+
+    /// The position in its cluster's history. Files from etcd and from releases up to 0.2.1 do not record one.
+    #[must_use]
+    pub fn position(&self) -> Option<Position> {
+        Position::decode(&self.database.annotation()?)
     }
 
     /// The SHA-256 of the database.

@@ -19,11 +19,13 @@ mod file;
 mod format;
 pub mod import;
 mod offline;
+mod position;
 mod remains;
 mod replaying;
 
 pub use archived::{Archived, Origin};
 pub use file::{Backup, BackupError, HashCheck, Status};
 pub use offline::{Losses, OfflineState, OfflineStateError, members};
+pub use position::Position;
 pub use quorate::backup::Entries;
 pub use remains::Remains;

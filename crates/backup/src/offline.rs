@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::backup::{Entries, Rebuild, Replay, Stopped, Unreadable, copy_records};
 use quorate::segments::Segments;
-use quorate::storage::{OfflineDirectory, OfflineError, StorageError};
+use quorate::storage::ancestry::Ancestry;
+use quorate::storage::{OfflineDirectory, OfflineError, OsDisk, StorageError};
 use quorate::{Configuration, Entry, EntryId, MemberContext, NodeId, Payload};
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -23,6 +24,7 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use crate::export::{Contents, ExportError, measure, write};
+use crate::position::Position;
 use crate::replaying::Replaying;
 
 /// The rule for a directory with missing or damaged files.
@@ -41,6 +43,7 @@ pub struct OfflineState {
     segments: Segments,
     members: Vec<Member>,
     last: EntryId,
+    pub(crate) position: Option<Position>,
     uncommitted: u64,
     losses: Losses,
     notes: Vec<String>,
@@ -161,6 +164,10 @@ impl OfflineState {
         let mut state = OfflineState::of(replay);
         state.notes.splice(..0, stopped.notes);
         state.uncommitted = state.last.index.0.saturating_sub(directory.committed()?.0);
+        // A salvaged state may lack earlier writes, so it must not be compared with others by its last entry.
+        if losses == Losses::Refused {
+            state.position = position_in(&directory, data_dir, state.last);
+        }
         if losses == Losses::Accepted
             && let count @ 1.. = unreadable_versions(&state.keyspace)
         {
@@ -179,6 +186,7 @@ impl OfflineState {
             keyspace,
             segments: replay.segments().expect("a keyspace has segments"),
             last: replay.last(),
+            position: None,
             uncommitted: 0,
             losses: replay.machine().losses,
             notes: replay.machine().notes.clone(),
@@ -206,6 +214,12 @@ impl OfflineState {
     #[must_use]
     pub fn last_entry(&self) -> (u64, u64) {
         (self.last.index.0, self.last.term.0)
+    }
+
+    /// The position in its cluster's history, if it is known.
+    #[must_use]
+    pub fn position(&self) -> Option<&Position> {
+        self.position.as_ref()
     }
 
     /// The number of entries in the state that are not known to be committed.
@@ -267,7 +281,8 @@ impl OfflineState {
     /// If `out` cannot be written.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
         let backup = self.keyspace.begin_backup();
-        let contents = Contents::of(&backup, &self.members, self.last_entry());
+        let mut contents = Contents::of(&backup, &self.members, self.last_entry());
+        contents.position = self.position();
         let mut out = Hashed {
             out,
             digest: Sha256::new(),
@@ -313,6 +328,16 @@ impl OfflineState {
             Ok(Vec::new())
         }
     }
+}
+
+/// Returns `None` if the directory's metadata is unreadable, which must not prevent saving its data.
+fn position_in(directory: &OfflineDirectory, path: &Path, last: EntryId) -> Option<Position> {
+    Some(Position {
+        cluster: quorate::storage::owner(path).ok()??.cluster,
+        last,
+        committed: directory.committed().ok()?.min(last.index),
+        ancestry: Ancestry::read(&OsDisk::open(path).ok()?).ok()?,
+    })
 }
 
 fn first_unknown(directory: &OfflineDirectory, path: &Path) -> Option<OfflineStateError> {

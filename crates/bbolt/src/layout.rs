@@ -43,6 +43,14 @@ pub const MAX_KEY_BYTES: usize = 32 << 10;
 /// The longest value that bbolt allows, in bytes.
 pub const MAX_VALUE_BYTES: usize = (1 << 31) - 2;
 
+/// The maximum length of an annotation: see [`crate::Writer::annotated`].
+pub const MAX_ANNOTATION_BYTES: usize = PAGE_BYTES - ANNOTATION_AT - ANNOTATION_HEADER;
+
+/// The offset of the annotation in meta page 1.
+pub(crate) const ANNOTATION_AT: usize = PAGE_HEADER + META;
+/// The checksum of the annotation and its length, 8 bytes each.
+pub(crate) const ANNOTATION_HEADER: usize = 16;
+
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 pub(crate) const VERSION: u32 = 2;
 

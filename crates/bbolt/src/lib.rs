@@ -17,6 +17,6 @@ mod layout;
 mod read;
 mod write;
 
-pub use layout::{MAX_KEY_BYTES, MAX_VALUE_BYTES, PAGE_BYTES};
+pub use layout::{MAX_ANNOTATION_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, PAGE_BYTES};
 pub use read::{Bucket, Database, Entries, Entry, ReadAt, ReadError};
 pub use write::{Plan, WriteError, Writer};

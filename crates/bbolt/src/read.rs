@@ -11,8 +11,8 @@ use std::os::unix::fs::FileExt;
 use thiserror::Error;
 
 use crate::layout::{
-    BUCKET, BUCKET_HEADER, ELEMENT, MAGIC, META, META_CHECKED, PAGE_HEADER, PageKind, VERSION, fnv, u16_at,
-    u32_at, u64_at,
+    ANNOTATION_AT, ANNOTATION_HEADER, BUCKET, BUCKET_HEADER, ELEMENT, MAGIC, META, META_CHECKED, PAGE_BYTES,
+    PAGE_HEADER, PageKind, VERSION, fnv, u16_at, u32_at, u64_at,
 };
 
 /// A source of bytes that can be read at any offset.
@@ -115,6 +115,19 @@ impl<R: ReadAt> Database<R> {
     /// The bytes that the pages of the database take. The file may be longer.
     pub fn bytes(&self) -> u64 {
         self.pages * self.page_bytes
+    }
+
+    /// Returns the annotation that [`crate::Writer::annotated`] has stored, unless it is absent or unreadable.
+    pub fn annotation(&self) -> Option<Vec<u8>> {
+        if self.page_bytes != PAGE_BYTES as u64 {
+            return None;
+        }
+        let mut page = [0; PAGE_BYTES];
+        self.source.read_exact_at(self.page_bytes, &mut page).ok()?;
+        let (header, rest) = page[ANNOTATION_AT..].split_at(ANNOTATION_HEADER);
+        let length = usize::try_from(u64_at(header, 8)).ok()?;
+        let annotation = rest.get(..length)?;
+        (u64_at(header, 0) == fnv(annotation)).then(|| annotation.to_vec())
     }
 
     /// The bucket that contains all buckets.

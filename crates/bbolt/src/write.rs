@@ -10,8 +10,8 @@ use std::io::{self, Write};
 use thiserror::Error;
 
 use crate::layout::{
-    BUCKET, BUCKET_HEADER, ELEMENT, MAGIC, MAX_KEY_BYTES, MAX_VALUE_BYTES, META, PAGE_BYTES, PAGE_HEADER,
-    PageKind, VERSION, fnv,
+    ANNOTATION_AT, BUCKET, BUCKET_HEADER, ELEMENT, MAGIC, MAX_ANNOTATION_BYTES, MAX_KEY_BYTES,
+    MAX_VALUE_BYTES, META, PAGE_BYTES, PAGE_HEADER, PageKind, VERSION, fnv,
 };
 
 /// The facts about a file that its first pages contain.
@@ -80,11 +80,34 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If the first pages cannot be written.
     pub fn new(out: W, plan: Plan) -> Result<Self, WriteError> {
+        Self::annotated(out, plan, &[])
+    }
+
+    /// Like [`Self::new`], but stores `annotation` in the unused part of the older meta page. bbolt ignores it, and
+    /// erases it with its first transaction, so an annotation never outlives the contents that it describes.
+    ///
+    /// # Errors
+    /// If the first pages cannot be written.
+    ///
+    /// # Panics
+    /// If the annotation is longer than [`MAX_ANNOTATION_BYTES`].
+    pub fn annotated(out: W, plan: Plan, annotation: &[u8]) -> Result<Self, WriteError> {
+        assert!(
+            annotation.len() <= MAX_ANNOTATION_BYTES,
+            "the annotation does not fit on a meta page"
+        );
+        let mut older_meta = meta_page(1, 1, plan);
+        if !annotation.is_empty() {
+            let header = [fnv(annotation), annotation.len() as u64].map(u64::to_le_bytes);
+            let framed = [header.as_flattened(), annotation].concat();
+            older_meta[ANNOTATION_AT..][..framed.len()].copy_from_slice(&framed);
+        }
+
         let mut writer = Self::with(out, Some(plan));
         // Both pages describe the same state. The next transaction of a program that opens the file overwrites the
         // older one.
         writer.pages.out.write_all(&meta_page(0, 2, plan))?;
-        writer.pages.out.write_all(&meta_page(1, 1, plan))?;
+        writer.pages.out.write_all(&older_meta)?;
         let mut free_list = page_header(FREE_LIST, PageKind::FreeList, 0, 0).to_vec();
         free_list.resize(PAGE_BYTES, 0);
         writer.pages.out.write_all(&free_list)?;

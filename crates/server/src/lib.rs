@@ -69,7 +69,7 @@ pub use quorate::archive;
 pub use quorate::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy, TlsProtocol};
 pub use quorate_auth::{AuthConfig, AuthTokenError, BcryptCost, JwtConfig, SignMethod, TokenKind};
 pub use quorate_backup::{
-    Archived, Backup, BackupError, HashCheck, Losses, OfflineState, OfflineStateError, Origin,
+    Archived, Backup, BackupError, HashCheck, Losses, OfflineState, OfflineStateError, Origin, Position,
     Status as BackupStatus,
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};

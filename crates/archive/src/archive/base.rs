@@ -22,9 +22,9 @@ use quorate_raft::Index;
 
 use super::{Archive, bytes_of};
 use crate::bucket::Object;
-use crate::error::{ArchiveError, Damage};
+use crate::error::{ArchiveError, Damage, DamageKind, or_unreadable};
 use crate::names::{BaseName, Lineage, NUMBER_LIMIT, Piece};
-use crate::objects::{BaseEnd, Part};
+use crate::objects::{BaseEnd, LogChunk, Part};
 
 /// The listed objects of a base. It may be unfinished, or may have lost parts.
 #[derive(Clone, Debug)]
@@ -55,6 +55,28 @@ impl Archive {
         let object = base.end()?;
         let decode = |bytes| BaseEnd::decode(bytes).filter(|end| is_valid_metadata(end, &base.name));
         self.reading([object]).next_as(decode)
+    }
+
+    /// Like [`Self::base_end`], but rejects a base that another cluster has left in this lineage. If no entries follow
+    /// such a base, nothing else would stop a restore from returning that cluster's state.
+    pub(crate) fn own_base_end(&self, base: &Base) -> Result<BaseEnd, ArchiveError> {
+        let end = self.base_end(base)?;
+        // Chunk 0 claims the lineage, and the base's writer has confirmed the chunk before its first one. Expiry keeps
+        // both. One match is enough, because either may itself have been replaced.
+        let mut is_foreign = false;
+        for number in [0, base.name.log.object.saturating_sub(1)] {
+            let object = Object::unlisted(base.name.lineage.log_object(number), 0);
+            match or_unreadable(&object.name, self.reading([&object]).next_as(LogChunk::decode))? {
+                Ok(chunk) if chunk.writer.cluster == end.cluster => return Ok(end),
+                Ok(_) => is_foreign = true,
+                // A base is restorable without any log.
+                Err(_) => {}
+            }
+        }
+        if is_foreign {
+            return Err(Damage::new(base.label(), DamageKind::ForeignWriter).into());
+        }
+        Ok(end)
     }
 
     /// Passes the listed parts to `take` in order. It does not notice a part that is absent from the listing:

@@ -30,6 +30,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::storage::Outgoing;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{Index, SnapshotMeta};
 
 use crate::archive::{Archive, Base};
@@ -48,6 +49,7 @@ pub(crate) type Snapshots<'a> = dyn FnMut(Index) -> Result<Option<Snapshot>, Arc
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) cluster: ClusterId,
+    pub(crate) ancestry: Ancestry,
     /// The type of the state machine. A restore into another type is refused.
     pub(crate) kind: Option<String>,
     pub(crate) meta: SnapshotMeta,
@@ -175,6 +177,7 @@ impl PartWriter {
         };
         let end = BaseEnd {
             cluster: snapshot.cluster,
+            ancestry: snapshot.ancestry,
             kind: snapshot.kind,
             meta: snapshot.meta,
             // A listed snapshot sends the records of segment files after its own chunks (unrelated to log chunks). A

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use quorate_node::health::TICK;
 use quorate_node::storage::StorageError;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::{EntryId, Term};
 
 use super::Schedule;
@@ -156,6 +157,7 @@ fn open_snapshot(member: &Archiver, required: EntryId, id: u64) -> Result<Option
         };
         return Ok(Some(Snapshot {
             cluster: member.setup.identity.cluster,
+            ancestry: Ancestry::read(member.setup.disk.as_ref()).map_err(ArchiveError::local)?,
             kind: member.setup.kind.clone(),
             meta: member
                 .snapshots

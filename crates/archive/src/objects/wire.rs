@@ -19,6 +19,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::codec::{Incarnation, stored};
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_raft::entry::weight_of;
 use quorate_raft::{Entry, EntryId, Index, Term};
 
@@ -146,6 +147,7 @@ impl BaseEnd {
             kind: self.kind.clone(),
             meta: stored::encode_snapshot_meta(&self.meta),
             listed_chunks: self.listed_chunks,
+            ancestry: (self.ancestry != Ancestry::default()).then(|| self.ancestry.format()),
         };
         wire.encode_to_vec()
     }
@@ -157,6 +159,12 @@ impl BaseEnd {
             kind: wire.kind,
             meta: stored::decode_snapshot_meta(&wire.meta).ok()?,
             listed_chunks: wire.listed_chunks,
+            // A restore does not need the ancestry, so an unknown format must not prevent it.
+            ancestry: wire
+                .ancestry
+                .as_deref()
+                .and_then(Ancestry::parse)
+                .unwrap_or_default(),
         })
     }
 }
@@ -221,6 +229,9 @@ struct WireEnd {
     meta: Vec<u8>,
     #[prost(uint32, optional, tag = "4")]
     listed_chunks: Option<u32>,
+    /// The text of the file `ANCESTRY`.
+    #[prost(string, optional, tag = "5")]
+    ancestry: Option<String>,
 }
 
 impl From<&Point> for WirePoint {

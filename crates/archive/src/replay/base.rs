@@ -31,7 +31,7 @@ pub(super) fn load_base<M: Machine>(
     meter: &mut ProgressMeter<'_, '_>,
 ) -> Result<Replayed<M>, ArchiveError> {
     // This fails if a part is missing from the listing. The download could otherwise store a truncated snapshot.
-    let end = archive.base_end(base)?;
+    let end = archive.own_base_end(base)?;
     let mut machine = workspace.machine();
     check_machine_kind(end.kind.as_deref(), machine.kind().as_deref())?;
 

@@ -130,7 +130,7 @@ impl BackupInventory {
 }
 
 impl Inventory {
-    fn new(lineage: Lineage, bases: Vec<Base>, mut log: LogListing, tip: Option<&Tip>) -> Self {
+    pub(super) fn new(lineage: Lineage, bases: Vec<Base>, mut log: LogListing, tip: Option<&Tip>) -> Self {
         let finished = bases.into_iter().filter(Base::is_finished);
         let bases = Vec::from_iter(finished.map(|base| FinishedBase {
             base,

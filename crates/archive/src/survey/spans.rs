@@ -43,14 +43,14 @@ struct PendingSpan {
 }
 
 /// How far a restore from one base gets.
-struct Reach {
-    last_index: Index,
+pub(super) struct Reach {
+    pub(super) last_index: Index,
     /// The last restore point up to `last_index`.
-    point: Point,
+    pub(super) point: Point,
     /// The last time at which that state is known to have been current.
     until: SystemTime,
     /// The number of the first chunk that has not been passed.
-    next_chunk: u64,
+    pub(super) next_chunk: u64,
 }
 
 /// Adds the spans and losses of a lineage to `survey`. Consumes the inventory's bases, and adds any damage found to it.
@@ -186,7 +186,7 @@ fn span_from(
     base: &Base,
     inventory: &mut Inventory,
 ) -> Result<Option<PendingSpan>, ArchiveError> {
-    let cluster = match or_unreadable(base.label(), archive.base_end(base))? {
+    let cluster = match or_unreadable(base.label(), archive.own_base_end(base))? {
         Ok(end) => end.cluster,
         Err(damage) => {
             inventory.damage.push(damage);
@@ -217,7 +217,7 @@ fn span_from(
 }
 
 /// Follows the log from `base`, which `cluster` wrote, until it ends or entries are missing.
-fn follow_log(
+pub(super) fn follow_log(
     archive: &Archive,
     base: &Base,
     cluster: ClusterId,

@@ -128,6 +128,44 @@ fn log_is_not_replayed_on_foreign_base() {
     let restored = backup.replay(Moment::Latest).unwrap();
     assert_eq!(restored.revision(), 30);
     assert_eq!(ClusterId(restored.cluster), backup.chunk(3).writer.cluster);
+
+    // No entry is applied after the base, so only the base itself can be rejected.
+    let restored = backup.replay(Moment::Revision(23)).unwrap();
+    assert_eq!(ClusterId(restored.cluster), backup.chunk(3).writer.cluster);
+}
+
+#[test]
+fn source_ends_at_last_entry_before_heartbeats() {
+    let backup = TestBackup::load();
+    let last = backup.replay(Moment::Latest).unwrap().last();
+    for number in 4..20 {
+        let [source] = &backup.archive.sources().unwrap()[..] else {
+            panic!("one lineage must give one source");
+        };
+        assert_eq!(source.data.last(), Some(last));
+        assert_eq!(source.data.revision, Some(30));
+        backup.put_chunk(number, &heartbeat_after(&backup.chunk(number - 1)));
+    }
+}
+
+#[test]
+fn source_excludes_entries_that_cannot_be_restored() {
+    let backup = TestBackup::load();
+    backup.truncate_chunk(3);
+
+    let restorable = backup.replay(Moment::Revision(23)).unwrap().last();
+    assert_eq!(backup.archive.sources().unwrap()[0].data.last(), Some(restorable));
+}
+
+#[test]
+fn source_has_ancestry_of_its_base() {
+    let backup = TestBackup::load();
+    let base = backup.archive.bases(LINEAGE).unwrap().pop().unwrap();
+    let mut end = backup.archive.base_end(&base).unwrap();
+    end.ancestry.ancestors.insert(ClusterId(7), end.meta.id);
+    backup.put(base.label().to_owned(), &end.encode());
+
+    assert_eq!(backup.archive.sources().unwrap()[0].data.ancestry, end.ancestry);
 }
 
 /// Adds the end object of another cluster's base, under a name that a restore tries first.

@@ -28,7 +28,7 @@ mod restore;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -41,6 +41,7 @@ pub use quorate_archive::{
 use quorate_archive::{Keys, KeysError};
 use quorate_bucket::{Location, Store};
 use quorate_node::managed::Backup;
+use quorate_node::recovery::Source;
 
 pub(crate) use archiving::Archiving;
 #[doc(hidden)]
@@ -119,6 +120,32 @@ impl ArchiveConfig {
     pub fn open(&self) -> Result<Archive, ArchiveError> {
         let store = Store::open(self.location.clone())?.retrying();
         Ok(Archive::new(Arc::new(store), self.keys(Keys::parse)?))
+    }
+
+    /// Describes the backup for a recovery plan, without downloading a full backup. Blocks for at most `timeout`.
+    ///
+    /// Returns one source for each backup lineage (timeline) that has not been superseded, and for the newest
+    /// restorable one, newest first. The result is empty if the location contains no backup.
+    ///
+    /// # Errors
+    /// Returns [`ArchiveError::Bucket`] if the location fails or does not respond in time. Other errors mean that the
+    /// key or the settings are wrong, or that the backup is corrupt.
+    pub fn sources(&self, timeout: Duration) -> Result<Vec<Source>, ArchiveError> {
+        let store = Arc::new(Store::open(self.location.clone())?);
+        let archive = Archive::new(Arc::clone(&store) as _, self.keys(Keys::parse)?);
+        let (sender, receiver) = mpsc::channel();
+        // The thread is detached, because a read from a network file system cannot be interrupted.
+        std::thread::Builder::new()
+            .name("backup".to_owned())
+            .spawn(move || drop(sender.send(archive.sources())))
+            .map_err(|error| ArchiveError::Local(error.to_string()))?;
+
+        let answer = receiver.recv_timeout(timeout);
+        store.close();
+        answer.map_err(|_| BucketError {
+            problem: format!("the backup location did not respond within {timeout:?}"),
+            is_lasting: false,
+        })?
     }
 
     /// Runs the same configuration checks that a member runs at startup, without contacting the backup

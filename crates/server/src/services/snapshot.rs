@@ -12,8 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate::EntryId;
+use quorate::config::ClusterId;
+use quorate::storage::OsDisk;
+use quorate::storage::ancestry::Ancestry;
 use quorate_backup::export::{Contents, ExportError, measure, write};
-use quorate_backup::members;
+use quorate_backup::{Position, members};
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_kv::{Member, Version};
 use sha2::{Digest, Sha256};
@@ -37,6 +41,12 @@ pub(super) async fn begin(
              from another member";
         return Err(Status::failed_precondition(problem));
     }
+    // The state machine knows only the commands that it has applied itself, not the snapshot that it started from.
+    // This status precedes the view, so the view includes whatever the status shows as applied.
+    let raft = node.raft();
+    let applied_earlier = [raft.last, raft.snapshot, raft.base]
+        .into_iter()
+        .find(|entry| entry.index <= raft.applied_index);
     let view = answer!(node.read_local(Query::BeginBackup).await?, Backup);
     let (outlet, pieces) = mpsc::channel(PIECES_WAITING);
     let scheme = node.config().peer_scheme().prefix();
@@ -44,6 +54,7 @@ pub(super) async fn begin(
         members: members(&node.raft().configuration, view.members.iter(), Some(scheme)),
         node: Arc::clone(node),
         runtime: Handle::current(),
+        last: view.applied.max(applied_earlier.unwrap_or_default()),
         view,
         outlet,
     };
@@ -56,6 +67,8 @@ struct BackupStream {
     node: Arc<Node>,
     runtime: Handle,
     view: BackupView,
+    /// The last entry that the view is known to include.
+    last: EntryId,
     members: Vec<Member>,
     outlet: Outlet,
 }
@@ -78,7 +91,9 @@ impl BackupStream {
     }
 
     fn send(&self) -> Result<(), ExportError<Status>> {
-        let contents = Contents::of(&self.view.backup, &self.members, self.applied());
+        let position = self.position();
+        let mut contents = Contents::of(&self.view.backup, &self.members, self.applied());
+        contents.position = position.as_ref();
         let plan = measure(&contents, &mut self.source())?;
         let mut pieces = Pieces {
             making: self,
@@ -96,6 +111,17 @@ impl BackupStream {
             crate::usage::note_backup(&self.node, self.view.backup.head().revision.0, bytes);
         }
         Ok(())
+    }
+
+    /// Returns `None` if the ancestry is unreadable, which must not prevent a backup.
+    fn position(&self) -> Option<Position> {
+        let directory = OsDisk::open(&self.node.config().data_dir).ok()?;
+        Some(Position {
+            cluster: ClusterId(self.node.identity().cluster_id),
+            last: self.last,
+            committed: self.last.index,
+            ancestry: Ancestry::read(&directory).ok()?,
+        })
     }
 
     /// The index and the term of the last command in the state. After a start from a snapshot the state has
