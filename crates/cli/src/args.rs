@@ -16,7 +16,9 @@ use crate::program::Quorate;
 use crate::settings_file::Settings;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
-use crate::{backup, called, dev, docs, kubernetes, lab, learn, man, member, sim, snapshot, start, utl};
+use crate::{
+    backup, called, dev, docs, kubernetes, lab, learn, man, member, recover, sim, snapshot, start, utl,
+};
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -46,6 +48,7 @@ Examples:
   quorate dev                                     run a local three-member cluster on 127.0.0.1:2379
   quorate start --name a --data-dir /var/lib/a    run one cluster member
   quorate member list                             list the cluster members
+  quorate recover                                 repair a cluster that has lost quorum or data
   quorate snapshot save backup.db                 save a snapshot in etcd's format
   quorate backup list s3://bucket/prefix          list the restorable revisions in a backup
   quorate ctl put hello world                     write a key, using etcdctl syntax
@@ -64,6 +67,8 @@ pub(crate) enum Command {
     Start(Box<start::Options>),
     /// List, add, remove, promote or replace cluster members
     Member(member::Options),
+    /// Recover from quorum loss, data loss or split brain, or return the cluster to an earlier time
+    Recover(Box<recover::Options>),
     /// Save, verify and restore snapshot files
     Snapshot(snapshot::Options),
     /// List, verify and restore a continuous backup

@@ -10,6 +10,8 @@ use crate::settings_file::{self, Settings};
 use crate::{args, start};
 use anyhow::{Context, bail};
 use clap::Args;
+use quorate::managed::Managed;
+use quorate::recovery::{self, Peer};
 use quorate_server::{ManagedServer, ServerConfig, StartOptions};
 use service::ServiceEnvironment;
 use std::ffi::OsString;
@@ -110,6 +112,32 @@ impl Flags {
 }
 
 impl LocalMember {
+    /// Returns the client that contacts the peers on this member's behalf.
+    ///
+    /// # Errors
+    /// Fails if the member uses a self-signed peer certificate that is missing and cannot be created.
+    pub(crate) fn recovery_client(&self) -> anyhow::Result<recovery::LocalMember> {
+        let config = &self.config;
+        let managed = self
+            .members_file
+            .as_ref()
+            .and_then(|file| Managed::from_file(&config.name, file).ok());
+        let mut client = recovery::LocalMember::new(&config.name, &config.data_dir);
+        // If the members file is invalid, a running member still reports the last valid list.
+        client.peers = managed.map_or_else(
+            || config.initial_peers(),
+            |managed| Peer::listed_in(&managed.wanted()),
+        );
+        client.is_managed = self.members_file.is_some();
+        client.credentials.tls = config.resolved_peer_tls()?;
+        client
+            .credentials
+            .client_pair
+            .clone_from(&self.options.peer_client_pair);
+        client.listen = config.listen_peer_urls.first().map(|url| url.authority());
+        Ok(client)
+    }
+
     fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
         let mut member = start.into_local_member(data_dir)?;
         // A member keeps running with an invalid members file, so that must not prevent a diagnosis.

@@ -21,6 +21,7 @@ mod man;
 mod member;
 mod process;
 mod program;
+mod recover;
 #[cfg(test)]
 mod reference;
 mod settings_file;
@@ -48,6 +49,10 @@ fn main() -> ExitCode {
         Command::Snapshot(options) => block_on(snapshot::run(options)),
         Command::Backup(options) => block_on(backup::run(*options)),
         Command::Ctl(options) => match block_on(async { Ok(quorate_ctl::run(*options).await) }) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
+        Command::Recover(options) => match block_on(async { Ok(recover::run(*options).await) }) {
             Ok(code) => return code,
             Err(error) => Err(error),
         },

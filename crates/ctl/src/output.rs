@@ -83,6 +83,17 @@ pub fn print_to_stderr(line: &str) {
     let _ = writeln!(io::stderr(), "{}", without_secrets(line));
 }
 
+/// Quotes `text` as one word of a shell command, if it needs quoting.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.:,_-".contains(&byte);
+    if text.bytes().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
 /// A number of bytes for people, as etcd's tools round it.
 pub fn size(bytes: u64) -> String {
     if bytes < 10 {

@@ -74,6 +74,10 @@ pub use quorate_backup::{
 };
 pub use quorate_tls::{Allowed, Clients, PolicyError, Suite, Version};
 pub use rebuild::cluster_builder;
+#[doc(hidden)]
+pub use rebuild::rebuild;
+#[doc(hidden)]
+pub use remedy::REVISION_BUMP;
 pub use remedy::RepairSteps;
 pub use restore::{ArchiveRestore, Bump, CheckedRestore, Restore, RestoreError, Restored};
 pub use server::{Server, StartError, StartOptions};

@@ -22,7 +22,10 @@ pub fn cluster_builder(member: ServerConfig) -> Builder {
 }
 
 /// Writes the data directory of `member`, with the state in `from` and a revision far above `revision_floor`.
-pub(crate) fn rebuild(
+///
+/// # Errors
+/// If `from` is in use or cannot be read completely, or the new directory cannot be written.
+pub fn rebuild(
     from: &Path,
     member: &ServerConfig,
     predecessor: Option<Predecessor>,
@@ -34,7 +37,6 @@ pub(crate) fn rebuild(
     };
     Ok(crate::restore::recover(
         state,
-        from,
         member,
         predecessor,
         revision_floor,

@@ -356,7 +356,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// More revisions than a member makes between a backup and an accident; etcd's manual advises as many.
-pub(crate) const REVISION_BUMP: u64 = 1_000_000_000;
+pub const REVISION_BUMP: u64 = 1_000_000_000;
 /// The revision of a keyspace that was never written.
 const EMPTY_REVISION: i64 = 1;
 

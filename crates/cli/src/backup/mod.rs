@@ -162,7 +162,7 @@ fn temporary_scratch() -> anyhow::Result<Scratch> {
 }
 
 /// Shows the requests that are repeated, and that a restored state is not the last one that was written.
-fn show_warnings() {
+pub(crate) fn show_warnings() {
     let lines = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(false);
@@ -188,7 +188,7 @@ impl Source {
 }
 
 /// Shows the progress as a bar on a terminal, and elsewhere as a line now and then.
-fn watch(stop: &AtomicBool) -> impl FnMut(Progress) -> ControlFlow<()> {
+pub(crate) fn watch(stop: &AtomicBool) -> impl FnMut(Progress) -> ControlFlow<()> {
     let (bar, mut said) = (
         progress(0).with_finish(indicatif::ProgressFinish::AndClear),
         Instant::now(),

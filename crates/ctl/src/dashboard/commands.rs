@@ -1,6 +1,7 @@
 //! The words that make a command on the page reach the cluster as `quorate dashboard` does.
 
 use crate::flags::{Global, variable};
+use crate::output::shell_word;
 use serde_json::{Value, json};
 use std::env;
 
@@ -20,7 +21,7 @@ pub(super) fn of_process(flags: &Global) -> Value {
 fn words(program: &str, settings: &[(&str, String)], is_set: impl Fn(&str) -> bool) -> Value {
     let (mut before, mut flags) = (Vec::new(), Vec::new());
     for (flag, value) in settings {
-        let (name, value) = (variable(flag), quote(value));
+        let (name, value) = (variable(flag), shell_word(value));
         match *flag {
             "auth-jwt-token" => before.push(format!("{name}=${{{name}:?}}")),
             "user" if is_set(&name) => before.push(format!("{name}=${{{name}:-{value}}}")),
@@ -29,18 +30,8 @@ fn words(program: &str, settings: &[(&str, String)], is_set: impl Fn(&str) -> bo
             _ => flags.push(format!("--{flag}={value}")),
         }
     }
-    before.push(quote(program));
+    before.push(shell_word(program));
     json!({"program": before.join(" "), "flags": flags.join(" ")})
-}
-
-fn quote(text: &str) -> String {
-    match text
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"/.:,_-".contains(&byte))
-    {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }
 
 #[cfg(test)]

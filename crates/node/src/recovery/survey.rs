@@ -187,7 +187,8 @@ impl Survey {
     }
 
     /// True if any member of `cluster` is in contact with a leader.
-    pub(super) fn is_serving(&self, cluster: ClusterId) -> bool {
+    #[must_use]
+    pub fn is_serving(&self, cluster: ClusterId) -> bool {
         self.reports.values().any(|report| report.serves(cluster))
     }
 }
@@ -249,7 +250,8 @@ impl Data {
     }
 
     /// True if a cluster can be built from the copy.
-    pub(super) fn is_restorable(&self) -> bool {
+    #[must_use]
+    pub fn is_restorable(&self) -> bool {
         self.condition != Condition::Corrupt && !self.is_witness() && !self.is_empty()
     }
 

@@ -165,24 +165,35 @@ impl Security {
             clients.map(|(pair, clients, terms)| Acceptor::open_with(pair, &clients, terms, &PROTOCOLS));
         warn_of_other_hosts(config);
         let client_pair = peer_client_pair(config, client_pair, managed)?;
-        let tls = match &config.peer_tls {
-            None => None,
-            Some(MemberTls::Certificates(tls)) => Some(tls.clone()),
-            Some(MemberTls::Automatic(protocol)) => {
-                let urls = config.listen_peer_urls.iter();
-                let pair = automatic(
-                    &directory,
-                    "peer",
-                    urls.chain(&config.initial_advertise_peer_urls),
-                )?;
-                let protocol = protocol.clone();
-                Some(PeerTls::EncryptedOnly { pair, protocol })
-            }
-        };
+        let tls = config.resolved_peer_tls()?;
         let entry = |acceptor| Arc::new(ClientTlsAcceptor::new(acceptor, HANDSHAKE));
         Ok(Security {
             clients: acceptor.transpose()?.map(entry),
             peers: PeerCredentials { tls, client_pair },
+        })
+    }
+}
+
+impl ServerConfig {
+    /// Returns the TLS settings for peer connections. A self-signed certificate is created if it is missing.
+    ///
+    /// # Errors
+    /// If that certificate cannot be written.
+    #[doc(hidden)]
+    pub fn resolved_peer_tls(&self) -> Result<Option<PeerTls>, TlsError> {
+        Ok(match &self.peer_tls {
+            None => None,
+            Some(MemberTls::Certificates(tls)) => Some(tls.clone()),
+            Some(MemberTls::Automatic(protocol)) => {
+                let urls = self.listen_peer_urls.iter();
+                let pair = automatic(
+                    &self.data_dir.join(DIRECTORY),
+                    "peer",
+                    urls.chain(&self.initial_advertise_peer_urls),
+                )?;
+                let protocol = protocol.clone();
+                Some(PeerTls::EncryptedOnly { pair, protocol })
+            }
         })
     }
 }

@@ -3,13 +3,11 @@
 use std::sync::atomic::AtomicBool;
 
 use quorate::archive::{ArchiveConfig, Goal, Scratch, Watch};
-use quorate::config::ClusterId;
-use quorate::storage::ancestry::Ancestry;
 use quorate_backup::{Archived, Origin};
 use quorate_kv::RevisionBump;
 
 use super::{
-    RestoreError, Restored, Salt, Staging, StoredKeyspace, begin_cluster, conclude, last_entry, stage,
+    RestoreError, Restored, Salt, Staging, StoredKeyspace, ancestry_after, begin_cluster, conclude, stage,
 };
 use crate::config::ServerConfig;
 use crate::remedy::REVISION_BUMP;
@@ -87,8 +85,7 @@ impl ArchiveRestore {
 
         let bump = self.revision_bump(&archived);
         let salt = Salt::of_state(archived.source, &archived.state, bump);
-        let [cluster, _lineage] = archived.source;
-        let ancestry = Ancestry::default().of_successor(ClusterId(cluster), last_entry(&archived.state));
+        let ancestry = ancestry_after(archived.state.position());
         let restored = begin_cluster(
             staging,
             &self.member,

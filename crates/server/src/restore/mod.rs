@@ -18,8 +18,7 @@ use quorate::storage::ancestry::Ancestry;
 use quorate::storage::predecessor::{self, Predecessor};
 use quorate::storage::{OsDisk, RESTORED, StorageError};
 use quorate::tuning::CHUNK_BYTES;
-use quorate::{EntryId, Index, Term};
-use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, import};
+use quorate_backup::{Backup, BackupError, HashCheck, OfflineState, Position, import};
 use quorate_kv::{Import, Keyspace, RevisionBump, Storage};
 use thiserror::Error;
 
@@ -116,6 +115,7 @@ impl Restore {
         Ok(CheckedRestore {
             warning: backup.check_complete()?,
             keys: import::keys(&backup)?,
+            ancestry: ancestry_after(backup.position().as_ref()),
             backup,
             staging,
             bump: RevisionBump {
@@ -124,7 +124,6 @@ impl Restore {
             },
             member: self.member.clone(),
             is_closed: false,
-            ancestry: Ancestry::default(),
         })
     }
 }
@@ -188,16 +187,15 @@ impl CheckedRestore {
     }
 }
 
-/// Makes a cluster of one from the `state` in the data directory `from`. Clients may have seen later revisions, so the
+/// Makes a cluster of one from the `state` of a surviving member. Clients may have seen later revisions, so the
 /// revision jumps far above both that of the state and `revision_floor`.
 pub(crate) fn recover(
     state: OfflineState,
-    from: &Path,
     member: &ServerConfig,
     predecessor: Option<Predecessor>,
     revision_floor: u64,
 ) -> Result<(), RestoreError> {
-    let ancestry = ancestry_after(from, &state).map_err(|error| RestoreError::Write(error.into()))?;
+    let ancestry = ancestry_after(state.position());
     let staging = stage(member)?;
     let ahead = revision_floor.saturating_sub(state.revision().unsigned_abs());
     let bump = RevisionBump {
@@ -213,18 +211,11 @@ pub(crate) fn recover(
     staging.finish().map_err(of_staging)
 }
 
-/// Returns the ancestry of a cluster that starts with the `state` in the data directory `from`.
-fn ancestry_after(from: &Path, state: &OfflineState) -> Result<Ancestry, StorageError> {
-    let Some(owner) = quorate::storage::owner(from)? else {
-        return Ok(Ancestry::default());
-    };
-    let directory = OsDisk::open(from).map_err(io_error_at(from))?;
-    Ok(Ancestry::read(&directory)?.of_successor(owner.cluster, last_entry(state)))
-}
-
-fn last_entry(state: &OfflineState) -> EntryId {
-    let (index, term) = state.last_entry();
-    EntryId::new(Index(index), Term(term))
+/// Returns the ancestry of a cluster that starts with the state at `position`.
+fn ancestry_after(position: Option<&Position>) -> Ancestry {
+    position.map_or_else(Ancestry::default, |source| {
+        source.ancestry.of_successor(source.cluster, source.last)
+    })
 }
 
 /// Moves the staged data into the data directory if it was written completely. If `stop` interrupted the write, no

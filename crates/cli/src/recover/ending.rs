@@ -1,0 +1,183 @@
+//! The ways in which `quorate recover` ends, each with its exit code and the commands that the operator can run next.
+
+use super::intent::keep_flags;
+use super::{Options, show};
+use quorate::recovery::{Aborted, PlanError, RecoveryError, Source, SourceId, Stage, Survey};
+use std::fmt;
+
+/// The last message of the command.
+pub(super) struct Ending {
+    pub(super) kind: Kind,
+    pub(super) message: String,
+    /// Alternative commands, each after its purpose.
+    pub(super) suggestions: Vec<(String, String)>,
+}
+
+/// The field `result` of the JSON output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Kind {
+    Recovered,
+    Planned,
+    Failed,
+    NotNeeded,
+    NeedsChoice,
+    Unconfirmed,
+    Unfinished,
+}
+
+impl Kind {
+    pub(super) fn exit_code(self) -> u8 {
+        match self {
+            Self::Recovered | Self::Planned => 0,
+            Self::Failed => 1,
+            Self::NotNeeded => 3,
+            Self::NeedsChoice | Self::Unconfirmed => 4,
+            Self::Unfinished => 5,
+        }
+    }
+}
+
+impl Ending {
+    pub(super) fn new(kind: Kind, message: impl Into<String>) -> Self {
+        Self {
+            kind,
+            message: message.into(),
+            suggestions: Vec::new(),
+        }
+    }
+
+    pub(super) fn suggest(mut self, purpose: impl Into<String>, command: String) -> Self {
+        self.suggestions.push((purpose.into(), command));
+        self
+    }
+
+    /// Explains why the planner has refused.
+    pub(super) fn without_plan(error: &PlanError, survey: &Survey, options: &Options) -> Self {
+        let ending = |kind| Self::new(kind, format!("Nothing was changed: {error}."));
+        let failed = Self::new(Kind::Failed, format!("{error}. Nothing was changed."));
+        let again = options.repeated_with("");
+        match error {
+            PlanError::Healthy => ending(Kind::NotNeeded).with_healthy_choices(survey, options),
+            PlanError::QuorumIntact | PlanError::AlreadyActive(_) => ending(Kind::NotNeeded),
+            PlanError::SplitBrain(sides)
+            | PlanError::DifferentClusters(sides)
+            | PlanError::Incomparable(sides) => ending(Kind::NeedsChoice).with_choices(sides, options),
+            PlanError::BuilderUnreachable(name) => {
+                let mut sources = survey.sources();
+                sources.retain(|source| source.data.is_restorable());
+                let purpose =
+                    format!("Start member {name:?} and run this. Use --keep only if it is permanently down");
+                ending(Kind::NeedsChoice)
+                    .suggest(purpose, again)
+                    .with_choices(&sources, options)
+            }
+            PlanError::NoSource | PlanError::Unavailable(SourceId::Backup(_)) => {
+                let named = failed.suggest(
+                    "To use a snapshot file, a copied data directory or another backup location",
+                    options.repeated_with("--source PATH"),
+                );
+                named.with_longer_wait(survey, options)
+            }
+            PlanError::Unavailable(_) | PlanError::SiteNotReady(_) => failed.suggest(
+                "Check the name in the table above, and start the member if it is stopped. Then run",
+                again,
+            ),
+            PlanError::NoQuorum => failed.suggest("To repair the cluster", options.command_with("")),
+            PlanError::Busy(_) | PlanError::OlderRelease(_) | PlanError::NoSpace { .. } => {
+                failed.suggest("Then run", again)
+            }
+            PlanError::LocalWitness(_) | _ => failed,
+        }
+    }
+
+    /// Refuses to pass over an unreachable backup when no person has seen the warning.
+    pub(super) fn without_backup(survey: &Survey, options: &Options) -> Self {
+        let message =
+            "Nothing was changed: the continuous backup was not reached, and may have newer writes.";
+        Self::new(Kind::NeedsChoice, message)
+            .with_longer_wait(survey, options)
+            .suggest(
+                "To recover without the backup, and lose any writes that only it has",
+                options.repeated_with("--ignore-backup --yes"),
+            )
+    }
+
+    /// Explains the state of the cluster after the execution has failed at `stage`.
+    pub(super) fn aborted(error: RecoveryError, stage: Option<Stage>, options: &Options) -> Self {
+        let Some(stage) = stage else {
+            return anyhow::Error::from(error).into();
+        };
+        let is_canceled =
+            stage == Stage::Fencing || matches!(error, RecoveryError::Aborted(Aborted::BuildFailed(..)));
+        let state = if is_canceled {
+            "No data was changed, and the members that this command had stopped were told to resume."
+        } else if matches!(stage, Stage::Switching(..)) {
+            "The votes move only once a quorum and all members of the new site have the same members file, have \
+             caught up, and have no corrupt data."
+        } else {
+            "The recovery is unfinished, and members may be unavailable until you complete it."
+        };
+        Self::new(Kind::Unfinished, format!("{error}. {state}"))
+            .suggest("To complete the recovery", options.repeated_with(""))
+    }
+
+    fn with_choices(self, sources: &[Source], options: &Options) -> Self {
+        sources.iter().fold(self, |ending, source| {
+            let purpose = format!(
+                "To continue with {}, and discard the writes that it lacks",
+                show::source(source)
+            );
+            ending.suggest(purpose, options.command_with(&keep_flags(&source.id)))
+        })
+    }
+
+    fn with_longer_wait(self, survey: &Survey, options: &Options) -> Self {
+        if !show::is_backup_unreachable(survey) {
+            return self;
+        }
+        self.suggest(
+            "If the backup is only slow, or after you have made it accessible",
+            options.repeated_with("--backup-timeout 5m"),
+        )
+    }
+
+    fn with_healthy_choices(mut self, survey: &Survey, options: &Options) -> Self {
+        for name in show::unreachable_members(survey) {
+            let purpose =
+                format!("Start member {name:?}, with an empty disk if necessary. If it does not rejoin, run");
+            self = self.suggest(purpose, options.command_with(""));
+        }
+        let (files, lineages): (Vec<_>, Vec<_>) = survey
+            .external
+            .iter()
+            .cloned()
+            .partition(|source| matches!(source.id, SourceId::Path(_)));
+        if !lineages.is_empty() {
+            self = self.suggest(
+                "To return the whole cluster to an earlier time",
+                options.command_with("--time TIME"),
+            );
+        }
+        self.with_choices(&files, options)
+    }
+}
+
+impl From<anyhow::Error> for Ending {
+    fn from(error: anyhow::Error) -> Self {
+        Self::new(
+            Kind::Failed,
+            format!("{}. Nothing was changed.", crate::describe(&error)),
+        )
+    }
+}
+
+impl fmt::Display for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        for (purpose, command) in &self.suggestions {
+            write!(f, "\n\n{purpose}:\n  {command}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,268 @@
+//! `quorate recover`: the operator's side of a disaster recovery. [`quorate::recovery`] makes the decisions.
+//!
+//! ```text
+//! survey ──> plan ──> confirm ──> restore a backup or file ──> survey and plan again ──> execute
+//! ```
+//!
+//! No member is changed before the last step. A point-in-time recovery restores before it asks for confirmation,
+//! because only a replay shows whether the target can be reached, and at which revision.
+
+mod ending;
+mod intent;
+mod json;
+mod options;
+mod prepare;
+mod show;
+mod show_progress;
+mod sources;
+
+pub(crate) use options::Options;
+
+use crate::snapshot::Output;
+use anyhow::{Context, anyhow};
+use ending::{Ending, Kind};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use json::Record;
+use prepare::Prepared;
+use quorate::recovery::{
+    self, Aborted, Coordinator, ExecuteOptions, Intent, Plan, Progress, SourceId, Stage, Survey,
+};
+use quorate_ctl::{interrupt, output};
+use quorate_server::{ServerConfig, cluster_builder};
+use show_progress::ProgressLines;
+use sources::Sources;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, IsTerminal};
+use std::mem::discriminant;
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// Runs the command, and reports its result.
+pub(crate) async fn run(options: Options) -> ExitCode {
+    let mut record = Record::default();
+    let (Ok(ending) | Err(ending)) = recover(&options, &mut record).await;
+    if options.output == Output::Json {
+        let _ = output::print(&format!("{}\n", record.finish(&ending)));
+    }
+    if matches!(ending.kind, Kind::Failed | Kind::Unfinished) {
+        output::print_to_stderr(&format!("quorate: {ending}"));
+    } else {
+        say(&options, &format!("\n{ending}"));
+    }
+    ExitCode::from(ending.kind.exit_code())
+}
+
+async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Ending> {
+    let member = options.local.find()?;
+    let data_dir = &member.config.data_dir;
+    crate::backup::show_warnings();
+    if !options.dry_run {
+        // A failure only wastes space.
+        let _ = prepare::remove_abandoned(data_dir);
+    }
+
+    let mut sources = Sources::open(&member, options)?;
+    say(
+        options,
+        &format!(
+            "Examining the cluster from member {:?} ({})...",
+            member.config.name,
+            data_dir.display()
+        ),
+    );
+    let mut survey = sources.survey().await?;
+    let intent = intent::of(options, &survey, data_dir)?;
+    if let Intent::Keep(SourceId::Path(name)) = &intent {
+        sources.add_path(name)?;
+        survey = sources.survey().await?;
+    }
+
+    let planned = recovery::plan(&survey, &intent);
+    record.set_survey(&survey);
+    say(options, &show::survey(&survey, planned.as_ref().ok()));
+    let recovery = Recovery {
+        plan: planned.map_err(|error| Ending::without_plan(&error, &survey, options))?,
+        options,
+        record,
+        member: member.config,
+        sources,
+        survey,
+        nonce: RandomState::new().hash_one(()),
+        prepared: None,
+        interrupted: interrupt::catch().boxed().shared(),
+    };
+    recovery.run().await
+}
+
+/// A recovery that has a plan.
+struct Recovery<'a> {
+    options: &'a Options,
+    record: &'a mut Record,
+    member: ServerConfig,
+    sources: Sources,
+    survey: Survey,
+    plan: Plan,
+    nonce: u64,
+    prepared: Option<Prepared>,
+    /// Completes at the first Ctrl-C or termination signal.
+    interrupted: Shared<BoxFuture<'static, i32>>,
+}
+
+impl Recovery<'_> {
+    async fn run(mut self) -> Result<Ending, Ending> {
+        let planned_at = Instant::now();
+        let mut target = None;
+        if self.plan.intent == Intent::PointInTime {
+            self.prepare().await?;
+            let point = self.prepared.as_ref().and_then(|prepared| prepared.point);
+            target = Some(point.map_or_else(|| self.options.goal().to_string(), |point| point.to_string()));
+            self.record.set_target(self.options.goal(), point);
+        }
+        self.record.set_plan(&self.plan, &self.survey);
+        say(
+            self.options,
+            &show::plan(&self.plan, &self.survey, target.as_deref()),
+        );
+        if self.options.dry_run {
+            let ending = Ending::new(Kind::Planned, "This was a dry run, so nothing was changed.");
+            return Ok(ending.suggest("To execute the plan", self.options.repeated_with("")));
+        }
+
+        self.confirm().await?;
+        self.prepare().await?;
+        if !self.options.yes || planned_at.elapsed() > MAX_SURVEY_AGE {
+            self.plan_again().await?;
+        }
+        self.execute().await
+    }
+
+    async fn confirm(&self) -> Result<(), Ending> {
+        let options = self.options;
+        let can_ask = !options.yes && io::stdin().is_terminal();
+        if !can_ask && show::may_miss_backup(&self.plan, &self.survey) {
+            return Err(Ending::without_backup(&self.survey, options));
+        }
+        if options.yes {
+            return Ok(());
+        }
+        let unconfirmed = Ending::new(
+            Kind::Unconfirmed,
+            "The plan was not confirmed, so nothing was changed.",
+        );
+        if !can_ask {
+            return Err(unconfirmed.suggest("To execute it", options.repeated_with("--yes")));
+        }
+
+        output::print_to_stderr("\nExecute this plan? [y/N]");
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        // The runtime would wait for one of its own threads at exit, and this read cannot be canceled.
+        std::thread::spawn(move || sender.send(io::stdin().lines().next().and_then(Result::ok)));
+        let answer = tokio::select! {
+            line = receiver => line.ok().flatten().unwrap_or_default(),
+            _ = self.interrupted.clone() => String::new(),
+        };
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(unconfirmed),
+        }
+    }
+
+    /// Restores the plan's source, unless a member has it or it has been restored already.
+    async fn prepare(&mut self) -> anyhow::Result<()> {
+        let Some(rebuild) = self.plan.rebuild() else {
+            return Ok(());
+        };
+        if self.prepared.is_some() || matches!(rebuild.source.id, SourceId::Member(..)) {
+            return Ok(());
+        }
+        let target = (self.plan.intent == Intent::PointInTime).then(|| self.options.goal());
+        let source = target.map_or_else(|| show::label(&rebuild.source.id), |goal| goal.to_string());
+        say(
+            self.options,
+            &format!("\nRestoring {source} to a temporary directory..."),
+        );
+        let restored = Prepared::restore(&self.sources, rebuild, target, &self.member, self.nonce).await;
+        self.prepared = Some(restored.with_context(|| format!("cannot restore {source}"))?);
+        Ok(())
+    }
+
+    /// The execution contacts only the members that were reachable for its plan. Others may have returned since.
+    async fn plan_again(&mut self) -> Result<(), Ending> {
+        // A running cluster keeps extending its backup, which does not affect a state that the operator has selected.
+        if show::seeks_newest(&self.plan) {
+            self.sources.refresh_backup();
+        }
+        self.survey = tokio::select! {
+            survey = self.sources.survey() => survey?,
+            _ = self.interrupted.clone() => return Err(anyhow!("the recovery was canceled").into()),
+        };
+
+        // The restored data already occupies the space that the plan asked for.
+        if self.prepared.is_some()
+            && let Some(local) = self.survey.reports.get_mut(&self.survey.local)
+        {
+            local.free_bytes = None;
+        }
+        // This only avoids stopping members in vain. Once they have stopped, the coordinator compares their data with
+        // the confirmed plan.
+        let current = recovery::plan(&self.survey, &self.plan.intent)
+            .map_err(|error| anyhow!(Aborted::NoPlan(error)))?;
+        let has_same_action = discriminant(&current.action) == discriminant(&self.plan.action);
+        if !has_same_action || current.participants() != self.plan.participants() {
+            return Err(anyhow!(Aborted::Changed).into());
+        }
+        Ok(())
+    }
+
+    async fn execute(mut self) -> Result<Ending, Ending> {
+        let options = self.options;
+        let coordinator = Coordinator::new(&self.survey, self.plan, self.nonce);
+        let mut execution = ExecuteOptions::default();
+        execution.builder = Some(cluster_builder(self.member.clone()));
+
+        say(options, "");
+        let mut lines = ProgressLines::new();
+        let mut last_stage = None;
+        let on_progress = |progress: Progress<'_>| {
+            last_stage = Some(progress.stage);
+            // This call precedes the stage's first instruction.
+            if progress.stage != Stage::Fencing
+                && let Some(prepared) = &mut self.prepared
+            {
+                prepared.hand_over();
+            }
+            for line in lines.update(progress) {
+                say(options, &line);
+            }
+            match self.interrupted.clone().now_or_never() {
+                Some(_) => ControlFlow::Break(()),
+                None => ControlFlow::Continue(()),
+            }
+        };
+        let result = self
+            .sources
+            .client
+            .execute(&self.survey, coordinator, execution, on_progress)
+            .await;
+        let outcome = result.map_err(|error| Ending::aborted(error, last_stage, options))?;
+
+        self.record.set_outcome(&outcome, &self.survey);
+        Ok(Ending::new(
+            Kind::Recovered,
+            show_progress::outcome(&outcome, &self.survey, &self.member.data_dir),
+        ))
+    }
+}
+
+/// Prints text for the operator. A closed pipe must not abort a recovery, so errors are ignored.
+fn say(options: &Options, text: &str) {
+    match options.output {
+        Output::Text => drop(output::print(&format!("{text}\n"))),
+        Output::Json => output::print_to_stderr(text),
+    }
+}
+
+/// A survey takes about this long if a member is unreachable, so repeating it sooner would gain nothing.
+const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);

@@ -1,0 +1,154 @@
+//! The command line of `quorate recover`, and the commands that its messages suggest.
+
+use crate::local_member;
+use crate::snapshot::Output;
+use clap::Args;
+use quorate::archive::{Goal, Moment, rfc3339};
+use quorate_ctl::moment::{Moment as Time, with_days};
+use quorate_ctl::output::shell_word;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+/// The arguments of `quorate recover`.
+#[derive(Args, Clone)]
+#[command(after_help = HELP)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    pub(super) local: local_member::Flags,
+    /// Also consider this snapshot file (- for standard input), stopped or copied data directory, or continuous backup
+    /// location. Can be repeated
+    #[arg(long, value_name = "PATH|URL")]
+    pub(super) source: Vec<String>,
+    /// Continue with the history of this member, with this file or directory, or with the continuous backup, and
+    /// discard all writes that it lacks
+    #[arg(long, value_name = "NAME|PATH|backup", group = "intent")]
+    pub(super) keep: Option<String>,
+    /// Return the cluster to this point in the continuous backup: a timestamp such as 2026-01-31T12:00:00Z, or a
+    /// duration such as 15m for 15 minutes ago
+    #[arg(long, value_name = "TIME", group = "intent", value_parser = |text: &str| Time::parse(text).map(Time::time))]
+    time: Option<SystemTime>,
+    /// Return the cluster to this revision in the continuous backup
+    #[arg(long, value_name = "REVISION", group = "intent")]
+    revision: Option<u64>,
+    /// Backup lineage (timeline) to restore from, as shown by `quorate backup list`
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["replace", "switchover"])]
+    pub(super) lineage: Option<u64>,
+    /// Set this member's data aside, and give it a new copy from the running cluster
+    #[arg(long, value_name = "NAME", group = "intent")]
+    pub(super) replace: Option<String>,
+    /// Make this member's site the active one, without losing any write. The other site becomes the standby
+    #[arg(long, value_name = "NAME", group = "intent")]
+    pub(super) switchover: Option<String>,
+    /// Path to the key file of an encrypted backup [default: the member's --backup-key-file, for its own backup]
+    #[arg(long, value_name = "FILE")]
+    pub(super) key_file: Option<PathBuf>,
+    /// Do not examine the member's continuous backup, even though it may have the newest writes
+    #[arg(long, conflicts_with_all = ["time", "revision", "lineage"])]
+    pub(super) ignore_backup: bool,
+    /// How long to wait while examining the continuous backup. Does not limit the restore
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = |text: &str| with_days(text).ok_or("must be a duration such as 30s"))]
+    pub(super) backup_timeout: Duration,
+    /// Print the plan without executing it
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Execute the plan without asking for confirmation
+    #[arg(long, short = 'y')]
+    pub(super) yes: bool,
+    /// Output format. With json, the plan and the progress are also printed as text on standard error
+    #[arg(
+        long,
+        short = 'w',
+        visible_alias = "write-out",
+        value_enum,
+        default_value = "text"
+    )]
+    pub(super) output: Output,
+}
+
+impl Options {
+    /// Returns the target of a point-in-time recovery.
+    pub(super) fn goal(&self) -> Goal {
+        let moment = self
+            .revision
+            .map(Moment::Revision)
+            .or(self.time.map(Moment::Time));
+        let mut goal = Goal::from(moment.unwrap_or_default());
+        goal.lineage = self.lineage;
+        goal
+    }
+
+    /// Returns a command for the same member and sources, with other `flags`.
+    pub(super) fn command_with(&self, flags: &str) -> String {
+        let paths = [
+            ("--data-dir", &self.local.data_dir),
+            ("--config-file", &self.local.config_file),
+            ("--key-file", &self.key_file),
+        ];
+        let mut words = vec!["quorate recover".to_owned()];
+        for (name, path) in paths {
+            words.extend(path.as_ref().map(|path| flag(name, &path.to_string_lossy())));
+        }
+        words.extend(self.source.iter().map(|source| flag("--source", source)));
+        if self.ignore_backup {
+            words.push("--ignore-backup".to_owned());
+        }
+        words.push(flags.to_owned());
+        words.join(" ").trim_end().to_owned()
+    }
+
+    /// Returns this command with additional `flags`. A relative time is made absolute, so that the target stays the same.
+    pub(super) fn repeated_with(&self, flags: &str) -> String {
+        let values = [
+            ("--keep", self.keep.clone()),
+            ("--time", self.time.map(rfc3339)),
+            ("--revision", self.revision.map(|number| number.to_string())),
+            ("--lineage", self.lineage.map(|number| number.to_string())),
+            ("--replace", self.replace.clone()),
+            ("--switchover", self.switchover.clone()),
+        ];
+        let given = values
+            .into_iter()
+            .filter_map(|(name, value)| Some(flag(name, &value?)));
+        self.command_with(&Vec::from_iter(given.chain([flags.to_owned()])).join(" "))
+    }
+}
+
+/// Formats a flag and its value for a shell.
+pub(super) fn flag(name: &str, value: &str) -> String {
+    format!("{name} {}", shell_word(value))
+}
+
+const HELP: &str = "\
+Run this command on the machine of any member, as root or as the member's user.
+First start all the members that you can, even those with empty disks. The
+command compares their data and the continuous backup, prints a plan, and asks
+for confirmation. It keeps the old data, and can be rerun after an interruption.
+
+Without flags, it recovers from a lost member, quorum loss, the loss of all
+data, or members restored from volume snapshots. On a standby whose primary site
+is lost, it fails over.
+
+Examples:
+  quorate recover                              continue with the newest data
+  quorate recover --dry-run                    only print the plan
+  quorate recover --source backup.db           also consider a snapshot file
+  quorate recover --source /mnt/old/quorate    also consider a data directory
+  quorate recover --source s3://bucket/prefix  use another backup location
+  quorate recover --keep backup.db             return to a snapshot file
+  quorate recover --time 15m                   undo the last 15 minutes
+  quorate recover --revision 1042              return to a revision
+  quorate recover --keep a                     after split brain, keep a's side
+  quorate recover --replace b                  replace the data of member b
+  quorate recover --switchover d               move to the site of standby d
+
+On Kubernetes:
+  kubectl exec -it quorate-0 -- quorate recover
+  kubectl exec -i quorate-0 -- quorate recover --source - --yes < backup.db
+
+Exit codes:
+  0  the recovery is complete, or --dry-run has printed a plan
+  1  an error occurred, and nothing was changed
+  2  the command line is invalid
+  3  no recovery is needed
+  4  a choice or a confirmation is needed, and nothing was changed
+  5  the recovery was started but not completed; run the command again";

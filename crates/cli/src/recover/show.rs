@@ -1,0 +1,366 @@
+//! Describes a survey and a plan to an operator who has not read the manual.
+
+use super::sources::STDIN;
+use comfy_table::{Table, presets};
+use quorate::recovery::{
+    Action, Activity, Condition, Data, Intent, Loss, MemberReport, Plan, Rebuild, Slot, Source, SourceId,
+    Survey,
+};
+use quorate_ctl::output::size;
+use std::collections::BTreeSet;
+
+/// Describes the situation, the sources, and what was not reached.
+pub(super) fn survey(survey: &Survey, plan: Option<&Plan>) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header([
+        "SOURCE",
+        "STATE",
+        "CLUSTER",
+        "LAST ENTRY",
+        "REVISION",
+        "",
+    ]);
+    for source in survey.sources() {
+        let data = &source.data;
+        table.add_row([
+            label(&source.id),
+            state(&source, survey),
+            or_unknown(data.cluster()),
+            or_unknown(data.last()),
+            or_unknown(data.revision),
+            plan.map_or("", |plan| mark(&source, plan)).to_owned(),
+        ]);
+    }
+    for (name, report) in survey
+        .reports
+        .iter()
+        .filter(|(_, report)| report.current().is_none())
+    {
+        table.add_row([
+            format!("member {name:?}"),
+            format!("{}, no data", activity(report)),
+        ]);
+    }
+
+    let unreachable = survey
+        .unreachable
+        .iter()
+        .map(|it| format!("{}: {}", it.id, it.reason));
+    format!(
+        "\n{}\n\n{}{}",
+        situation(survey),
+        table.trim_fmt(),
+        section("Not reached", unreachable)
+    )
+}
+
+fn situation(survey: &Survey) -> String {
+    let reports = || survey.reports.values();
+    let serving = reports().filter(|report| report.activity == Activity::Serving);
+    let clusters = BTreeSet::from_iter(serving.map(MemberReport::cluster));
+    let state = match clusters.len() {
+        _ if reports().any(|report| report.fence.is_some()) => "An earlier recovery is unfinished.",
+        0 => "No reachable member has a leader, so none of them accepts writes.",
+        1 => "The cluster has a leader.",
+        _ => "The members are running separate clusters, each with its own leader.",
+    };
+    let with_data = reports()
+        .filter_map(MemberReport::current)
+        .filter(|data| data.is_restorable());
+    format!(
+        "{state}\nReached {} of {} members, {} with usable data.",
+        survey.reports.len(),
+        survey.peers.len(),
+        with_data.count()
+    )
+}
+
+fn state(source: &Source, survey: &Survey) -> String {
+    let condition = condition(&source.data);
+    match &source.id {
+        SourceId::Member(name, Slot::Current) => format!("{}, {condition}", activity(&survey.reports[name])),
+        SourceId::Member(..) | SourceId::Backup(_) | SourceId::Path(_) | _ => condition.to_owned(),
+    }
+}
+
+fn activity(report: &MemberReport) -> &'static str {
+    match report.activity {
+        Activity::Stopped => "stopped",
+        Activity::Waiting => "waiting",
+        Activity::Leaderless => "no leader",
+        Activity::Serving => "serving",
+        Activity::Busy | _ => "busy",
+    }
+}
+
+pub(super) fn condition(data: &Data) -> &'static str {
+    match data.condition {
+        _ if data.is_witness() => "witness",
+        Condition::Intact => "intact",
+        Condition::Retired => "readable",
+        Condition::Corrupt | _ => "unusable",
+    }
+}
+
+fn mark(source: &Source, plan: &Plan) -> &'static str {
+    let Some(chosen) = plan.rebuild().map(|rebuild| &rebuild.source) else {
+        return "";
+    };
+    match (source.id == chosen.id, plan.intent == Intent::Repair) {
+        (true, true) => "<- newest",
+        (true, false) => "<- selected",
+        (false, _) => "",
+    }
+}
+
+/// Describes the steps and the risks of a plan. `target` is the point that a point-in-time recovery has resolved.
+pub(super) fn plan(plan: &Plan, survey: &Survey, target: Option<&str>) -> String {
+    let steps = steps(plan, survey, target).into_iter().zip(1..);
+    let numbered = String::from_iter(steps.map(|(step, number)| format!("\n  {number}. {step}")));
+    let mut losses = losses(plan, survey, target);
+    if losses.is_empty() {
+        losses.push("No write that any of the sources above has.".to_owned());
+    }
+    format!(
+        "\nPlan:{numbered}{}{}",
+        section("What may be lost", losses),
+        section("WARNING", warnings(plan, survey))
+    )
+}
+
+fn steps(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
+    let mut steps = Vec::new();
+    match &plan.action {
+        Action::Rebuild(rebuild) => {
+            let data = target.map_or_else(
+                || source(&rebuild.source),
+                |target| format!("{target} in the continuous backup"),
+            );
+            steps.push(format!(
+                "Stop serving clients on {}, and keep any current data in `set-aside`.",
+                members(&plan.participants())
+            ));
+            steps.push(format!(
+                "Create a new cluster on member {:?} from {data}.",
+                rebuild.builder
+            ));
+            steps.push(
+                "Raise the revision and compact the history, so that watching clients reload their keys."
+                    .to_owned(),
+            );
+            if rebuild.is_failover {
+                steps.push(format!(
+                    "Fail over to the site of member {:?}. The other site becomes the standby.",
+                    rebuild.builder
+                ));
+            }
+        }
+        Action::Switchover(_, site) => {
+            let at_site = survey.peers.iter().filter(|(_, peer)| peer.site == *site);
+            let voters = at_site.map(|(name, _)| name.clone()).collect();
+            steps.push(format!(
+                "Move the votes to {}. The other site becomes the standby.",
+                members(&voters)
+            ));
+        }
+        Action::Continue(cluster) => {
+            steps.push(format!("Keep cluster {cluster}, with its data and revisions."));
+            if !plan.rejoining.is_empty() {
+                steps.push(format!(
+                    "Stop serving clients on {}, and keep any current data in `set-aside`.",
+                    members(&plan.rejoining)
+                ));
+            }
+        }
+        _ => {}
+    }
+    if !plan.resuming.is_empty() {
+        steps.push(format!(
+            "Resume {}, which an earlier recovery has stopped.",
+            members(&plan.resuming)
+        ));
+    }
+    if !plan.rejoining.is_empty() {
+        steps.push(format!(
+            "Add {} to that cluster, with a new copy of its data.",
+            members(&plan.rejoining)
+        ));
+    }
+    steps
+}
+
+pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
+    let mut lines = Vec::from_iter(plan.losses.iter().map(loss));
+    let Some(rebuild) = plan.rebuild() else {
+        return lines;
+    };
+    if plan.intent == Intent::PointInTime {
+        return vec![format!(
+            "ALL writes after {} are discarded, including changes to leases and users. The cluster has reached \
+             revision {}.",
+            target.unwrap_or("the target"),
+            rebuild.highest_revision
+        )];
+    }
+
+    let has_data = |name: &String| {
+        survey
+            .reports
+            .get(name)
+            .and_then(MemberReport::current)
+            .is_some_and(|data| data.log.is_some())
+    };
+    let unknown = BTreeSet::from_iter(survey.peers.keys().filter(|name| !has_data(name)).cloned());
+    if unknown.is_empty() {
+        lines.push(
+            "Any later writes, if the members were restored from older copies of their data.".to_owned(),
+        );
+    } else {
+        lines.push(format!("Any later writes that only {} had.", members(&unknown)));
+    }
+    lines
+}
+
+fn loss(loss: &Loss) -> String {
+    match loss {
+        Loss::Newer(id, 1) => format!("The last log entry of {}.", label(id)),
+        Loss::Newer(id, count) => format!("The last {count} log entries of {}.", label(id)),
+        Loss::Conflicting(id) => format!(
+            "The last log entries of {}, which conflict with the chosen data.",
+            label(id)
+        ),
+        Loss::OtherHistory(id) => format!(
+            "ALL writes that only {} has, because its history has diverged.",
+            label(id)
+        ),
+        Loss::Unknown(id) => format!(
+            "Any newer writes in {}, which cannot be compared with the chosen data.",
+            label(id)
+        ),
+        other => format!("{other:?}"),
+    }
+}
+
+pub(super) fn warnings(plan: &Plan, survey: &Survey) -> Vec<String> {
+    let mut lines = Vec::new();
+    if may_miss_backup(plan, survey) {
+        lines.push(
+            "The continuous backup was NOT examined. It may have newer writes, which this plan would lose."
+                .to_owned(),
+        );
+    }
+    let unreachable = unreachable_members(survey);
+    if plan.rebuild().is_some() && !unreachable.is_empty() {
+        lines.push(format!(
+            "This command cannot stop {}. Continue only if you have made sure that unreachable members are down \
+             and stay down: behind a network partition, they may still accept writes (split brain). If you can \
+             bring them back with their data, do that first.",
+            members(&unreachable)
+        ));
+    }
+
+    let required = plan.rebuild().map_or_else(|| serving_bytes(survey), state_bytes);
+    for name in &plan.rejoining {
+        let stores_data = survey
+            .peers
+            .get(name)
+            .is_some_and(|peer| peer.kind != quorate::MemberKind::Witness);
+        let free = survey.reports.get(name).and_then(|report| report.free_bytes);
+        if let Some(free) = free.filter(|free| stores_data && *free < required) {
+            lines.push(format!(
+                "Member {name:?} needs about {} of free disk space to rejoin, but has {}. Free some space, or \
+                 enlarge its disk.",
+                size(required),
+                size(free)
+            ));
+        }
+    }
+    lines
+}
+
+fn serving_bytes(survey: &Survey) -> u64 {
+    let serving = survey
+        .reports
+        .values()
+        .filter(|report| report.activity == Activity::Serving);
+    serving
+        .filter_map(|report| Some(report.current()?.required_bytes))
+        .max()
+        .unwrap_or(0)
+}
+
+fn state_bytes(rebuild: &Rebuild) -> u64 {
+    // Only the member that restores a continuous backup needs space for two copies.
+    let copies = if matches!(rebuild.source.id, SourceId::Backup(_)) {
+        2
+    } else {
+        1
+    };
+    rebuild.source.data.required_bytes / copies
+}
+
+/// True unless the operator has selected one exact state.
+pub(super) fn seeks_newest(plan: &Plan) -> bool {
+    matches!(plan.intent, Intent::Repair | Intent::Keep(SourceId::Member(..)))
+}
+
+/// True if the plan might have used the continuous backup, had it been reached.
+pub(super) fn may_miss_backup(plan: &Plan, survey: &Survey) -> bool {
+    plan.rebuild().is_some() && seeks_newest(plan) && is_backup_unreachable(survey)
+}
+
+pub(super) fn is_backup_unreachable(survey: &Survey) -> bool {
+    survey
+        .unreachable
+        .iter()
+        .any(|source| source.id == SourceId::Backup(None))
+}
+
+pub(super) fn unreachable_members(survey: &Survey) -> BTreeSet<String> {
+    survey
+        .peers
+        .keys()
+        .filter(|name| !survey.reports.contains_key(*name))
+        .cloned()
+        .collect()
+}
+
+/// Names a source, and says how far it has got.
+pub(super) fn source(source: &Source) -> String {
+    let name = label(&source.id);
+    match (source.data.revision, source.data.last()) {
+        (Some(revision), _) => format!("{name} at revision {revision}"),
+        (None, Some(last)) => format!("{name} at log entry {last}"),
+        (None, None) => name,
+    }
+}
+
+pub(super) fn label(id: &SourceId) -> String {
+    if matches!(id, SourceId::Path(name) if name == STDIN) {
+        return "the snapshot on standard input".to_owned();
+    }
+    id.to_string()
+}
+
+pub(super) fn members(set: &BTreeSet<String>) -> String {
+    let noun = if set.len() == 1 { "member" } else { "members" };
+    format!("{noun} {}", names(set))
+}
+
+pub(super) fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(names.into_iter().map(|name| format!("{name:?}"))).join(", ")
+}
+
+/// Formats a list under a heading, or nothing if the list is empty.
+pub(super) fn section(heading: &str, items: impl IntoIterator<Item = String>) -> String {
+    let list = String::from_iter(items.into_iter().map(|item| format!("\n  - {item}")));
+    if list.is_empty() {
+        list
+    } else {
+        format!("\n\n{heading}:{list}")
+    }
+}
+
+fn or_unknown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
+}

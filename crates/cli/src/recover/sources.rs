@@ -1,0 +1,260 @@
+//! Examines everything that a cluster could be recovered from. Changes nothing.
+
+use super::Options;
+use crate::local_member::LocalMember;
+use anyhow::{Context, bail, ensure};
+use quorate::archive::{ArchiveConfig, ArchiveError};
+use quorate::recovery::{self, Activity, Data, LogSummary, Source, SourceId, Survey, Unreachable, inspect};
+use quorate::storage::{Disk, OfflineDirectory, OfflineError, OsDisk};
+use quorate_ctl::output;
+use quorate_server::{Backup, HashCheck};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Seek};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::{block_in_place, spawn_blocking};
+
+/// The members, the continuous backup, and the paths that the operator has named.
+pub(super) struct Sources {
+    pub(super) client: recovery::LocalMember,
+    pub(super) backup: Option<ArchiveConfig>,
+    backup_timeout: Duration,
+    /// The backup's lineages or the reason why it is unreachable, once it has been examined.
+    lineages: Option<Result<Vec<Source>, String>>,
+    /// By the name on the command line.
+    pub(super) paths: BTreeMap<String, (LocalCopy, Data)>,
+}
+
+/// A source on this machine that no member uses.
+#[derive(Clone)]
+pub(super) enum LocalCopy {
+    Directory(PathBuf),
+    File(PathBuf),
+    /// A snapshot file from a pipe. The temporary file has no name, so that no exit can leave it behind.
+    Piped(Arc<File>),
+}
+
+impl Sources {
+    /// Reads the files and directories on the command line.
+    pub(super) fn open(member: &LocalMember, options: &Options) -> anyhow::Result<Self> {
+        let (locations, paths): (Vec<_>, Vec<_>) =
+            options.source.iter().partition(|name| is_backup_location(name));
+        let mut sources = Self {
+            client: member.recovery_client()?,
+            backup: select_backup(member, options, &locations)?,
+            backup_timeout: options.backup_timeout,
+            lineages: None,
+            paths: BTreeMap::new(),
+        };
+        for name in paths {
+            sources.add_path(name)?;
+        }
+        Ok(sources)
+    }
+
+    /// Reads a snapshot file or a data directory, and includes it in later surveys.
+    pub(super) fn add_path(&mut self, name: &str) -> anyhow::Result<()> {
+        if !self.paths.contains_key(name) {
+            let examine = || {
+                let copy = LocalCopy::open(name)?;
+                let data = copy.describe()?;
+                anyhow::Ok((copy, data))
+            };
+            let examined =
+                block_in_place(examine).with_context(|| format!("cannot use {name:?} as a source"))?;
+            self.paths.insert(name.to_owned(), examined);
+        }
+        Ok(())
+    }
+
+    /// Makes the next survey examine the backup again, unless that would only repeat a timeout.
+    pub(super) fn refresh_backup(&mut self) {
+        self.lineages.take_if(|lineages| lineages.is_ok());
+    }
+
+    pub(super) async fn survey(&mut self) -> anyhow::Result<Survey> {
+        let (mut survey, lineages) = tokio::try_join!(self.survey_members(), self.survey_backup())?;
+        match self.lineages.insert(lineages).clone() {
+            Ok(lineages) => survey.external = lineages,
+            Err(reason) => survey.unreachable.push(Unreachable {
+                id: SourceId::Backup(None),
+                reason,
+                is_older_release: false,
+            }),
+        }
+        survey
+            .external
+            .extend(self.paths.iter().map(|(name, (_, data))| Source {
+                id: SourceId::Path(name.clone()),
+                data: data.clone(),
+            }));
+        Ok(survey)
+    }
+
+    async fn survey_members(&self) -> anyhow::Result<Survey> {
+        let started = Instant::now();
+        loop {
+            let survey = self.client.survey_for_plan().await?;
+            if !has_leader_without_quorum(&survey) || started.elapsed() >= LEADER_TIMEOUT {
+                return Ok(survey);
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn survey_backup(&self) -> anyhow::Result<Result<Vec<Source>, String>> {
+        if let Some(lineages) = &self.lineages {
+            return Ok(lineages.clone());
+        }
+        let Some(backup) = self.backup.clone() else {
+            return Ok(Ok(Vec::new()));
+        };
+        let url = backup.url();
+        let timeout = self.backup_timeout;
+        match spawn_blocking(move || backup.sources(timeout)).await? {
+            // A volume that is not mounted looks like this too.
+            Ok(lineages) if lineages.is_empty() => {
+                Ok(Err(format!("{url} contains no backup, or is not mounted")))
+            }
+            Ok(lineages) => Ok(Ok(lineages)),
+            Err(ArchiveError::Bucket(error)) => Ok(Err(format!("{url}: {error}"))),
+            Err(error) => bail!(
+                "cannot read the continuous backup at {url}: {error}. Use --key-file to select a key, or \
+                 --ignore-backup to recover without the writes that only the backup has"
+            ),
+        }
+    }
+}
+
+/// A member believes in a lost leader until its election timeout, and the cluster would look healthy until then.
+fn has_leader_without_quorum(survey: &Survey) -> bool {
+    let serving = survey
+        .reports
+        .values()
+        .filter(|report| report.activity == Activity::Serving);
+    let memberships = Vec::from_iter(serving.filter_map(|report| report.current()?.membership.as_ref()));
+    let is_serving = |voter| memberships.iter().any(|(node, _)| *node == voter);
+    memberships
+        .iter()
+        .any(|(_, members)| !members.has_quorum(is_serving))
+}
+
+fn select_backup(
+    member: &LocalMember,
+    options: &Options,
+    locations: &[&String],
+) -> anyhow::Result<Option<ArchiveConfig>> {
+    ensure!(
+        locations.len() <= 1,
+        "only one --source can be a continuous backup location"
+    );
+    let uses_running_cluster = options.replace.is_some() || options.switchover.is_some();
+    let own = member
+        .options
+        .backup
+        .clone()
+        .filter(|_| !options.ignore_backup && !uses_running_cluster);
+    let named = locations.first().map(|url| ArchiveConfig::new(url)).transpose()?;
+    let selected = match (own, named) {
+        (Some(own), Some(named)) if own.url() != named.url() => {
+            output::print_error(&format!(
+                "warning: --source replaces the member's backup location {}, which is not examined",
+                own.url()
+            ));
+            Some(named)
+        }
+        (own, named) => own.or(named),
+    };
+    Ok(selected.map(|backup| options.key_file.iter().fold(backup, ArchiveConfig::key_file)))
+}
+
+pub(super) fn is_backup_location(name: &str) -> bool {
+    let mut entries = fs::read_dir(name).into_iter().flatten().flatten();
+    name.contains("://") || entries.any(|entry| entry.file_name().to_string_lossy().starts_with("lineage-"))
+}
+
+impl LocalCopy {
+    fn open(name: &str) -> anyhow::Result<Self> {
+        if name == STDIN {
+            return Self::buffer(io::stdin());
+        }
+        let metadata = fs::metadata(name)?;
+        if metadata.is_dir() {
+            Ok(Self::Directory(name.into()))
+        } else if metadata.is_file() {
+            Ok(Self::File(name.into()))
+        } else {
+            bail!("it is neither a file nor a directory; use - to read a snapshot file from standard input")
+        }
+    }
+
+    fn buffer(mut input: impl io::Read) -> anyhow::Result<Self> {
+        let copied = tempfile::tempfile().and_then(|mut file| io::copy(&mut input, &mut file).map(|_| file));
+        let file = copied
+            .context("cannot write a temporary file; set TMPDIR to a directory with enough free space")?;
+        Ok(Self::Piped(Arc::new(file)))
+    }
+
+    /// Returns a path from which the copy can be read.
+    pub(super) fn path(&self) -> io::Result<PathBuf> {
+        match self {
+            Self::Directory(path) | Self::File(path) => Ok(path.clone()),
+            Self::Piped(file) => {
+                // On macOS, opening this path shares the offset.
+                file.as_ref().rewind()?;
+                Ok(format!("/dev/fd/{}", file.as_raw_fd()).into())
+            }
+        }
+    }
+
+    fn describe(&self) -> anyhow::Result<Data> {
+        match self {
+            Self::Directory(path) => describe_directory(path),
+            Self::File(_) | Self::Piped(_) => describe_file(&self.path()?),
+        }
+    }
+}
+
+fn describe_directory(path: &Path) -> anyhow::Result<Data> {
+    // This holds the directory's lock. Corruption is left to the inspection, which reports it as a condition.
+    let opened = OfflineDirectory::open(path);
+    ensure!(
+        !matches!(opened, Err(OfflineError::InUse(_))),
+        "a running member is using it; this cluster's members are examined without --source"
+    );
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(path)?);
+    inspect::copy(&disk)?.context("it contains neither a member's data nor a continuous backup")
+}
+
+fn describe_file(path: &Path) -> anyhow::Result<Data> {
+    let file = match Backup::open(path, HashCheck::Required) {
+        Err(quorate_server::BackupError::NoHash { .. }) => {
+            bail!("it is truncated, or is not a snapshot file")
+        }
+        opened => opened?,
+    };
+    let status = file.status()?;
+    let mut data = Data::default();
+    data.revision = Some(status.revision.unsigned_abs());
+    data.required_bytes = status.total_size;
+    if let Some(position) = file.position() {
+        data.revision = data.revision.max(Some(position.ancestry.first_revision));
+        data.ancestry = position.ancestry;
+        data.log = Some(LogSummary {
+            cluster: position.cluster,
+            last: position.last,
+            committed: position.committed,
+            term_starts: Vec::new(),
+        });
+    }
+    Ok(data)
+}
+
+/// The name of standard input as a source.
+pub(super) const STDIN: &str = "-";
+/// Several default election timeouts. A leader that outlasts it has a quorum that this machine cannot reach.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
