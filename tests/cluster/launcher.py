@@ -91,6 +91,8 @@ class Node:
     # These flags override the launcher's own. `--cert-file` and `--peer-cert-file` turn its URLs into https.
     flags: list[str] = field(default_factory=list)
     is_witness: bool = False
+    # Whether the members file has the keyword `standby` for it.
+    is_standby: bool = False
     # The words before the command that starts it.
     wrapper: list[str] = field(default_factory=list)
     process: subprocess.Popen[bytes] | None = None
@@ -246,6 +248,8 @@ class Cluster:
         self.text = ""
         # If false, the nodes get their lists as flags.
         self.is_managed = True
+        # If true, the nodes with the keyword `standby` are expected to vote instead of the others.
+        self.is_standby_site_active = False
         # What other threads have seen go wrong. The next wait reports it.
         self.violations: list[str] = []
 
@@ -265,7 +269,10 @@ class Cluster:
 
     def write_file(self, nodes: Iterable[Node], last_line: str = "") -> None:
         self.listed = list(nodes)
-        lines = [f"{node.name}={node.host}:{self.listed_port}{' witness' * node.is_witness}" for node in self.listed]
+        lines = [
+            f"{node.name}={node.host}:{self.listed_port}{' witness' * node.is_witness}{' standby' * node.is_standby}"
+            for node in self.listed
+        ]
         self.text = "\n".join([*lines, last_line, ""])
         for node in self.nodes:
             node.write_file(self.text)
@@ -348,7 +355,10 @@ class Cluster:
         return self.wait(f"an answer to {method}", lambda: node.call(method, body))
 
     def settle(self, gone: Iterable[str] = ()) -> dict[str, str]:
-        """Waits until exactly the listed nodes vote and are ready, under no id in `gone`. Returns their ids by name."""
+        """Waits until exactly the listed nodes are ready members, under no id in `gone`, and the active site votes.
+
+        Returns their ids by name.
+        """
         old_ids = set(gone)
 
         def attempt() -> dict[str, str] | None:
@@ -357,7 +367,8 @@ class Cluster:
             ids = {node.name: node.status()["header"]["member_id"] for node in self.listed}
             members = self.listed[0].call("cluster/member/list", {"linearizable": True})["members"]
             voters = {member.get("name"): member["ID"] for member in members if not member.get("isLearner")}
-            if voters != ids or len(members) != len(ids) or old_ids & set(ids.values()):
+            active = {node.name: ids[node.name] for node in self.listed if node.is_standby == self.is_standby_site_active}
+            if voters != active or len(members) != len(ids) or old_ids & set(ids.values()):
                 raise Unanswered(f"the processes are {ids}, and the members are {members}")
             return ids
 

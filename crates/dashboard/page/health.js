@@ -68,7 +68,7 @@ function describe(member, status, reports) {
     ...member,
     report,
     level: LEVELS[state],
-    role: leads ? "leader" : member.witness ? "witness" : member.voter ? "follower" : "learner",
+    role: leads ? "leader" : roleOf(member),
     lag: unsent === null ? null : unsent + (report?.unapplied ?? 0),
     up: !findings.some(({ cause }) => cause === "down" || cause === "silent"),
     stores: !findings.some(({ effect }) => effect === "not_storing"),
@@ -76,6 +76,12 @@ function describe(member, status, reports) {
     uptime,
     disk,
   };
+}
+
+function roleOf(member) {
+  if (member.standby) return "standby";
+  if (member.witness) return "witness";
+  return member.voter ? "follower" : "learner";
 }
 
 function aboutFailure(status, members) {

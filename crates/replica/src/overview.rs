@@ -6,6 +6,7 @@ use quorate_raft::{MemberKind, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::health::State;
+use crate::managed::is_standby;
 use crate::{Machine, MemberContext, Replica};
 
 /// A summary of cluster status, membership and health, as reported by one member. The `Display`
@@ -40,7 +41,7 @@ pub struct MemberOverview {
     pub name: String,
     /// The member's peer addresses.
     pub addresses: Vec<String>,
-    /// The member's role: `"leader"`, `"follower"`, `"witness"` or `"learner"`.
+    /// The member's role: `"leader"`, `"follower"`, `"witness"`, `"standby"` or `"learner"`.
     pub role: String,
     /// The [name](State::name) of the member's health status.
     pub health: String,
@@ -61,6 +62,7 @@ impl<M: Machine> Replica<M> {
             let MemberContext { name, addresses } = MemberContext::of(&info);
             let role = match info.kind {
                 _ if status.leader == Some(node) => "leader",
+                _ if is_standby(&status.configuration, node) => "standby",
                 _ if !status.configuration.is_voter(node) => "learner",
                 MemberKind::Full => "follower",
                 MemberKind::Witness => "witness",

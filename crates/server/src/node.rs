@@ -340,11 +340,22 @@ impl Node {
         raft.configuration.is_member(raft.id) && !raft.configuration.is_voter(raft.id)
     }
 
+    /// True if this member is a standby: a learner that serves clients, and is not waiting for a promotion.
+    pub(crate) fn is_standby(&self) -> bool {
+        let raft = self.raft.borrow();
+        quorate::managed::is_standby(&raft.configuration, raft.id)
+    }
+
     /// True if this member has just got its vote, and the change that gives it has not ended. Until then the cluster
     /// also needs a majority of the old voters.
     pub(crate) fn is_joining(&self) -> bool {
         let raft = self.raft.borrow();
-        raft.configuration.is_joint() && !raft.configuration.outgoing().contains(&raft.id)
+        let members = &raft.configuration;
+        // In a switchover, all old voters stay as learners. The new ones were already serving, and must remain ready.
+        let is_switchover = members
+            .pending()
+            .is_some_and(|target| target.learners().is_superset(members.outgoing()));
+        members.is_joint() && !members.outgoing().contains(&raft.id) && !is_switchover
     }
 
     /// The configuration of the member.

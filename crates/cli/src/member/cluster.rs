@@ -32,25 +32,40 @@ pub(super) struct Cluster {
     flags: ClusterFlags,
     /// The token of the login, once an endpoint has accepted it.
     token: OnceCell<Token>,
-    witnesses: RefCell<Witnesses>,
+    roles: RefCell<Roles>,
 }
 
-/// The ids of the witnesses. `None` if the server does not report them: etcd, or Quorate before 0.2.2.
+/// The ids of the members whose roles etcd's messages cannot express.
 #[derive(Clone, Default)]
-pub(super) struct Witnesses(Option<BTreeSet<u64>>);
+pub(super) struct Roles {
+    /// `None` if the server does not report them: etcd, or Quorate before 0.2.2.
+    witnesses: Option<BTreeSet<u64>>,
+    standbys: BTreeSet<u64>,
+}
 
-impl Witnesses {
+impl Roles {
     fn of(metadata: &MetadataMap) -> Self {
-        let text = metadata
-            .get("quorate-witnesses")
-            .and_then(|value| value.to_str().ok());
-        let parse = |id| u64::from_str_radix(id, 16).ok();
-        Self(text.map(|text| text.split(',').filter_map(parse).collect()))
+        let ids = |key: &str| {
+            let text = metadata.get(key)?.to_str().ok()?;
+            Some(
+                text.split(',')
+                    .filter_map(|id| u64::from_str_radix(id, 16).ok())
+                    .collect(),
+            )
+        };
+        Self {
+            witnesses: ids("quorate-witnesses"),
+            standbys: ids("quorate-standbys").unwrap_or_default(),
+        }
     }
 
     /// Whether a member is a witness, if that is known.
-    pub(super) fn contains(&self, member: &Member) -> Option<bool> {
-        self.0.as_ref().map(|ids| ids.contains(&member.id))
+    pub(super) fn is_witness(&self, member: &Member) -> Option<bool> {
+        self.witnesses.as_ref().map(|ids| ids.contains(&member.id))
+    }
+
+    pub(super) fn is_standby(&self, member: &Member) -> bool {
+        self.standbys.contains(&member.id)
     }
 }
 
@@ -148,7 +163,7 @@ impl Cluster {
             targets,
             flags,
             token: OnceCell::new(),
-            witnesses: RefCell::default(),
+            roles: RefCell::default(),
         })
     }
 
@@ -170,9 +185,9 @@ impl Cluster {
         Ok(self.list().await?.0)
     }
 
-    /// The witnesses as of the last call that listed or added members.
-    pub(super) fn witnesses(&self) -> Witnesses {
-        self.witnesses.borrow().clone()
+    /// The roles as of the last call that listed or added members.
+    pub(super) fn roles(&self) -> Roles {
+        self.roles.borrow().clone()
     }
 
     /// The members, and the names of those that were never started.
@@ -180,7 +195,7 @@ impl Cluster {
         let list = async |mut client: ClusterClient<AuthenticatedChannel>| {
             let request = MemberListRequest { linearizable: true };
             let response = client.member_list(request).await?;
-            self.witnesses.replace(Witnesses::of(response.metadata()));
+            self.roles.replace(Roles::of(response.metadata()));
             let names = UnstartedNames::of(response.metadata());
             Ok((response.into_inner().members, names))
         };
@@ -233,7 +248,7 @@ impl Cluster {
                 metadata.insert("quorate-replaces", dead);
             }
             let response = client.member_add(request).await?;
-            self.witnesses.replace(Witnesses::of(response.metadata()));
+            self.roles.replace(Roles::of(response.metadata()));
             Ok(response.into_inner())
         };
         self.ask(add).await

@@ -133,7 +133,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         Action::List { common } => {
             let cluster = Cluster::at(common.cluster)?;
             let members = cluster.members().await?;
-            output::print(&show::members(&members, &cluster.witnesses(), common.output))
+            output::print(&show::members(&members, &cluster.roles(), common.output))
         }
         Action::Add { common, new, witness } => {
             let kind = match witness {
@@ -143,19 +143,19 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             let new = new.into_member(kind, &common.cluster.tls);
             let cluster = Cluster::at(common.cluster)?;
             let added = cluster.add(&new, None).await?;
-            output::print(&show::added(&new, &added, &cluster.witnesses(), common.output))
+            output::print(&show::added(&new, &added, &cluster.roles(), common.output))
         }
         Action::Remove { common, member } => {
             let cluster = Cluster::at(common.cluster)?;
             let member = cluster.find(&member).await?;
             let members = cluster.remove(member.id).await?;
-            output::print(&show::members(&members, &cluster.witnesses(), common.output))
+            output::print(&show::members(&members, &cluster.roles(), common.output))
         }
         Action::Promote { common, member } => {
             let cluster = Cluster::at(common.cluster)?;
             let member = cluster.find(&member).await?;
             let members = cluster.promote(member.id).await?;
-            output::print(&show::members(&members, &cluster.witnesses(), common.output))
+            output::print(&show::members(&members, &cluster.roles(), common.output))
         }
         Action::Replace {
             common,
@@ -175,7 +175,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
                 replace::check_dead(&cluster, dead).await?;
             }
             let replaced = replace::replace(&cluster, dead, new).await?;
-            output::print(&show::replaced(&replaced, &cluster.witnesses(), common.output))
+            output::print(&show::replaced(&replaced, &cluster.roles(), common.output))
         }
     }
 }

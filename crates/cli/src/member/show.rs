@@ -1,27 +1,22 @@
 //! Members as text and as JSON.
 
 use super::Output;
-use super::cluster::{NewMember, Witnesses};
+use super::cluster::{NewMember, Roles};
 use super::replace::Replaced;
 use comfy_table::{Table, presets};
 use quorate_etcd_api::etcdserverpb::{Member, MemberAddResponse};
 use serde_json::{Value, json};
 
 /// The members.
-pub(super) fn members(members: &[Member], witnesses: &Witnesses, output: Output) -> String {
+pub(super) fn members(members: &[Member], roles: &Roles, output: Output) -> String {
     match output {
-        Output::Text => format!("{}\n", table(members, witnesses).trim_fmt()),
-        Output::Json => format!("{}\n", json!({ "members": values(members, witnesses) })),
+        Output::Text => format!("{}\n", table(members, roles).trim_fmt()),
+        Output::Json => format!("{}\n", json!({ "members": values(members, roles) })),
     }
 }
 
 /// A member that was added, and how to start it.
-pub(super) fn added(
-    new: &NewMember,
-    added: &MemberAddResponse,
-    witnesses: &Witnesses,
-    output: Output,
-) -> String {
+pub(super) fn added(new: &NewMember, added: &MemberAddResponse, roles: &Roles, output: Output) -> String {
     let id = added.member.as_ref().map_or(0, |member| member.id);
     let start = start_command(new, &added.members);
     match output {
@@ -31,7 +26,7 @@ pub(super) fn added(
             new.name
         ),
         Output::Json => {
-            let members = values(&added.members, witnesses);
+            let members = values(&added.members, roles);
             let id = format!("{id:016x}");
             format!(
                 "{}\n",
@@ -42,7 +37,7 @@ pub(super) fn added(
 }
 
 /// The result of a replacement.
-pub(super) fn replaced(replaced: &Replaced, witnesses: &Witnesses, output: Output) -> String {
+pub(super) fn replaced(replaced: &Replaced, roles: &Roles, output: Output) -> String {
     let Replaced {
         dead,
         new,
@@ -58,13 +53,13 @@ pub(super) fn replaced(replaced: &Replaced, witnesses: &Witnesses, output: Outpu
             format!(
                 "Member {new:016x} replaced {of_whom} in {:.1} s.\n\n{}\n",
                 took.as_secs_f64(),
-                table(members, witnesses).trim_fmt()
+                table(members, roles).trim_fmt()
             )
         }
         Output::Json => {
             let (dead, new) = (dead.map(|dead| format!("{dead:016x}")), format!("{new:016x}"));
             let seconds = took.as_secs_f64();
-            let members = values(members, witnesses);
+            let members = values(members, roles);
             format!(
                 "{}\n",
                 json!({ "dead": dead, "new": new, "seconds": seconds, "members": members })
@@ -99,14 +94,20 @@ pub(super) fn start_command(new: &NewMember, members: &[Member]) -> String {
     )
 }
 
-fn table(members: &[Member], witnesses: &Witnesses) -> Table {
+fn table(members: &[Member], roles: &Roles) -> Table {
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
         .set_header(["ID", "NAME", "PEER URLS", "CLIENT URLS", "VOTING"]);
     for member in members {
-        let votes = if member.is_learner { "no (learner)" } else { "yes" };
-        let is_witness = witnesses.contains(member) == Some(true);
+        let votes = if roles.is_standby(member) {
+            "no (standby)"
+        } else if member.is_learner {
+            "no (learner)"
+        } else {
+            "yes"
+        };
+        let is_witness = roles.is_witness(member) == Some(true);
         let kind = if is_witness { " (witness)" } else { "" };
         table.add_row([
             format!("{:016x}", member.id),
@@ -122,7 +123,7 @@ fn table(members: &[Member], witnesses: &Witnesses) -> Table {
     table
 }
 
-fn values(members: &[Member], witnesses: &Witnesses) -> Vec<Value> {
+fn values(members: &[Member], roles: &Roles) -> Vec<Value> {
     let value = |member: &Member| {
         json!({
             "id": format!("{:016x}", member.id),
@@ -130,7 +131,8 @@ fn values(members: &[Member], witnesses: &Witnesses) -> Vec<Value> {
             "peerURLs": member.peer_ur_ls,
             "clientURLs": member.client_ur_ls,
             "isLearner": member.is_learner,
-            "isWitness": witnesses.contains(member),
+            "isWitness": roles.is_witness(member),
+            "isStandby": roles.is_standby(member),
         })
     };
     members.iter().map(value).collect()
@@ -181,13 +183,13 @@ mod tests {
     #[test]
     fn members_are_shown_to_people_and_programs() {
         let members = [member("a", 10, "a"), member("", 11, "b")];
-        let text = super::members(&members, &Witnesses::default(), Output::Text);
+        let text = super::members(&members, &Roles::default(), Output::Text);
         assert!(
             text.contains("000000000000000a") && text.contains("(not started)"),
             "{text}"
         );
         let json: Value =
-            serde_json::from_str(&super::members(&members, &Witnesses::default(), Output::Json)).unwrap();
+            serde_json::from_str(&super::members(&members, &Roles::default(), Output::Json)).unwrap();
         assert_eq!(json["members"][1]["isLearner"], true);
         assert_eq!(json["members"][0]["id"], "000000000000000a");
     }

@@ -321,6 +321,7 @@ impl Monitor {
             backup_lag: None,
         };
         verdict.conclude();
+        verdict.downgrade_standby_findings(&status.configuration);
         verdict
     }
 
@@ -364,7 +365,9 @@ impl Monitor {
             .iter()
             .filter(|finding| finding.cause == Cause::Silent)
             .count();
-        if silent >= 2 && silent == self.peers.len() {
+        // A sole voter keeps serving when all of its standbys are unreachable.
+        let needs_peers = !status.configuration.has_quorum(|node| node == status.id);
+        if needs_peers && silent >= 2 && silent == self.peers.len() {
             let detail = "is not receiving messages from any peer: either it is partitioned or all other members \
                  are unresponsive";
             findings.push(Finding::new(

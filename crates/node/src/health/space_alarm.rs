@@ -16,6 +16,7 @@ use quorate_raft::{Configuration, NodeId};
 
 use super::finding::{Cause, Effect, Finding};
 use super::verdict::Verdict;
+use crate::managed::is_standby;
 
 /// What a member should do with its own space alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +72,9 @@ pub fn decide_in_shortage(verdict: &Verdict, members: &Configuration) -> AlarmDe
 /// True if the leader, which made `verdict`, should clear the alarm that `member` raised for its disk or memory.
 #[must_use]
 pub fn should_clear_for(verdict: &Verdict, members: &Configuration, member: NodeId) -> bool {
-    !is_storing(verdict, member) && others_have_space(verdict, members, member)
+    // A standby's alarm dates from before a switchover.
+    let is_irrelevant = is_standby(members, member) || !is_storing(verdict, member);
+    is_irrelevant && others_have_space(verdict, members, member)
 }
 
 /// True if the voters other than `member` are known to form a quorum with space.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use quorate_raft::{Index, NodeId};
+use quorate_raft::{Configuration, Index, NodeId};
 
 use super::disk_space::DiskSpace;
 use super::finding::{Effect, Finding};
 use super::report::{BackupReport, Report};
+use crate::managed::is_standby;
 
 /// The health status of a cluster from the perspective of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,8 +113,7 @@ impl Verdict {
 
     /// Sorts the findings, and derives all states from them. Without findings a state stays as it is.
     pub(super) fn conclude(&mut self) {
-        self.findings
-            .sort_by_key(|finding| (std::cmp::Reverse(finding.effect), finding.cause, finding.member));
+        self.sort_findings();
         for (node, member) in &mut self.members {
             let gravest = self.findings.iter().find(|finding| finding.member == Some(*node));
             member.state = match gravest.map(|finding| finding.effect) {
@@ -127,6 +127,24 @@ impl Verdict {
         } else if !self.findings.is_empty() {
             self.state = State::Degraded;
         }
+    }
+
+    /// No quorum depends on a standby, so its failure is only a warning to the other members. Its state stays as it is.
+    pub(super) fn downgrade_standby_findings(&mut self, members: &Configuration) {
+        for finding in &mut self.findings {
+            let is_other_standby = finding
+                .member
+                .is_some_and(|node| node != self.node && is_standby(members, node));
+            if is_other_standby && finding.effect < Effect::WritesStop {
+                finding.effect = Effect::Warning;
+            }
+        }
+        self.sort_findings();
+    }
+
+    fn sort_findings(&mut self) {
+        self.findings
+            .sort_by_key(|finding| (std::cmp::Reverse(finding.effect), finding.cause, finding.member));
     }
 }
 

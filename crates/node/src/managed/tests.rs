@@ -7,6 +7,7 @@
 mod listing_errors;
 mod membership;
 mod space;
+mod standby;
 
 use std::path::Path;
 use std::sync::Arc;

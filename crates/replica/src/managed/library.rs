@@ -33,8 +33,8 @@ impl Managed {
     /// Initializes this member's data directory for a new cluster, using the contents of the state machine in `setup`
     /// as the initial state. This method blocks until the state is written.
     ///
-    /// Call it before the first [`Self::start`], and only on the member whose name sorts first, not counting witnesses.
-    /// The other members start with empty data directories, in any order, and receive a copy.
+    /// Call it before the first [`Self::start`], and only on the member whose name sorts first, not counting witnesses
+    /// and standbys. The other members start with empty data directories, in any order, and receive a copy.
     ///
     /// Run the import as a one-time step, and not whenever the data directory is empty. A member that has lost its disk
     /// and cannot reach its peers would otherwise create a second cluster from the outdated database.

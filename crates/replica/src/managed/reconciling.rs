@@ -280,11 +280,13 @@ impl<M: Machine> ReconcilerTask<M> {
         let leaving = Vec::from_iter(leaving.map(|node| named(node, &members.info(node)))).join(", ");
 
         if self.log_throttle.is_due(target.to_string(), Instant::now()) {
-            tracing::info!(
-                %joining,
-                %leaving,
-                "changing cluster membership to match the members file"
-            );
+            if target.learners().is_superset(members.voters()) {
+                tracing::info!(
+                    "switching over: the standbys become the voters, and the voters become standbys"
+                );
+            } else {
+                tracing::info!(%joining, %leaving, "changing cluster membership to match the members file");
+            }
         }
 
         // `target` is a complete membership. Without the precondition, it would undo any change made since `status`.

@@ -85,6 +85,7 @@ fn member(node: &Node, raft: &RaftStatus, id: NodeId, published: &[Member]) -> V
         "urls": entry.map_or(&[][..], |member| &member.client_urls),
         "peerUrl": entry.and_then(|member| member.peer_urls.first()),
         "voter": raft.configuration.is_voter(id),
+        "standby": quorate::managed::is_standby(&raft.configuration, id),
         "witness": raft.configuration.kind(id) == MemberKind::Witness,
         "lag": progress.map(|peer| raft.commit_index.0.saturating_sub(peer.match_index.0)),
     })

@@ -8,7 +8,7 @@
 //! - In a managed cluster only the members file makes a voter. A learner is therefore not promoted automatically, and
 //!   the replica refuses changes that contradict the file.
 //! - As in etcd, the limit on learners counts every member that does not vote yet, even if it will be
-//!   promoted automatically.
+//!   promoted automatically. Standbys do not count.
 //! - Information for which etcd's requests have no field is sent as metadata: the name of a new member,
 //!   whether it is a witness, and the member that it replaces.
 
@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::managed::is_standby;
 use quorate::{
     Configuration, ConfigurationError, MemberContext, MemberInfo, MemberKind, NodeId, ReconfigureError,
     RoleKind, Target,
@@ -33,7 +34,7 @@ use crate::config::LearnerPromotion;
 use crate::identity::peer_urls;
 use crate::node::Node;
 use crate::services::RpcResult;
-use crate::services::member_metadata::{NewMemberMetadata, name_unstarted, name_witnesses};
+use crate::services::member_metadata::{NewMemberMetadata, name_roles, name_unstarted};
 use crate::services::quorum_check::QuorumCheck;
 use crate::translate;
 use crate::url::{Scheme, Url};
@@ -212,7 +213,7 @@ impl ClusterRpc for Cluster {
         let mut metadata = MetadataMap::new();
         let configuration = self.members().await?;
         name_unstarted(&members, &configuration, &mut metadata);
-        name_witnesses(&configuration, &mut metadata);
+        name_roles(&configuration, &mut metadata);
         let list = MemberListResponse {
             header: Some(self.node.header_of_members()),
             members,
@@ -257,7 +258,11 @@ impl ClusterRpc for Cluster {
             }
             let target = Target::of(members);
             check_addresses(&target, &context.addresses, None)?;
-            if request.is_learner && members.learners().len() >= max_learners {
+            let learners = members
+                .learners()
+                .iter()
+                .filter(|node| !is_standby(members, **node));
+            if request.is_learner && learners.count() >= max_learners {
                 return Err(Refused::Etcd(EtcdError::TooManyLearners));
             }
             let target = match stays_learner {
@@ -281,7 +286,7 @@ impl ClusterRpc for Cluster {
             member: members.iter().find(|member| member.id == new.0).cloned(),
             members,
         });
-        name_witnesses(&self.node.raft().configuration, response.metadata_mut());
+        name_roles(&self.node.raft().configuration, response.metadata_mut());
         Ok(response)
     }
 

@@ -1,5 +1,6 @@
 //! Metadata of requests and responses about members, for information that has no field in etcd's messages.
 
+use quorate::managed::is_standby;
 use quorate::{Configuration, MemberContext, MemberKind, NodeId};
 use quorate_etcd_api::etcdserverpb::Member;
 use tonic::Status;
@@ -58,15 +59,18 @@ pub(super) fn name_unstarted(list: &[Member], members: &Configuration, metadata:
     }
 }
 
-/// Adds the ids of the witnesses, separated by commas. The value is sent even if it is empty, so that a client can tell
-/// a cluster without witnesses from a server that does not report them.
-pub(super) fn name_witnesses(members: &Configuration, metadata: &mut MetadataMap) {
-    let witnesses = members
-        .members()
-        .into_iter()
-        .filter(|node| members.kind(*node) == MemberKind::Witness);
-    let ids: Vec<String> = witnesses.map(|node| format!("{:016x}", node.0)).collect();
-    if let Ok(value) = AsciiMetadataValue::try_from(ids.join(",")) {
-        metadata.insert("quorate-witnesses", value);
-    }
+/// Adds the ids of the witnesses and of the standbys, separated by commas. A value is sent even if it is empty, so that
+/// a client can tell a cluster without such members from a server that does not report them.
+pub(super) fn name_roles(members: &Configuration, metadata: &mut MetadataMap) {
+    let mut insert = |key: &'static str, has_role: &dyn Fn(&NodeId) -> bool| {
+        let nodes = members.members().into_iter().filter(has_role);
+        let ids: Vec<String> = nodes.map(|node| format!("{:016x}", node.0)).collect();
+        if let Ok(value) = AsciiMetadataValue::try_from(ids.join(",")) {
+            metadata.insert(key, value);
+        }
+    };
+    insert("quorate-witnesses", &|node| {
+        members.kind(*node) == MemberKind::Witness
+    });
+    insert("quorate-standbys", &|node| is_standby(members, *node));
 }

@@ -8,6 +8,9 @@
 //!    from a backup, only one member restores it, and the others join that member.
 //!    The caller also starts the node if a peer already runs the agreed cluster, which proves that all members agreed.
 //!
+//! A member with the `standby` keyword must agree too, because it may have the last copy of an earlier cluster. It is
+//! not an initial member, and is added by the first leader.
+//!
 //! One step would not be enough. Answers can be stale, and one address can lead to two processes, so joiners can see
 //! different sets of IDs and would bootstrap different clusters.
 //!
@@ -25,7 +28,6 @@ use quorate_raft::{Configuration, NodeId};
 
 use super::{Assignment, Backup, JoinDecision, Joiner, ListedJoiner, Wait};
 use crate::codec::frame::ClusterId;
-use crate::managed::site::marked;
 use crate::managed::{Site, Wanted};
 
 /// The cluster that a joiner has agreed to bootstrap.
@@ -34,6 +36,13 @@ pub(super) struct Agreement {
     pub(super) assignment: Assignment,
     /// The checksum of the members file from which the configuration was built.
     file_checksum: u32,
+}
+
+impl Agreement {
+    /// False for a standby, which joins once the cluster has a leader.
+    pub(super) fn is_initial_member(&self) -> bool {
+        self.assignment.members.is_voter(self.assignment.node)
+    }
 }
 
 /// The cluster that follows from the latest answers.
@@ -83,6 +92,7 @@ impl Joiner {
         }
 
         match initial_data {
+            InitialData::Empty if !agreement.is_initial_member() => JoinDecision::Wait(Wait::ForAgreement),
             InitialData::Empty => JoinDecision::Bootstrap(agreement.assignment.clone()),
             InitialData::Backup => self.restore_or_wait(wanted),
         }
@@ -138,10 +148,18 @@ impl<'a> Proposal<'a> {
             return None;
         }
 
-        let members = self.configuration()?;
+        let info: BTreeMap<_, _> = self
+            .joiners
+            .iter()
+            .filter(|(_, joiner)| joiner.listed.site == Site::Primary)
+            .map(|(node, joiner)| (*node, joiner.listed.info()))
+            .collect();
+        // Defensive: these fail only without a full member, and a valid members file always lists one.
+        let voters = Configuration::new(info.keys().copied(), []).ok()?;
+        let members = voters.with_info(info).ok()?;
         assert!(
-            members.is_member(candidate),
-            "{candidate} would bootstrap a cluster that omits it"
+            self.joiners.contains_key(&candidate),
+            "{candidate} would agree to a proposal that omits it"
         );
 
         Some(Agreement {
@@ -152,21 +170,6 @@ impl<'a> Proposal<'a> {
             },
             file_checksum: wanted.checksum(),
         })
-    }
-
-    /// Returns the initial configuration, in which the members with the `standby` keyword do not vote.
-    fn configuration(&self) -> Option<Configuration> {
-        let mut voters = BTreeMap::new();
-        let mut standbys = BTreeMap::new();
-        for (node, joiner) in &self.joiners {
-            match joiner.listed.site {
-                Site::Primary => voters.insert(*node, joiner.listed.info()),
-                Site::Standby => standbys.insert(*node, marked(joiner.listed.info())),
-            };
-        }
-        // Defensive: these fail only without a full voter, and a valid members file always lists one.
-        let members = Configuration::new(voters.keys().copied(), standbys.keys().copied()).ok()?;
-        members.with_info(voters.into_iter().chain(standbys)).ok()
     }
 
     /// Step 2: true if all members report that they have agreed to this proposal.

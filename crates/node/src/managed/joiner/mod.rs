@@ -184,6 +184,7 @@ impl Joiner {
             // That peer saw all members agree and started first. It may need this member to elect a leader.
             if let Some(agreement) = &self.agreement
                 && agreement.assignment.cluster == peer.cluster
+                && agreement.is_initial_member()
             {
                 return Some(JoinDecision::Bootstrap(agreement.assignment.clone()));
             }
