@@ -56,6 +56,7 @@ pub(super) static PAGES: &[Page] = &[
     page!("undo", "docs/", "3-run/undo.md"),
     page!("troubleshooting", "docs/", "3-run/troubleshooting.md"),
     page!("disaster-recovery", "docs/", "3-run/disaster-recovery.md"),
+    page!("standby-site", "docs/", "3-run/standby-site.md"),
     page!("library", "docs/", "4-library/README.md"),
     page!("library-clients", "docs/", "4-library/clients.md"),
     page!("library-operating", "docs/", "4-library/operating.md"),
