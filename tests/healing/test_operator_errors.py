@@ -423,7 +423,7 @@ def test_rolled_back_survivor_does_not_reuse_cluster_id(scenario: Scenario, clus
 
     for node in others:
         node.destroy()
-    wait_for_log(scenario, survivor, "This member's line is")
+    wait_for_log(scenario, survivor, "survivor=`recover ")
     survivor.freeze()
     shutil.copytree(survivor.data, survivor.folder / "earlier")
     survivor.send(signal.SIGCONT)

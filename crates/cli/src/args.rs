@@ -47,6 +47,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate dev                                     run a local three-member cluster on 127.0.0.1:2379
   quorate start --name a --data-dir /var/lib/a    run one cluster member
+  quorate status                                  check the health of the cluster
   quorate member list                             list the cluster members
   quorate recover                                 repair a cluster that has lost quorum or data
   quorate snapshot save backup.db                 save a snapshot in etcd's format
@@ -65,6 +66,8 @@ pub(crate) enum Command {
     Dev(dev::Options),
     /// Run a cluster member, configured with etcd-compatible flags and environment variables
     Start(Box<start::Options>),
+    /// Show whether the cluster accepts writes, the state of each member, and the next step for each problem
+    Status(Box<crate::status::Options>),
     /// List, add, remove, promote or replace cluster members
     Member(member::Options),
     /// Recover from quorum loss, data loss or split brain, or return the cluster to an earlier time
@@ -206,6 +209,21 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
             }
             options.settle();
             Ok(Command::Start(options))
+        }
+        Ok((Command::Status(mut options), matches)) => {
+            let is_given = |id| {
+                let source = matches
+                    .subcommand_matches("status")
+                    .and_then(|status| status.value_source(id));
+                source == Some(ValueSource::CommandLine)
+            };
+            options.has_endpoints = is_given("endpoints");
+            if options.has_endpoints && (is_given("data_dir") || is_given("config_file")) {
+                return Err(ParseError::Said(
+                    "--endpoints cannot be combined with --data-dir or --config-file".to_owned(),
+                ));
+            }
+            Ok(Command::Status(options))
         }
         Ok((read, matches)) => match ctl_conflict(&command, &matches, &lookup) {
             Some(message) => Err(ParseError::Ctl(message)),
@@ -393,7 +411,7 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
             snapshot.mut_subcommand("restore", with_go_booleans_everywhere)
         })
         .mut_subcommands(|command| match command.get_name() {
-            "member" | "snapshot" | "bench" => with_variables(command, &lookup),
+            "member" | "snapshot" | "status" | "bench" => with_variables(command, &lookup),
             _ => command,
         })
 }

@@ -28,6 +28,7 @@ mod settings_file;
 mod sim;
 mod snapshot;
 mod start;
+mod status;
 mod system;
 mod systemd;
 mod utl;
@@ -45,6 +46,10 @@ fn main() -> ExitCode {
     let outcome = match args::parse() {
         Command::Dev(options) => block_on(dev::run(options)),
         Command::Start(options) => block_on(start::run(*options)),
+        Command::Status(options) => match status::run(&options) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         Command::Member(options) => block_on(member::run(options)),
         Command::Snapshot(options) => block_on(snapshot::run(options)),
         Command::Backup(options) => block_on(backup::run(*options)),

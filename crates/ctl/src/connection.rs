@@ -9,7 +9,7 @@
 use super::failure::{self, Failure, code};
 use super::flags::Global;
 use crate::endpoint::{Target, Tls, cause, staggered, target, wait_until_served, without_user};
-use crate::login::{AuthenticatedChannel, Token};
+use crate::login::{AuthenticatedChannel, Token, is_outage, login_request};
 use crate::{output, terminal};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -22,7 +22,7 @@ use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::{
-    AuthenticateRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+    PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub(super) struct Client {
     state: Mutex<State>,
     /// True if a token is used on later connections too.
     keeps_token: bool,
+    /// True if a login fails once every endpoint has been tried, instead of waiting for a quorum to return.
+    reports_outage: bool,
 }
 
 struct Settings {
@@ -137,7 +139,11 @@ impl Client {
     ///
     /// If one of them is not an endpoint.
     pub(super) fn at(&self, endpoints: Vec<String>) -> Result<Self, Failure> {
-        Self::with(endpoints, Arc::clone(&self.settings))
+        let client = Self::with(endpoints, Arc::clone(&self.settings))?;
+        Ok(Self {
+            reports_outage: self.reports_outage,
+            ..client
+        })
     }
 
     fn with(endpoints: Vec<String>, settings: Arc<Settings>) -> Result<Self, Failure> {
@@ -164,6 +170,7 @@ impl Client {
                 settings,
                 state: Mutex::default(),
                 keeps_token: false,
+                reports_outage: false,
             })
         }
     }
@@ -173,6 +180,14 @@ impl Client {
     pub(super) fn keeping_token(self) -> Self {
         Self {
             keeps_token: true,
+            ..self
+        }
+    }
+
+    /// The same client for a diagnostic command, which reports quorum loss instead of waiting for it to end.
+    pub(super) fn reporting_outage(self) -> Self {
+        Self {
+            reports_outage: true,
             ..self
         }
     }
@@ -328,6 +343,7 @@ impl Client {
             }
             let indexes = first..first + self.endpoints.len();
             let mut attempts = staggered(indexes.map(async |index| (index, self.reach(index).await)));
+            let mut outage = None;
             while let Some((index, reached)) = attempts.next().await {
                 let reason = match reached {
                     Ok(channel) => match self.log_in(channel).await? {
@@ -337,14 +353,26 @@ impl Client {
                             state.connected = Some(service.clone());
                             return Ok(service);
                         }
+                        Err(status) if is_outage(&status) => {
+                            outage = Some(status.message().trim_start_matches("quorate: ").to_owned());
+                            self.state().last_error.clone_from(&outage);
+                            continue;
+                        }
                         Err(status) => failure::text(&status),
                     },
                     Err(reason) => reason,
                 };
                 let (text, _) = self.endpoint(index);
-                self.state().last_error = Some(format!("cannot reach {text}: {reason}"));
+                // Quorum loss also explains why other endpoints are unreachable.
+                if outage.is_none() {
+                    self.state().last_error = Some(format!("cannot reach {text}: {reason}"));
+                }
             }
-            sleep(RETRY_PAUSE).await;
+            match outage {
+                Some(outage) if self.reports_outage => return Err(Failure::error(outage)),
+                Some(_) => sleep(OUTAGE_PAUSE).await,
+                None => sleep(RETRY_PAUSE).await,
+            }
         }
     }
 
@@ -394,7 +422,7 @@ impl Client {
         if let Some(token) = &self.state().token {
             return Ok(Ok(token.on(channel)));
         }
-        let request = AuthenticateRequest { name, password };
+        let request = login_request(name, password);
         match AuthClient::new(bare.clone()).authenticate(request).await {
             Ok(answer) => match AsciiMetadataValue::try_from(answer.into_inner().token) {
                 Ok(token) => {
@@ -450,5 +478,7 @@ pub(super) fn auth(service: Service) -> AuthClient<Service> {
     AuthClient::new(service).max_decoding_message_size(usize::MAX)
 }
 
+/// The pause between logins without a quorum, each of which the server writes to its audit log.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause before another attempt to reach the cluster.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);

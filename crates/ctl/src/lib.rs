@@ -26,6 +26,7 @@ pub mod completion;
 mod connection;
 pub mod dashboard;
 pub mod definition;
+pub mod diagnosis;
 mod discovery;
 pub mod duration;
 pub mod endpoint;

@@ -73,27 +73,40 @@ impl Interceptor for Token {
     }
 }
 
+/// Creates a login request. A Quorate member that has lost quorum rejects it with the reason, instead of timing out.
+pub(crate) fn login_request(name: String, password: String) -> Request<AuthenticateRequest> {
+    let mut request = Request::new(AuthenticateRequest { name, password });
+    request
+        .metadata_mut()
+        .insert(EXPLAIN_OUTAGE, AsciiMetadataValue::from_static("1"));
+    request
+}
+
+/// True if a login was rejected because the member has lost quorum.
+pub(crate) fn is_outage(status: &Status) -> bool {
+    status.metadata().contains_key(EXPLAIN_OUTAGE)
+}
+
 impl LoginFlags {
+    /// Returns the user name and password, if `--user` is given. The first call may prompt for the password.
+    pub(crate) fn credentials(&self) -> Option<(&str, &str)> {
+        let user = self.user.as_deref()?;
+        Some(match &self.password {
+            Some(password) => (user, password),
+            None => user.split_once(':').unwrap_or_else(|| (user, asked_password())),
+        })
+    }
+
     /// Logs in if `--user` is given.
     ///
     /// # Errors
     ///
     /// The server's status: the password is wrong, or the server cannot be reached.
     pub async fn log_in(&self, channel: Channel) -> Result<Token, Status> {
-        let Some(user) = &self.user else {
+        let Some((name, password)) = self.credentials() else {
             return Ok(Token::default());
         };
-        let (name, password) = match &self.password {
-            Some(password) => (user.as_str(), password.as_str()),
-            None => match user.split_once(':') {
-                Some(both) => both,
-                None => (user.as_str(), asked_password()),
-            },
-        };
-        let request = AuthenticateRequest {
-            name: name.to_owned(),
-            password: password.to_owned(),
-        };
+        let request = login_request(name.to_owned(), password.to_owned());
         match AuthClient::new(channel).authenticate(request).await {
             Ok(answer) => {
                 let token = answer.into_inner().token.parse();
@@ -137,6 +150,8 @@ fn asked_password() -> &'static str {
         }
     })
 }
+
+const EXPLAIN_OUTAGE: &str = "quorate-explain-outage";
 
 /// The message for a user who has to log in.
 pub const HINT: &str =

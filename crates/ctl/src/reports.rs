@@ -110,7 +110,7 @@ impl<'a> Call<'a> {
     }
 
     /// Sends the call once. A response that is no success becomes the error.
-    async fn send(&self, service: Service) -> Result<Response<Body>, Status> {
+    pub(crate) async fn send(&self, service: Service) -> Result<Response<Body>, Status> {
         let mut request = Request::post(format!("/ctl/{}", self.name))
             .header(CONTENT_TYPE, "application/json")
             .header(FROM_CTL, "1");

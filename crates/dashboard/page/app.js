@@ -2,7 +2,7 @@
 
 import { render } from "./vendor/preact.js";
 import { Access } from "./access.js";
-import { logIn, logOut, session } from "./api.js";
+import { call, logIn, logOut, session } from "./api.js";
 import { fromText } from "./bytes.js";
 import { Clients } from "./clients.js";
 import { cluster, refresh, startPolling } from "./cluster.js";
@@ -13,7 +13,7 @@ import { Key } from "./key.js";
 import { Leases } from "./leases.js";
 import { Overview } from "./overview.js";
 import { Space } from "./space.js";
-import { Field, Form, Pending, html, link } from "./ui.js";
+import { Field, Form, Pending, html, link, useLoad } from "./ui.js";
 import { Undo } from "./undo.js";
 import { Watch } from "./watch.js";
 
@@ -97,9 +97,16 @@ function Header({ tab, status, level }) {
   </header>`;
 }
 
+/** Tells the user that a login cannot succeed, before they type a password. */
+function Outage() {
+  const { data } = useLoad(() => call("hello", {}, { token: null }), []);
+  return data?.outage && html`<p class="note" role="alert">You ${data.outage}</p>`;
+}
+
 const Login =
   () => html`<${Form} class="card stack login" action=${({ name, password }) => logIn(name, password).then(refresh)}>
   <h1>Log in</h1>
+  <${Outage} />
   <p class="muted">
     ${session.login ? "Your session has expired. Log in again." : "This cluster requires authentication."}
   </p>

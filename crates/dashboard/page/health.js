@@ -19,13 +19,12 @@ export function present(status, reports) {
     .map((member) => describe(member, status, reports))
     .sort((a, b) => a.name.localeCompare(b.name));
   const [headline, detail] = state === "failing" ? aboutFailure(status, members) : aboutWrites(status, members);
-  const stops = findings.some(({ cause }) => cause === "no_majority");
   // All members have the same keys, so most of them run short together.
   const low = findings.filter(isAboutKeys);
   const repeated = status.alarms.some(({ kind }) => kind === "NOSPACE") ? low : low.slice(1);
   const advised = findings
     .filter((finding) => finding.cause !== "alarm" && !repeated.includes(finding))
-    .map((finding) => advise(finding, status, stops));
+    .map((finding) => advise(finding, status));
   const kinds = Map.groupBy(status.alarms, (alarm) => (alarm.kind === "NOSPACE" ? alarm.kind : alarm));
   return {
     level: LEVELS[state],
@@ -114,7 +113,7 @@ function aboutWrites(status, members) {
         "Members that run a release before 0.2.0 do not send health reports.",
     ];
   const current = voters.filter((member) => member.stores).length;
-  const spare = current - (Math.floor(voters.length / 2) + 1);
+  const spare = status.health.failuresTolerated ?? current - (Math.floor(voters.length / 2) + 1);
   const margin =
     spare > 0
       ? `It can tolerate ${count(spare, "member failure")}.`
@@ -124,7 +123,7 @@ function aboutWrites(status, members) {
   return [`The cluster is ${condition}. ${margin}`, detail];
 }
 
-function advise({ member: id, cause, text, advice }, status, lacksMajority) {
+function advise({ member: id, cause, text, advice }, status) {
   const member = status.members.find((member) => member.id === id);
   const finding = { text: `${text[0].toUpperCase()}${text.slice(1)}.`, advice };
   if (isAboutKeys({ cause, text }))
@@ -137,9 +136,7 @@ function advise({ member: id, cause, text, advice }, status, lacksMajority) {
       advice: "The member was added to the cluster but has not started. Start the member, or remove it:",
       commands: [`quorate ctl member remove ${member.id}`],
     };
-  return lacksMajority
-    ? { ...finding, advice: "Restart this member. Writes resume when a majority of the voting members is available." }
-    : { ...finding, commands: [replacement(member)] };
+  return finding;
 }
 
 function aboutAlarm(alarms, view) {
@@ -165,21 +162,11 @@ function aboutAlarm(alarms, view) {
     const first = isMostlyLive(view) ? "quorate ctl du" : compaction(view);
     return { text, advice, commands: [first, "quorate ctl alarm disarm"], isAboutSpace: true };
   }
-  const damaged = view.members.filter(({ id }) => id === member && !view.managed);
-  const end = view.managed ? "restart the member." : "replace the member:";
-  const advice =
-    "Compare the key-value hashes of all members. " +
-    `Stop the member whose hash differs and move its data directory to another location. Then ${end}`;
-  return {
-    text,
-    advice,
-    commands: ["quorate ctl endpoint hashkv --cluster", ...damaged.map(replacement), "quorate ctl alarm disarm"],
-  };
-}
-
-function replacement(member) {
-  const [name, url] = [member.name, member.peerUrl ?? "URL"].map((text) => shellWord(fromText(text)));
-  return `quorate member replace --dead ${name} --name ${name} --peer-url ${url}`;
+  const { advice } = view.health.findings.find((finding) => finding.cause === "alarm") ?? {};
+  const replacements = view.members
+    .filter(({ id }) => id === member)
+    .map(({ name }) => `quorate recover --replace ${shellWord(fromText(name))}`);
+  return { text, advice, commands: ["quorate ctl endpoint hashkv --cluster", ...replacements] };
 }
 
 function freeing({ historyBytes = 0, bytes }) {

@@ -38,8 +38,9 @@ pub enum Stopped {
     /// from its own data. Contains that member's address.
     #[error(
         "the node stopped: the member at {0} bootstrapped a new cluster during quorum loss recovery. The \
-         old and new clusters may each contain acknowledged writes that the other is missing. Choose which \
-         cluster to keep, then stop the unwanted cluster and move its data directories elsewhere"
+         old and new clusters may each contain acknowledged writes that the other is missing. To choose \
+         which cluster to keep, {advice}",
+        advice = quorate_node::health::RUN_RECOVERY
     )]
     Recovered(Arc<str>),
     /// The state machine's `query` method panicked during

@@ -2,6 +2,7 @@
 //!
 //! The users of a program that embeds the library have none of the server's commands and flags.
 
+use crate::health::Cause;
 use crate::storage::StorageError;
 
 /// The program that runs a node.
@@ -16,6 +17,14 @@ pub enum Host {
 }
 
 impl Host {
+    /// The operator's next step for a health finding.
+    pub(crate) fn advice(self, cause: Cause) -> &'static str {
+        match self {
+            Self::Library => cause.advice(),
+            Self::Server => cause.server_advice(),
+        }
+    }
+
     /// The call or command that changes a member's address, for advice in messages.
     pub(crate) fn update_member(self) -> &'static str {
         match self {
@@ -28,7 +37,7 @@ impl Host {
     pub(crate) fn replace_member(self) -> &'static str {
         match self {
             Self::Library => "`Replica::replace`",
-            Self::Server => "`quorate member replace`",
+            Self::Server => "`quorate recover`",
         }
     }
 
@@ -39,11 +48,7 @@ impl Host {
                 "stop all members, create a backup from {directory} with `Setup::backup`, then restore \
                  every member from that backup with `Config::restore`"
             ),
-            Self::Server => format!(
-                "stop all members, run `quorate snapshot save backup.db --data-dir {directory}`, then \
-                 restore every member from that file with \
-                 `quorate snapshot restore --bump-revision 1000000000 --mark-compacted`"
-            ),
+            Self::Server => format!("run `quorate recover --data-dir {directory}`"),
         }
     }
 

@@ -507,6 +507,23 @@ impl<M: Machine> Replica<M> {
         *self.shared.health.space.lock()
     }
 
+    /// Returns when each certificate in use expires, in seconds since the Unix epoch, by its description.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn certificate_expiry(&self) -> std::collections::BTreeMap<&'static str, i64> {
+        self.shared.health.certificate_expiry.lock().clone()
+    }
+
+    /// Adds one of the application's own certificates to [`Self::certificate_expiry`].
+    #[doc(hidden)]
+    pub fn set_certificate_expiry(&self, description: &'static str, time: i64) {
+        self.shared
+            .health
+            .certificate_expiry
+            .lock()
+            .insert(description, time);
+    }
+
     /// Sets the bytes that the next snapshot is expected to write. The disk counts as full if they do not fit.
     #[doc(hidden)]
     pub fn set_next_snapshot_bytes(&self, bytes: u64) {

@@ -217,9 +217,7 @@ async fn two_lost_of_three_wait_until_a_person_names_the_survivor() {
     processes.start(2);
     processes.start(3);
     logged(&[&format!("recover m1 {cluster} ")]).await;
-    processes
-        .waits(2, "recovery instructions logged by member \"m1\"")
-        .await;
+    processes.waits(2, "(running: \"m1\")").await;
     // Without a leader the log stays as it is.
     let last = processes.node(1).unwrap().status().await.unwrap().last;
     let advice = format!("recover m1 {cluster} {last}");

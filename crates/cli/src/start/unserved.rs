@@ -147,11 +147,8 @@ pub(super) const GROUPS: &[Group] = &[
         "experimental-peer-skip-client-san-verification",
         "peer-skip-client-san-verification",
     ]),
-    refused(
-        "to recover from quorum loss, save a snapshot of a surviving member with \
-         `quorate snapshot save FILE --data-dir DIR`, then restore it with `quorate snapshot restore`",
-    )
-    .switches(&["force-new-cluster"]),
+    refused("to recover from quorum loss, start the member without this flag and run `quorate recover`")
+        .switches(&["force-new-cluster"]),
     noted("Quorate does not limit how often clients send keepalive pings")
         .values(&["grpc-keepalive-min-time"]),
     noted("Quorate members always begin participating in elections at the earliest safe time after startup")

@@ -112,8 +112,11 @@ pub(crate) async fn start_as_told(cluster: &mut Cluster) -> anyhow::Result<bool>
         return Ok(false);
     };
     let line = between(&said, "is still readable, run `", "`, then start")
-        .or_else(|_| between(&said, "To start without this file, run `", "`; the member"))?;
-    run(&mut shell(line)).context(said.clone())?;
+        .map(|line| format!("{line} --yes"))
+        .or_else(|_| {
+            between(&said, "To start without this file, run `", "`; the member").map(str::to_owned)
+        })?;
+    run(&mut shell(&line)).context(said.clone())?;
     match start(cluster).await? {
         Some(again) => bail!("after {line} it says: {again}"),
         None => Ok(true),

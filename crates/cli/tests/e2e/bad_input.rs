@@ -47,7 +47,7 @@ fn a_wrong_command_line() {
         ),
         (
             "start --force-new-cluster",
-            &["--force-new-cluster", "etcd", "quorate snapshot"],
+            &["--force-new-cluster", "etcd", "quorate recover"],
         ),
     ] {
         assert_says(fails(line), parts);

@@ -79,7 +79,7 @@ fn a_member_whose_data_differ_raises_an_alarm_that_names_it() {
         let name = cluster.name(wrong);
         let told = format!("the data on member {name:?} ({member:016x}) differs from the majority");
         cluster.until_logged(wrong, &told).await?;
-        cluster.until_logged(wrong, "quorate member replace").await
+        cluster.until_logged(wrong, "quorate recover --replace").await
     });
 }
 

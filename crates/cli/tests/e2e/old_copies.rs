@@ -83,7 +83,7 @@ fn a_member_whose_directory_is_an_older_copy_says_so_and_ends() {
         for _ in 0..2 {
             cluster.restart(0)?;
             let (_, words) = cluster.until_ended(0).await?;
-            assert_says(words, &["stale copy", "quorate member replace"]);
+            assert_says(words, &["stale copy", "quorate recover"]);
         }
         has_all(cluster, 1, "kept", 20).await?;
         has_all(cluster, 2, "kept", 20).await
@@ -124,7 +124,7 @@ fn a_log_that_lost_its_end_is_not_opened() {
         overwrite_end(&cluster.data_dir(0).join("wal"))?;
         cluster.restart(0)?;
         let (_, words) = cluster.until_ended(0).await?;
-        assert_says(words, &["the Raft log ends at entry", "member replace"]);
+        assert_says(words, &["the Raft log ends at entry", "quorate recover"]);
         has_all(cluster, 1, "kept", 20).await
     });
 }

@@ -8,9 +8,8 @@ use crate::support::{STEADY, TIMING, assert_says, binary, on_cluster, quorate, s
 use anyhow::{Context, ensure};
 use quorate_etcd_api::mvccpb::KeyValue;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// The effect of some damage on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,20 +122,9 @@ async fn follow(cluster: &mut Cluster, node: usize, said: &str) -> anyhow::Resul
         run(&mut shell(line))?;
         return cluster.restart(node);
     }
-    let line = between(said, "a new, empty member by running `", "`")?;
-    let mut replacing = shell(line).stderr(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let lines = BufReader::new(replacing.stderr.take().context("its errors are read")?).lines();
-    let mut told = String::new();
-    for line in lines {
-        let line = line?;
-        if let Some((_, start)) = line.split_once("start the new member with: ") {
-            cluster.restart_by(node, start)?;
-        }
-        told = format!("{told}{line}\n");
-    }
-    let status = replacing.wait()?;
-    ensure!(status.success(), "{line}: {status}: {told}");
-    Ok(())
+    let line = between(said, "or from a backup, run `", "`")?;
+    run(&mut shell(&format!("{line} --yes")))?;
+    cluster.restart(node)
 }
 
 /// Checks that three members vote, and that each has all keys.
@@ -195,10 +183,6 @@ fn whatever_is_damaged_what_is_printed_leads_back_to_three_members() {
                     .context(case.clone())?;
             }
             is_whole(cluster, &all).await.context(case)?;
-            let aside = directory.with_extension("damaged");
-            if aside.exists() {
-                fs::remove_dir_all(aside)?;
-            }
         }
         Ok(())
     });
@@ -269,7 +253,10 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
         eventually("the third answers", async || third.status().await.map(drop)).await?;
         cluster.restart(0)?;
         let (_, said) = cluster.until_ended(0).await?;
-        assert_says(said, &["because this member has lost its data", "member replace"]);
+        assert_says(
+            said,
+            &["because this member has lost its data", "quorate recover"],
+        );
 
         // If it comes last, it says that it has the data.
         cluster.kill(2)?;
@@ -280,7 +267,7 @@ fn the_last_copy_is_named_and_members_that_lost_theirs_begin_nothing_beside_it()
         eventually("the third says that it may be the last", async || {
             let said = cluster.log(2)?;
             ensure!(said.contains("may hold the last copy of the data"), "{said}");
-            let line = between(&said, "stop all members, run `", "`")?;
+            let line = between(&said, "To recover the cluster: run `", "`")?;
             ensure!(line.contains("--data-dir"), "{line}");
             ensure!(!said.contains("replace the member"), "{said}");
             Ok(())

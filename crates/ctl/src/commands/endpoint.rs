@@ -56,7 +56,7 @@ enum EndpointCommand {
 
 impl Endpoints {
     pub(super) async fn run(&self, flags: &Global, printer: Printer) -> Result<(), Failure> {
-        let client = Client::new(flags)?;
+        let client = Client::new(flags)?.reporting_outage();
         let endpoints = named(&client, self.cluster).await?;
         match &self.question {
             EndpointCommand::Health(_) => health(&client, endpoints, printer).await,

@@ -52,7 +52,7 @@ impl Effect {
 }
 
 macro_rules! causes {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal, $advice:literal;)*) => {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal, $advice:literal $(, server: $server:literal)?;)*) => {
         /// The type of problem that a health finding reports.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
@@ -74,6 +74,16 @@ macro_rules! causes {
             pub fn advice(self) -> &'static str {
                 match self {
                     $(Self::$variant => $advice,)*
+                }
+            }
+
+            /// Like [`Self::advice`], but with the server's commands in place of the library's API.
+            #[doc(hidden)]
+            #[must_use]
+            pub fn server_advice(self) -> &'static str {
+                match self {
+                    $($(Self::$variant => $server,)?)*
+                    _ => self.advice(),
                 }
             }
 
@@ -124,7 +134,9 @@ causes! {
     Down = "down",
         "Check the member's log, and start the member if it is not running. In a managed cluster, a \
          member that has lost its data rejoins automatically. In an unmanaged cluster, replace such a \
-         member with a new one (see `quorate docs disaster-recovery replacing-a-failed-member`).";
+         member with a new one (see `quorate docs disaster-recovery replacing-a-failed-member`).",
+        server: "Check the member's log, and start the member if it is not running. If it has lost its data \
+         and does not rejoin automatically, run `quorate recover` on its machine.";
     /// Two running members are partitioned from each other in one or both directions.
     LinkCut = "link_cut", "Check network connectivity and firewall rules between the members' peer ports.";
     /// A member's actual peer address differs from the address in the cluster configuration.
@@ -158,16 +170,20 @@ causes! {
     Overloaded = "overloaded",
         "Give the member more resources, or identify the clients that are causing the load.";
     /// The application has raised an alarm.
-    Alarm = "alarm", "See the member's log for instructions on clearing the alarm.";
+    Alarm = "alarm", "See the member's log for instructions on clearing the alarm.",
+        server: "A NOSPACE alarm clears automatically once space is available (see \
+         `quorate docs troubleshooting disk-full`). For a CORRUPT alarm, replace the affected member's data \
+         with `quorate recover --replace NAME`.";
     /// The member has no leader or has lost contact with the leader.
     NoLeader = "no_leader",
         "Make sure that a majority of the voting members are running and can reach each other. A leader \
          is then elected automatically.";
     /// The cluster has lost quorum: fewer than a majority of the voting members can persist entries.
     NoMajority = "no_majority",
-        "Repair the failed members. Writes resume automatically once quorum is restored. If the failed \
-         members' data is permanently lost, recover the cluster from a surviving member or a backup (see \
-         `quorate docs disaster-recovery quorum-loss`).";
+        "Start or repair the failed members, and writes resume automatically. If that is not possible, \
+         recover the cluster with `quorate::recovery`.",
+        server: "Start or repair the failed members, and writes resume automatically. If that is not \
+         possible, run `quorate recover` on a member's machine. It shows its plan before it changes anything.";
     /// Log entries are taking too long to commit.
     Uncommitted = "uncommitted", "Check disk latency on the members and network bandwidth between them.";
     /// An application's state machine cannot be serialized, has diverged between members, or cannot be fully checked
@@ -184,18 +200,18 @@ causes! {
          listed members. Members reload the file without a restart.";
     /// The Raft logs have diverged: the member has committed entries that were missing from a leader's log.
     HistoryDiffers = "history_differs",
-        "The Raft logs have diverged, and neither has been overwritten. Back up the data directories of \
-         the affected member and the leader. To keep the leader's data, replace the affected member (in a \
-         managed cluster, restart it with an empty data directory). To keep the affected member's data, \
-         restore the cluster from that data (see `quorate docs disaster-recovery split-brain`).";
+        "The Raft logs have diverged, and neither has been overwritten. Do not delete any data directory. \
+         Choose which data to keep with `quorate::recovery`.",
+        server: "The Raft logs have diverged, and neither has been overwritten. Do not delete any data \
+         directory. Run `quorate recover` to compare them and choose which data to keep.";
     /// An application-defined cause, or a cause that was introduced in a newer release.
     Other = "other", "See the member's log for details.";
     /// An address in the members file belongs to a member of a different cluster.
     OtherCluster = "other_cluster",
-        "The data of both clusters is preserved. Inspect each cluster before you choose which to keep, \
-         because either may hold the only copy of your data. Then stop the members of the unwanted \
-         cluster and move their data directories elsewhere. If one cluster was created by recovering the \
-         other, restarted members of the old cluster stay down until you have done so.";
+        "The data of both clusters is preserved. Check the peer addresses and the mounted volumes. If they \
+         are correct, choose which cluster to keep with `quorate::recovery`.",
+        server: "The data of both clusters is preserved. Check the peer addresses and the mounted volumes. \
+         If they are correct, run `quorate recover` to compare the clusters and choose which to keep.";
     /// The continuous backup has a gap, so some points in time cannot be restored.
     BackupGap = "backup_gap",
         "Run `quorate backup verify` to see what can be restored. Find out what deleted or replaced the \
@@ -231,13 +247,31 @@ causes! {
     /// Two clusters with a common origin are running, for example the original and one that was restored from its backup.
     SplitBrain = "split_brain",
         "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
+         the clients, and choose one cluster with `quorate::recovery`.",
+        server: "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
          the clients, and run `quorate recover` on a member's machine to compare the clusters and choose \
          one.";
     /// A volume that was mounted after an automatic restore has log entries that the backup lacked.
     UnmergedData = "unmerged_data",
-        "The cluster has kept all writes since the restore. Run `quorate recover --dry-run` to compare the \
+        "The cluster has kept all writes since the restore. Copy any data that you need, and then move the \
+         reported directory out of the data directory.",
+        server: "The cluster has kept all writes since the restore. Run `quorate recover --dry-run` to compare the \
          two copies. Copy any values that you need, and then move the reported directory out of the data \
          directory.";
+    /// Members have missing, corrupt or outdated data, and cannot repair it automatically. Only a survey finds this.
+    NeedsRecovery = "needs_recovery",
+        "If a data volume is not mounted, mount it. Otherwise, plan a recovery with `quorate::recovery`.",
+        server: "If a data volume is not mounted, mount it. Otherwise, run `quorate recover`, which shows \
+         its plan before it changes anything.";
+    /// A recovery is running or was interrupted. Only a survey finds this.
+    RecoveryUnfinished = "recovery_unfinished",
+        "Start any stopped members. If the recovery was interrupted, run it again.",
+        server: "Start any stopped members. If the recovery was interrupted, run `quorate recover` again.";
+    /// No reachable member or backup has usable data. Only a survey finds this.
+    NoData = "no_data",
+        "Start all members, and check that their volumes are mounted. If the data is lost, restore a backup.",
+        server: "Start all members, and check that their data and backup volumes are mounted. If the data \
+         is lost, run `quorate recover --source PATH` with a snapshot file or a backup location.";
 }
 
 impl Finding {

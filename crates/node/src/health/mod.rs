@@ -26,6 +26,7 @@
 //!
 //! All times are durations since any one moment, by a clock that nobody sets.
 
+mod diagnosis;
 mod disk_space;
 mod disk_waits;
 mod finding;
@@ -40,10 +41,12 @@ pub mod space_alarm;
 mod stores;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 mod verdict;
 
 use std::time::Duration;
 
+pub use diagnosis::{RUN_RECOVERY, diagnose};
 pub use disk_space::{DiskSpace, Size, SpaceGauge, SpaceNeeds};
 pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
 pub use finding::{Cause, Effect, Finding, Span};

@@ -23,6 +23,8 @@ pub(crate) struct Board {
     pub(crate) space: Mutex<Option<SpaceGauge>>,
     /// The application's estimate of the bytes that the next snapshot will write.
     pub(crate) next_snapshot_bytes: Mutex<Option<u64>>,
+    /// When each certificate in use expires, in seconds since the Unix epoch.
+    pub(crate) certificate_expiry: Mutex<BTreeMap<&'static str, i64>>,
 }
 
 impl Board {
@@ -32,6 +34,7 @@ impl Board {
             given: Mutex::default(),
             lost_proposals: AtomicU64::new(0),
             space: Mutex::default(),
+            certificate_expiry: Mutex::default(),
             next_snapshot_bytes: Mutex::default(),
         }
     }

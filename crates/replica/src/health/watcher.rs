@@ -22,6 +22,7 @@ use crate::archive::Archiving;
 use crate::clock::{ClockReading, read_clocks};
 use crate::codec::MemberContext;
 use crate::config::{Config, Observer};
+use crate::host::Host;
 use crate::local::LocalNetwork;
 use crate::queue::{Queue, Taken};
 use crate::startup::Severity;
@@ -80,6 +81,7 @@ pub(crate) struct Watcher<W> {
     ticks: Unchanged<u64>,
     /// The members that were last reported to the main loop as out of space.
     without_space: BTreeSet<NodeId>,
+    host: Host,
     names: BTreeMap<NodeId, String>,
     observer: Option<Arc<dyn Observer>>,
 }
@@ -96,6 +98,7 @@ impl<W> Watcher<W> {
             apply: Unchanged::default(),
             ticks: Unchanged::default(),
             without_space: BTreeSet::new(),
+            host: config.host,
             names: config.names.clone(),
             observer: config.observer.clone(),
         }
@@ -245,6 +248,7 @@ impl<W> Watcher<W> {
         }
         let now = i64::try_from(time_of_day.as_secs()).unwrap_or(i64::MAX);
         for (what, valid) in (self.sources.certificates)() {
+            self.board.certificate_expiry.lock().insert(what, *valid.end());
             // Open connections survive a certificate's expiry. A failure to reconnect shows as a silent member.
             findings.extend(Finding::of_certificate(node, what, valid, now, Effect::Warning));
         }
@@ -286,7 +290,7 @@ impl<W> Watcher<W> {
                 }
                 Change::Began(finding) => {
                     let (text, cause) = (finding.describe(name), finding.cause.name());
-                    tracing::warn!(name = %by, %health, %cause, "{text}. {}", finding.cause.advice());
+                    tracing::warn!(name = %by, %health, %cause, "{text}. {}", self.host.advice(finding.cause));
                 }
                 Change::Ended(finding) => {
                     let (text, cause) = (finding.describe(name), finding.cause.name());

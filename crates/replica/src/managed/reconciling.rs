@@ -234,19 +234,25 @@ impl<M: Machine> ReconcilerTask<M> {
         }
         self.health.set("list", actions.findings);
 
-        let halted = actions.halted.map(|advice| {
-            format!("the cluster is unavailable because a quorum of members is not reachable. {advice}")
-        });
-        let deletion_error = actions.deletion_error.map(|error| {
-            format!(
-                "failed to delete obsolete data in the data directory's `set-aside` \
-                subdirectory: {error}"
-            )
-        });
-        for warning in halted.into_iter().chain(deletion_error) {
-            if self.log_throttle.is_due(warning.clone(), Instant::now()) {
-                tracing::warn!("{warning}");
+        if let Some(advice) = actions.halted {
+            let line = actions.recover_line.map(|line| format!("`{line}`"));
+            // A changed line is logged immediately, because the previous one no longer works.
+            if self
+                .log_throttle
+                .is_due(format!("{advice} {line:?}"), Instant::now())
+            {
+                tracing::warn!(
+                    survivor = line.map(tracing::field::display),
+                    "the cluster is unavailable because a quorum of members is not reachable. {advice}"
+                );
             }
+        }
+        if let Some(error) = actions.deletion_error
+            && self.log_throttle.is_due(error.to_string(), Instant::now())
+        {
+            tracing::warn!(
+                "failed to delete obsolete data in the data directory's `set-aside` subdirectory: {error}"
+            );
         }
         if actions.has_deleted {
             tracing::info!(

@@ -15,6 +15,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::health::Cause;
 use quorate::timeouts::LOG_PERIOD;
 use quorate::{Configuration, Index, MemberContext, NodeId};
 use quorate_kv::{Member, MemberId};
@@ -149,7 +150,7 @@ async fn awaited(node: &Node) -> String {
             is_connected: &|peer| node.metrics().peers.is_connected(peer),
             name: &|peer| node.name_of(peer),
         };
-        let text = missing.leader(&config.data_dir.display().to_string());
+        let text = missing.leader();
         (missing.has_quorum(), text)
     };
     if !has_quorum {
@@ -224,7 +225,7 @@ impl Missing<'_> {
         self.members.has_quorum(|voter| self.is_there(voter))
     }
 
-    fn leader(&self, data_dir: &str) -> String {
+    fn leader(&self) -> String {
         if self.members.is_unknown() {
             return "waiting for an existing member to confirm that this member belongs to the cluster"
                 .to_owned();
@@ -243,10 +244,9 @@ impl Missing<'_> {
         }
         format!(
             "cannot elect a leader because too few members are connected to form a quorum (unreachable \
-             members: {}). If those members are permanently lost, stop this member and back up its data \
-             with `quorate snapshot save --data-dir {data_dir}`; see \
-             `quorate docs disaster-recovery quorum-loss`",
-            away.join(", ")
+             members: {}). {}",
+            away.join(", "),
+            Cause::NoMajority.server_advice()
         )
     }
 }
@@ -268,16 +268,16 @@ mod tests {
             is_connected: &|peer| connected.contains(&peer.0),
             name: &|peer| format!("m{}", peer.0),
         };
-        missing.leader("/data")
+        missing.leader()
     }
 
     #[test]
     fn whoever_waits_says_for_whom() {
         let alone = awaited(&[]);
         assert!(alone.contains(r#"(unreachable members: "m2", "m3")"#), "{alone}");
-        assert!(alone.contains("--data-dir /data"), "{alone}");
+        assert!(alone.contains("`quorate recover`"), "{alone}");
         let electing = awaited(&[3]);
-        assert!(!electing.contains("back up"), "{electing}");
+        assert!(!electing.contains("recover"), "{electing}");
     }
 
     #[test]

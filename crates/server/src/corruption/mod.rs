@@ -29,7 +29,6 @@ use tonic::Status;
 use self::comparison::{Agreement, Comparison};
 use crate::background::features::{announce, appliers};
 use crate::node::Node;
-use crate::remedy::START_EMPTY;
 
 /// The schedule on which members compare their states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,7 +99,7 @@ pub(crate) async fn check_start(node: &Node, own: &Member) {
             "initial corruption check passed: this member's data matches the majority of members"
         ),
         Ok(false) => {
-            let remedy = remedy(node, &own.name);
+            let remedy = remedy(&own.name);
             let reason = format!(
                 "initial corruption check failed: this member's data differs from the majority of \
                      members, so it cannot serve clients; {remedy}"
@@ -293,7 +292,7 @@ impl ComparisonHandler {
             revision,
             "corruption check failed: the data on member \"{name}\" ({member}) differs from the majority \
              of members; {}",
-            remedy(&self.node, &name)
+            remedy(&name)
         );
     }
 
@@ -317,17 +316,10 @@ fn corrupt(member: MemberId) -> Alarm {
 }
 
 /// The instructions to replace a member whose data are wrong.
-fn remedy(node: &Node, name: &str) -> String {
-    if node.is_managed {
-        return format!(
-            "stop the corrupt member, {START_EMPTY}; any alarm for the member is cleared when \
-             its old member ID is removed"
-        );
-    }
+fn remedy(name: &str) -> String {
     format!(
-        "replace the corrupt member by running \
-         `quorate member replace --force --dead {name} --name NEW --peer-url URL`, which also clears any \
-         alarm for the member"
+        "replace the corrupt member's data by running `quorate recover --replace {name}`, which also clears \
+         any alarm for the member"
     )
 }
 

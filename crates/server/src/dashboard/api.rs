@@ -20,7 +20,7 @@ use crate::auth::{Ended, Record, Session, Who, user_of};
 use crate::budget::account;
 use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
 use crate::node::Node;
-use crate::pages::verdict::unless_stuck;
+use crate::pages::verdict::{login_outage, unless_stuck};
 use crate::routing::rpc::RequiredRight;
 use crate::services::Lease;
 use crate::usage;
@@ -46,6 +46,7 @@ pub(super) async fn answer(
         "hello" => Ok(json!({
             "id": status::hex(dashboard.node.identity().member_id),
             "needsLogin": dashboard.needs_login(),
+            "outage": login_outage(&dashboard.node),
         })),
         _ if CALLS.contains(&name) || REPORTS.contains(&name) => {
             if quorate_dashboard::EDITS.contains(&name) {

@@ -10,6 +10,7 @@
 mod access;
 mod api;
 mod compat;
+mod diagnosis;
 mod keys;
 mod local;
 mod recorder;
@@ -34,6 +35,7 @@ use crate::auth::Ended;
 use crate::gateway;
 use crate::node::Node;
 use crate::pages::http::error;
+use crate::pages::verdict::unless_login_outage;
 use crate::routing::request_router::RequestRouter;
 
 /// The setting of the dashboard. It also needs the JSON gateway: see [`crate::Web::gateway`].
@@ -62,6 +64,7 @@ impl Dashboard {
         let (node, recorder) = (Arc::clone(node), Arc::clone(recorder));
         let dashboard = Dashboard { node, mode, recorder };
         reports::serve_peers(&dashboard);
+        diagnosis::serve_queries(&dashboard.node);
         dashboard
     }
 
@@ -136,7 +139,12 @@ impl Dashboard {
             request = Request::from_parts(parts, body);
         }
         *request.uri_mut() = format!("/{name}").parse().map_err(|_| api::unknown(name))?;
-        let Ok(response) = router.answer_gateway(request).await;
+        let answer = router.answer_gateway(request);
+        let Ok(response) = if method == "auth/authenticate" {
+            unless_login_outage(&self.node, answer).await?
+        } else {
+            answer.await
+        };
         Ok(response)
     }
 }

@@ -16,16 +16,17 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Dashboard, status};
+use super::{Dashboard, diagnosis, status};
 use crate::{translate, usage};
 
 /// The names of the reports.
-pub(super) const REPORTS: &[&str] = &["status", "top", "du", "events", "load"];
+pub(super) const REPORTS: &[&str] = &["status", "top", "du", "events", "load", diagnosis::NAME];
 
 /// A report of this member.
 async fn own(dashboard: &Dashboard, caller: &Caller, name: &str, request: &Value) -> Result<Value, Status> {
     match name {
         "status" => status::report(dashboard, request).await,
+        diagnosis::NAME => Ok(diagnosis::report(&dashboard.node).await),
         _ => usage::report(&dashboard.node, caller, name, request).await,
     }
 }
@@ -101,7 +102,10 @@ async fn answer_peer(dashboard: &Dashboard, request: &[u8]) -> Result<Value, Sta
             revision: AuthRevision(revision),
         }),
     };
-    super::api::check_serving(&dashboard.node)?;
+    // The diagnosis needs no data, so a witness or a starting member has one too.
+    if name != diagnosis::NAME {
+        super::api::check_serving(&dashboard.node)?;
+    }
     own(dashboard, &caller, &name, &request).await
 }
 

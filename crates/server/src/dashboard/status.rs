@@ -74,11 +74,15 @@ pub(super) fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-/// One member. Only a leader knows `lag`.
+/// The number of committed entries that a member lacks. Only a leader knows it.
+pub(super) fn lag(raft: &RaftStatus, id: NodeId) -> Option<u64> {
+    // A new leader knows nothing of a member that has not answered it yet.
+    let progress = raft.progress.get(&id).filter(|peer| peer.match_index.0 > 0)?;
+    Some(raft.commit_index.0.saturating_sub(progress.match_index.0))
+}
+
 fn member(node: &Node, raft: &RaftStatus, id: NodeId, published: &[Member]) -> Value {
     let entry = published.iter().find(|member| member.id.0 == id.0);
-    // A new leader knows nothing of a member that has not answered it yet.
-    let progress = raft.progress.get(&id).filter(|peer| peer.match_index.0 > 0);
     json!({
         "id": hex(id.0),
         "name": node.name_of(id),
@@ -87,6 +91,6 @@ fn member(node: &Node, raft: &RaftStatus, id: NodeId, published: &[Member]) -> V
         "voter": raft.configuration.is_voter(id),
         "standby": quorate::managed::is_standby(&raft.configuration, id),
         "witness": raft.configuration.kind(id) == MemberKind::Witness,
-        "lag": progress.map(|peer| raft.commit_index.0.saturating_sub(peer.match_index.0)),
+        "lag": lag(raft, id),
     })
 }

@@ -99,6 +99,34 @@ pub(crate) async fn unless_disk_hangs<T>(node: &Node, check: impl Future<Output 
     unless_found(check, hangs).await.ok()
 }
 
+/// Explains why nobody can log in, if this member has been without a quorum for longer than an election takes. The
+/// text reveals nothing beyond `/health`, which needs no login either.
+pub(crate) fn login_outage(node: &Node) -> Option<String> {
+    if node.has_leader() {
+        return None;
+    }
+    let verdict = node.replica().health();
+    let is_about_quorum = |finding: &&Finding| matches!(finding.cause, Cause::NoMajority | Cause::NoLeader);
+    let advice = verdict.obstacles().find(is_about_quorum)?.cause.server_advice();
+    Some(format!(
+        "cannot log in without a quorum: {}. {advice}",
+        troubles(node, &verdict).join("; ")
+    ))
+}
+
+/// Runs a login, but fails with the [`login_outage`] instead of waiting for a timeout.
+pub(crate) async fn unless_login_outage<T>(node: &Node, login: impl Future<Output = T>) -> Result<T, Status> {
+    unless_found(login, || login_outage(node))
+        .await
+        .map_err(|outage| {
+            let mut status = Status::unavailable(format!("quorate: {outage}"));
+            status
+                .metadata_mut()
+                .insert(EXPLAIN_OUTAGE, MetadataValue::from_static("1"));
+            status
+        })
+}
+
 /// True for the read by which `etcdctl endpoint health` judges a member.
 pub(crate) fn is_health_read(request: &RangeRequest) -> bool {
     request.key == "health" && request.range_end.is_empty() && !request.serializable
@@ -163,7 +191,7 @@ pub(crate) fn json(node: &Node) -> Value {
             "cause": finding.cause.name(),
             "effect": finding.effect.name(),
             "text": finding.describe(|id| node.label_of(id)),
-            "advice": finding.cause.advice(),
+            "advice": finding.cause.server_advice(),
         })
     };
     let member = |(id, member): (&quorate::NodeId, &MemberHealth)| {
@@ -185,7 +213,9 @@ pub(crate) fn json(node: &Node) -> Value {
         })
     };
     json!({
+        "id": hex(verdict.node),
         "state": verdict.state.name(),
+        "failuresTolerated": verdict.failures_tolerated(&node.raft().configuration),
         "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
         "following": node.shared().following.json(),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
@@ -193,6 +223,8 @@ pub(crate) fn json(node: &Node) -> Value {
     })
 }
 
+/// The metadata with which a client asks for [`unless_login_outage`], and which marks its error.
+pub(crate) const EXPLAIN_OUTAGE: &str = "quorate-explain-outage";
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Enough for a report to be made, sent and judged, and less than the second that Kubernetes gives a probe.
 const LOOKS_FOR_RECOVERY: u32 = 15;

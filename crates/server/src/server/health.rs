@@ -1,5 +1,6 @@
 //! Gives the replica's verdict the troubles that only the server knows, and gives the verdict to gRPC's health service.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +38,10 @@ pub(super) async fn follow_certificates(node: Arc<Node>, acceptor: Arc<ClientTls
     let own = node.replica().node();
     while let Some(validity) = acceptor.validity() {
         let now = int64(unix_time());
-        let check = |what, dates, effect| Finding::of_certificate(own, what, dates, now, effect);
+        let check = |what, dates: RangeInclusive<i64>, effect| {
+            node.replica().set_certificate_expiry(what, *dates.end());
+            Finding::of_certificate(own, what, dates, now, effect)
+        };
         // Clients may trust another authority than the one that this member knows.
         let authority = validity
             .authority

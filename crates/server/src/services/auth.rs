@@ -19,6 +19,7 @@ use crate::auth::{ProvenPasswords, Token, Tokens, audit_login, own_time, session
 use crate::budget::account;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
+use crate::pages::verdict::{EXPLAIN_OUTAGE, unless_login_outage};
 use crate::services::RpcResult;
 use crate::translate;
 
@@ -170,9 +171,15 @@ impl AuthRpc for Auth {
     }
 
     async fn authenticate(&self, request: Request<AuthenticateRequest>) -> RpcResult<AuthenticateResponse> {
-        let (_, extensions, request) = request.into_parts();
+        let (metadata, extensions, request) = request.into_parts();
         let name = request.name.clone();
-        let outcome = self.authenticate_from(&extensions, request).await;
+        let login = self.authenticate_from(&extensions, request);
+        // etcd's clients recognize errors by their text, so they keep getting etcd's.
+        let outcome = if metadata.contains_key(EXPLAIN_OUTAGE) {
+            unless_login_outage(&self.node, login).await.flatten()
+        } else {
+            login.await
+        };
         audit_login(&name, &extensions, outcome.as_ref().map(drop));
         let (header, token) = outcome?;
         Ok(Response::new(AuthenticateResponse {

@@ -148,7 +148,6 @@ async fn a_restored_member_with_a_damaged_snapshot_is_sent_to_the_others() {
     let (old, _, bytes) = stopped_with_backup(3).await;
     let mut again = again(&old, &bytes, 3).await;
     again.client(2).put("b", "2").await;
-    let other = again.server(0).client_urls()[0].to_string();
     again.stop(2).await;
     again.change(2, name_only_itself);
     let member = again.config(2).clone();
@@ -159,8 +158,8 @@ async fn a_restored_member_with_a_damaged_snapshot_is_sent_to_the_others() {
     damaged[chunk] ^= 1;
     std::fs::remove_file(&snapshot).unwrap();
     let refused = refusal_of(member).await.to_string();
-    check_says(&refused, &["member replace --dead m3", &other]);
-    assert!(!refused.contains("snapshot restore"), "{refused}");
+    check_says(&refused, &["quorate recover --data-dir"]);
+    assert!(!refused.contains("--partial"), "{refused}");
 
     // The header of a damaged file still names the members that can send another.
     std::fs::write(&snapshot, damaged).unwrap();

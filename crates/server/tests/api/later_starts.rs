@@ -98,7 +98,7 @@ async fn a_new_member_joins_whatever_its_settings_call_the_cluster() {
     std::fs::remove_dir_all(&config.data_dir).unwrap();
     check_says(
         refusal_of(config).await,
-        &["this member has lost its data", "member replace --dead m3"],
+        &["this member has lost its data", "quorate recover --data-dir"],
     );
 }
 

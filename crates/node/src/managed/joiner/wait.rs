@@ -10,7 +10,7 @@
 use std::fmt;
 
 use crate::codec::frame::ClusterId;
-use crate::health::Cause;
+use crate::health::RUN_RECOVERY;
 
 /// The reason why a process without usable data waits. `Display` formats the message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,14 +68,14 @@ impl fmt::Display for Wait {
             Self::Foreign(cluster) => write!(
                 f,
                 "the peers in the members file form cluster {cluster}, but the local data belongs to a \
-                 different cluster. {}",
-                Cause::OtherCluster.advice()
+                 different cluster. Check the peer addresses and the mounted volumes. To choose which \
+                 cluster to keep, {RUN_RECOVERY}"
             ),
             Self::ForQuorum(running) => write!(
                 f,
                 "the cluster has no leader, so this member cannot be added. Start the members that are \
-                 down. If their data is lost, follow the recovery instructions logged by member {}",
-                join_quoted(running, " or ")
+                 down (running: {}). If that is not possible, {RUN_RECOVERY}",
+                join_quoted(running, ", ")
             ),
             Self::ForAnswers(unreachable) => write!(
                 f,
@@ -87,7 +87,7 @@ impl fmt::Display for Wait {
             Self::Lost(with_data) => write!(
                 f,
                 "no member has usable data; refusing to bootstrap an empty cluster because corrupt or \
-                 outdated data exists on {}. Restore a backup",
+                 outdated data exists on {}. To continue with the newest data, {RUN_RECOVERY}",
                 join_quoted(with_data, ", ")
             ),
             Self::Declared(declared) => write!(
@@ -95,7 +95,7 @@ impl fmt::Display for Wait {
                 "no member has data; refusing to bootstrap an empty cluster because \
                  `--initial-cluster-state existing`, `Config::join` or the backup location on {} indicates \
                  that a cluster may already exist. If you expected existing data, check the data directory \
-                 path and mount, or restore a backup. Otherwise, remove that setting to start an empty \
+                 path and mount, or {RUN_RECOVERY}. Otherwise, remove that setting to start an empty \
                  cluster",
                 join_quoted(declared, ", ")
             ),
@@ -104,7 +104,11 @@ impl fmt::Display for Wait {
                 "no member has data; refusing to bootstrap an empty cluster while the backup location is \
                  unreadable: {reason}"
             ),
-            Self::ForPermission => f.write_str(BACKUP_EXISTS),
+            Self::ForPermission => write!(
+                f,
+                "no member has data; refusing to bootstrap an empty cluster because a backup exists. To \
+                 restore it, {RUN_RECOVERY}. To start an empty cluster, configure a different backup location"
+            ),
             Self::ForRestore(first) => write!(
                 f,
                 "no member has data, so member {first:?} is restoring the backup"
@@ -134,8 +138,3 @@ const DISPLACED: &str = "another process with the same member name is running at
 const NOT_ADDED: &str = "the leader has not added this member yet. If this persists, check that the \
     leader's members file lists this member, that the leader can reach it, and \
     that no other process is using its peer address";
-
-const BACKUP_EXISTS: &str = "no member has data; refusing to bootstrap an empty cluster because a backup \
-    exists. To restore the backup, set `--backup-auto-restore` or \
-    `ArchiveConfig::auto_restore`. To start an empty cluster, configure a \
-    different backup location";

@@ -10,6 +10,7 @@
 
 use super::{Conflict, Lifecycle, State};
 use crate::codec::frame::ClusterId;
+use crate::health::RUN_RECOVERY;
 use crate::managed::{PriorData, Recovery, Wait, Wanted};
 use crate::storage::StorageError;
 
@@ -81,9 +82,8 @@ impl Lifecycle {
             Blocker::Recovered(cluster, address) => format!(
                 "member {name:?} is waiting because cluster {cluster} was recovered as a new cluster from \
                  the surviving member at {address}. Each cluster may have acknowledged writes that the \
-                 other lacks, so do not delete any data directory. To join the new cluster, stop \
-                 {name:?}, move its data directory elsewhere, and start it again. To keep the old \
-                 cluster, stop the new cluster, move its data directories elsewhere, and restart {name:?}"
+                 other lacks, so do not delete any data directory. To choose which cluster to keep, \
+                 {RUN_RECOVERY}"
             ),
             Blocker::RecoveryLine(line) => format!(
                 "member {name:?} is waiting for member {0:?}, which may have bootstrapped a new cluster \

@@ -65,6 +65,8 @@ pub struct Actions {
     pub halted: Option<String>,
     /// The source whose newer data keeps the `recover` line from taking effect.
     pub newer_source: Option<SourceId>,
+    /// The line to log with `halted`, for scripts that copy it into the members file.
+    pub recover_line: Option<crate::managed::Recovery>,
     /// The warnings to include in the health report.
     pub findings: Vec<Finding>,
     /// Disk reads to run on another thread, because they may block. Return the value to [`Lifecycle::on_examined`].
@@ -191,7 +193,10 @@ impl Lifecycle {
         match action {
             None => {}
             Some(Action::Change(target)) => actions.change = Some(target),
-            Some(Action::Halted) => actions.halted = Some(running.reconciler.advice(status, wanted, answers)),
+            Some(Action::Halted) => {
+                actions.halted = Some(running.reconciler.advice(status, wanted, answers));
+                actions.recover_line = running.reconciler.recover_line(status, wanted, answers);
+            }
             // The ID was removed, or its cluster was replaced. The process keeps the data and rejoins with a new ID.
             Some(Action::GiveUp(reason)) => {
                 self.unusable = Some(UnusableData::Outdated);

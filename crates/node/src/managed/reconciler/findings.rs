@@ -21,7 +21,7 @@ use quorate_raft::{MemberKind, NodeId, Status, Target};
 
 use super::Reconciler;
 use crate::codec::MemberContext;
-use crate::health::{Cause, Effect, Finding};
+use crate::health::{Cause, Effect, Finding, RUN_RECOVERY};
 use crate::managed::site::managed_members;
 use crate::managed::{Answers, PriorData, Recovery, State, Wanted, WantedMember, is_active, name_of};
 use crate::roster::address_of;
@@ -59,39 +59,33 @@ impl Reconciler {
     /// Returns instructions for the operator of a cluster that [cannot elect a leader](super::Action::Halted).
     #[must_use]
     pub fn advice(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> String {
-        // The cluster may have been recovered already, and a second recovery would cause split brain.
         if let Some(name) = self.foreign_member(wanted, answers) {
             return format!(
-                "Member {name:?} has data that belongs to a different cluster. {}",
-                Cause::OtherCluster.advice()
+                "Member {name:?} has data that belongs to a different cluster. To choose which cluster to keep, \
+                 {RUN_RECOVERY}"
             );
         }
-        if status.configuration.kind(status.id) == MemberKind::Witness {
-            return String::from(
-                "Start the missing members. If their data is lost and no other member has a copy, restore a \
-                 backup. This member is a witness, so it has no data to recover from",
-            );
-        }
-
-        let line = Recovery::new(&self.name, self.cluster, status.last);
         // Without this message, a mistyped or outdated line would be ignored with no explanation.
         // A line that names another survivor is for that member to check, because it describes that member's log.
-        if let Some(other) = wanted.recovery()
-            && other.survivor == line.survivor
-            && *other != line
+        if let Some(line) = wanted.recovery()
+            && line.survivor == self.name
+            && !self.is_survivor(status, wanted)
         {
             return format!(
-                "The line `{other}` in the members file is ignored because it does not match this \
-                 member's cluster ID or last log entry. The correct line for this member is `{line}`"
+                "The line `{line}` in the members file is ignored because it does not match this member's \
+                 cluster ID or last log entry. Delete the line, and {RUN_RECOVERY}"
             );
         }
-        format!(
-            "Start the missing members. If their data is permanently lost, and only in that case, add \
-             one `recover` line to the members file on all machines. Each surviving member logs its \
-             own `recover` line; choose the line with the highest term (after the @), and break ties \
-             by the highest index. Writes stored only on the missing members will be lost. This \
-             member's line is `{line}`"
-        )
+        format!("Start or repair the failed members. If that is not possible, {RUN_RECOVERY}")
+    }
+
+    /// Returns the `recover` line that selects this member as the survivor, unless it must not be one.
+    #[must_use]
+    pub fn recover_line(&self, status: &Status, wanted: &Wanted, answers: &Answers) -> Option<Recovery> {
+        // The cluster may have been recovered already, and a second recovery would cause split brain.
+        let may_be_recovered = self.foreign_member(wanted, answers).is_some();
+        let has_data = status.configuration.kind(status.id) == MemberKind::Full;
+        (has_data && !may_be_recovered).then(|| Recovery::new(&self.name, self.cluster, status.last))
     }
 
     /// Returns the name of a process at a listed address that has the data of another cluster.

@@ -1,0 +1,217 @@
+//! Asks the members what they know, through the peer port or the client port.
+
+use super::Options;
+use super::view::View;
+use crate::local_member::{LocalMember, UnknownSettings};
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use futures::future::join_all;
+use quorate::recovery::{self, Activity, MemberReport, Survey};
+use quorate_ctl::ClusterFlags;
+use quorate_wal::{Disk, OsDisk};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
+
+/// Everything that was learned about the cluster.
+#[derive(Default)]
+pub(super) struct Evidence {
+    /// The views of the members that run a node, the best informed one first.
+    pub(super) views: Vec<View>,
+    /// The reports of all processes and of a stopped local member. Empty if the client port was used.
+    pub(super) survey: Survey,
+    /// The member on whose behalf the peers were asked.
+    pub(super) local: Option<LocalMember>,
+    /// What could not be examined, and why.
+    pub(super) notes: Vec<String>,
+}
+
+pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
+    let deadline = Instant::now() + TIMEOUT;
+    let flags = options.local.clone();
+    let is_local_requested = flags.data_dir.is_some() || flags.config_file.is_some();
+    let found = if options.has_endpoints {
+        Ok(None)
+    } else {
+        read_disk(deadline, move || flags.search()).await
+    };
+
+    let mut evidence = match found {
+        Ok(Some(member)) => through_peer_port(member, deadline).await?,
+        Ok(None) => through_client_port(&options.cluster, deadline).await?,
+        Err(error) if is_local_requested => {
+            let unknown: UnknownSettings = error.downcast()?;
+            read_disk(deadline, move || of_directory(unknown)).await?
+        }
+        // For example, this user may not read the member's directory.
+        Err(error) => {
+            let remote = through_client_port(&options.cluster, deadline).await;
+            let mut evidence = remote.with_context(|| format!("{error:#}. The client port failed too"))?;
+            evidence
+                .notes
+                .push(format!("The client port was used: {error:#}"));
+            evidence
+        }
+    };
+    evidence.views.sort_by_key(|view| {
+        (
+            !view.accepts_writes(),
+            !view.is_of_leader(),
+            view.replication.is_empty(),
+        )
+    });
+    Ok(evidence)
+}
+
+async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Result<Evidence> {
+    let client = read_disk(deadline, {
+        let local = local.clone();
+        move || local.recovery_client()
+    });
+    let client = client.await?;
+    let listed = client.peers.values().map(|peer| &peer.address);
+    let (survey, views) = tokio::join!(
+        timeout_at(deadline, client.survey()),
+        query(&client, listed, deadline)
+    );
+
+    let mut evidence = Evidence {
+        views,
+        ..Evidence::default()
+    };
+    match survey.context(SLOW_DISK).and_then(|survey| Ok(survey?)) {
+        Ok(survey) => evidence.survey = survey,
+        Err(error) if evidence.views.is_empty() => return Err(error),
+        Err(error) => evidence
+            .notes
+            .push(format!("The members' data was not compared: {error:#}")),
+    }
+
+    // The settings of an unmanaged member do not list the members that were added later.
+    let survey = &evidence.survey;
+    let reached = survey
+        .reports
+        .keys()
+        .filter_map(|name| Some(&survey.peers.get(name)?.address));
+    let discovered = reached.filter(|address| client.peers.values().all(|peer| peer.address != **address));
+    evidence.views.extend(query(&client, discovered, deadline).await);
+
+    // While there is a leader, it reports on the backup, and no recovery would use it.
+    let has_leader = survey
+        .reports
+        .values()
+        .any(|report| report.activity == Activity::Serving);
+    if let Some(backup) = local.options.backup.clone().filter(|_| !has_leader) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let listing = timeout_at(deadline, spawn_blocking(move || backup.sources(remaining))).await;
+        match listing.context("timed out").and_then(|sources| Ok(sources??)) {
+            Ok(sources) => evidence.survey.external = sources,
+            Err(error) => evidence
+                .notes
+                .push(format!("The continuous backup could not be examined: {error}")),
+        }
+    }
+    evidence.local = Some(local);
+    Ok(evidence)
+}
+
+/// Returns the views of the members that answer. The survey explains why the others do not.
+async fn query(
+    client: &recovery::LocalMember,
+    addresses: impl Iterator<Item = &String>,
+    deadline: Instant,
+) -> Vec<View> {
+    let views = addresses.map(async |address| {
+        let answer = timeout_at(deadline, client.query(address, "diagnosis", Bytes::new())).await;
+        serde_json::from_slice(&answer.ok()?.ok()?).ok()
+    });
+    join_all(views).await.into_iter().flatten().collect()
+}
+
+async fn through_client_port(flags: &ClusterFlags, deadline: Instant) -> anyhow::Result<Evidence> {
+    let mut evidence = Evidence::default();
+    let mut login_error = None;
+    for answer in
+        quorate_ctl::diagnosis::ask(flags, deadline.saturating_duration_since(Instant::now())).await?
+    {
+        match answer.error {
+            Some(error) if answer.views.is_empty() => {
+                evidence
+                    .notes
+                    .push(format!("No status from {}: {error}", answer.endpoint));
+            }
+            error => login_error = login_error.or(error),
+        }
+        evidence.views.extend(
+            answer
+                .views
+                .into_iter()
+                .filter_map(|view| serde_json::from_value(view).ok()),
+        );
+    }
+    ensure!(
+        !evidence.views.is_empty(),
+        "no member answered. {}. Check --endpoints, or run `quorate status --data-dir DIR` on a member's machine, \
+         which also works while members are stopped or waiting to join",
+        evidence.notes.join(". ")
+    );
+
+    if let Some(error) = login_error.filter(|_| evidence.views.iter().all(|view| view.replication.is_empty()))
+    {
+        let has_quorum = evidence.views.iter().any(|view| view.has_quorum);
+        let (reason, login) = if has_quorum {
+            (error.as_str(), "log in with --user, or ")
+        } else {
+            ("no quorum", "")
+        };
+        evidence.notes.push(format!(
+            "Only public information is shown ({reason}). For more, {login}run `quorate status` on a member's machine"
+        ));
+    }
+    Ok(evidence)
+}
+
+/// Describes a directory from an older release or a restore. Without its TLS settings, no peer can be asked.
+fn of_directory(unknown: UnknownSettings) -> anyhow::Result<Evidence> {
+    let UnknownSettings(path) = &unknown;
+    if quorate::storage::owner(path)?.is_none() {
+        bail!(unknown);
+    }
+    quorate::storage::inspect(path).context("for a running member of an older release, use --endpoints")?;
+    let report = read_report(path)?;
+
+    let mut evidence = Evidence::default();
+    evidence.survey.reports.insert(report.name.clone(), report);
+    evidence
+        .notes
+        .push(format!("The other members were not contacted: {unknown}"));
+    Ok(evidence)
+}
+
+fn read_report(path: &Path) -> anyhow::Result<MemberReport> {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(path)?);
+    let mut report = MemberReport::default();
+    report.data = recovery::inspect::stopped(&disk)?;
+    let membership = report.current().and_then(|data| data.membership.as_ref());
+    let name = membership.map(|(node, members)| quorate::MemberContext::of(&members.info(*node)).name);
+    report.name = name
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| path.display().to_string());
+    Ok(report)
+}
+
+async fn read_disk<T: Send + 'static>(
+    deadline: Instant,
+    read: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    timeout_at(deadline, spawn_blocking(read))
+        .await
+        .context(SLOW_DISK)??
+}
+
+/// Leaves time to start the process and print the result within 3 seconds.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+const SLOW_DISK: &str = "timed out reading the local member's files; check its disk, or run \
+    `quorate recover --dry-run`, which waits longer";

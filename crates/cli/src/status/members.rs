@@ -1,0 +1,175 @@
+//! Combines the views and the survey into one row for each member.
+//!
+//! Rows are matched by name, because a member that has lost its data has no ID, or has two while it is replaced.
+
+use super::evidence::Evidence;
+use super::view::{View, ViewMember};
+use quorate::recovery::{Activity, Condition, Data, MemberReport, Slot, SourceId};
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// The state of one member. `None` means unknown.
+#[derive(Debug, Serialize)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) id: Option<String>,
+    pub(super) role: Option<String>,
+    pub(super) state: &'static str,
+    pub(super) lag_entries: Option<u64>,
+    pub(super) free_bytes: Option<u64>,
+    pub(super) version: Option<String>,
+    pub(super) waiting_reason: Option<String>,
+    pub(super) data: Option<DataSummary>,
+}
+
+/// The contents of a member's data directory.
+#[derive(Debug, Serialize)]
+pub(super) struct DataSummary {
+    pub(super) condition: &'static str,
+    pub(super) cluster_id: Option<String>,
+    pub(super) last_entry: Option<String>,
+    revision: Option<u64>,
+}
+
+pub(super) fn list(evidence: &Evidence) -> Vec<Member> {
+    let in_view = evidence
+        .views
+        .iter()
+        .take(1)
+        .flat_map(|view| &view.members)
+        .map(|member| &member.name);
+    let mut names = BTreeSet::from_iter(in_view.chain(evidence.survey.reports.keys()));
+    // A working cluster knows its membership better than the settings, which may list removed members.
+    if !evidence.views.iter().any(View::accepts_writes) {
+        names.extend(evidence.survey.peers.keys());
+    }
+    names.into_iter().map(|name| describe(evidence, name)).collect()
+}
+
+/// Returns the reason why the survey could not reach a member, unless that is only its release.
+pub(super) fn unreachable_reason<'a>(evidence: &'a Evidence, name: &str) -> Option<&'a str> {
+    let id = SourceId::Member(name.to_owned(), Slot::Current);
+    let found = evidence
+        .survey
+        .unreachable
+        .iter()
+        .find(|source| source.id == id && !source.is_older_release);
+    found.map(|source| source.reason.as_str())
+}
+
+fn describe(evidence: &Evidence, name: &str) -> Member {
+    let own_view = evidence.views.iter().find(|view| view.name() == Some(name));
+    let own_id = own_view.and_then(|view| view.id.as_ref());
+    let is_it = |member: &&ViewMember| own_id.map_or(member.name == name, |id| member.id == *id);
+    let seen = evidence
+        .views
+        .iter()
+        .find_map(|view| Some((view, view.members.iter().find(is_it)?)));
+    let replication = seen.and_then(|(view, member)| view.replication.get(&member.id));
+    let report = evidence.survey.reports.get(name);
+
+    let state = if own_view.is_none() && unreachable_reason(evidence, name).is_some() {
+        UNREACHABLE
+    } else {
+        report
+            .and_then(state_without_node)
+            .or_else(|| seen.map(|(view, member)| health(view, member)))
+            .unwrap_or("unknown")
+    };
+    let free_in_view = seen
+        .and_then(|(_, member)| member.disk.as_ref())
+        .map(|disk| disk.free_bytes);
+    let reported_version = report
+        .map(|report| report.version.clone())
+        .filter(|version| !version.is_empty());
+    Member {
+        name: name.to_owned(),
+        id: seen.map(|(_, member)| member.id.clone()),
+        role: replication.map(|replication| replication.role.clone()),
+        state,
+        lag_entries: replication
+            .and_then(|replication| replication.lag)
+            .or_else(|| lag_in_survey(evidence, report?)),
+        free_bytes: free_in_view.or_else(|| report?.free_bytes),
+        version: own_view
+            .and_then(|view| view.version.clone())
+            .or(reported_version),
+        waiting_reason: report.and_then(|report| report.waiting.clone()),
+        data: report
+            .filter(|report| report.activity != Activity::Busy)
+            .map(|report| DataSummary::of(report.current())),
+    }
+}
+
+fn state_without_node(report: &MemberReport) -> Option<&'static str> {
+    if report.activity == Activity::Stopped {
+        Some(STOPPED)
+    } else if report.fence.is_some() {
+        Some(RECOVERING)
+    } else if report.activity == Activity::Waiting {
+        Some(WAITING)
+    } else {
+        (report.activity == Activity::Busy).then_some(STARTING)
+    }
+}
+
+fn health(view: &View, member: &ViewMember) -> &'static str {
+    let mut findings = view
+        .findings
+        .iter()
+        .filter(|finding| finding.member.as_ref() == Some(&member.id));
+    if findings.any(|finding| super::report::is_absence(&finding.cause)) {
+        return UNREACHABLE;
+    }
+    match member.state.as_str() {
+        "well" => "healthy",
+        "degraded" => "degraded",
+        "failing" => "failing",
+        _ => "unknown",
+    }
+}
+
+/// Without a leader, the lag is measured against the longest reachable log of the same cluster.
+fn lag_in_survey(evidence: &Evidence, report: &MemberReport) -> Option<u64> {
+    let last_index = |report: &MemberReport| Some(report.current()?.last()?.index.0);
+    let same_cluster = evidence
+        .survey
+        .reports
+        .values()
+        .filter(|other| other.cluster() == report.cluster());
+    Some(same_cluster.filter_map(last_index).max()? - last_index(report)?)
+}
+
+impl Member {
+    /// True if the member is not known to run a node.
+    pub(super) fn is_absent(&self) -> bool {
+        [UNREACHABLE, STOPPED, WAITING, RECOVERING, STARTING].contains(&self.state)
+    }
+
+    pub(super) fn is_voter(&self) -> bool {
+        matches!(self.role.as_deref(), Some("leader" | "follower" | "witness"))
+    }
+}
+
+impl DataSummary {
+    pub(super) fn of(data: Option<&Data>) -> Self {
+        let condition = match data.map(|data| data.condition) {
+            None => "empty",
+            Some(Condition::Intact) => "intact",
+            Some(Condition::Retired) => "outdated",
+            Some(_) => "corrupt",
+        };
+        Self {
+            condition,
+            cluster_id: data.and_then(Data::cluster).map(|cluster| cluster.to_string()),
+            last_entry: data.and_then(Data::last).map(|last| last.to_string()),
+            revision: data.and_then(|data| data.revision),
+        }
+    }
+}
+
+const UNREACHABLE: &str = "unreachable";
+const STOPPED: &str = "stopped";
+const WAITING: &str = "waiting";
+const RECOVERING: &str = "recovering";
+const STARTING: &str = "starting";

@@ -1,0 +1,84 @@
+//! `quorate status`: whether the cluster accepts writes, the state of each member, and what to do about each problem.
+//!
+//! [`evidence`] asks the members, [`report`] combines their answers, and [`text`] and [`bundle`] present the result.
+//!
+//! - The command changes nothing, so it works on a full or read-only disk.
+//! - It has no advice of its own. All advice belongs to a [`quorate::health::Cause`], as in the logs and the dashboard.
+//! - Every request has a deadline, and whatever has not answered by then is reported as unreachable.
+
+mod bundle;
+mod evidence;
+mod members;
+mod report;
+mod text;
+mod view;
+
+use crate::local_member;
+use crate::snapshot::Output;
+use anyhow::Context;
+use clap::Args;
+use quorate_ctl::{ClusterFlags, output};
+use report::Report;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate status
+  quorate status --data-dir /var/lib/quorate --bundle support.json
+  quorate status --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root -w json
+
+On a member's machine, the command needs no credentials and works without a
+quorum. Elsewhere, or if --endpoints is given, it uses the client port.
+
+Exit codes:
+  0  the cluster is healthy
+  1  the status could not be determined
+  2  the command line is invalid
+  3  the cluster accepts writes, but has a problem
+  4  the cluster does not accept writes
+  5  split brain";
+
+/// The arguments of `quorate status`.
+#[derive(Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    local: local_member::Flags,
+    /// Output format
+    #[arg(long, short = 'w', alias = "write-out", value_enum, default_value = "text")]
+    output: Output,
+    /// Also save a support bundle to this new file. It contains no keys, values or secrets
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Remote access")]
+    cluster: ClusterFlags,
+    /// True if `--endpoints` is on the command line. Its variable does not count, because it is often set on members.
+    #[arg(skip)]
+    pub(crate) has_endpoints: bool,
+}
+
+/// Prints the status, and returns the exit code that summarizes it.
+///
+/// # Errors
+///
+/// Fails if no member can be examined, or if the bundle cannot be written.
+pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the asynchronous runtime")?;
+    let evidence = runtime.block_on(evidence::collect(options));
+    // Dropping the runtime would wait for any thread that is stuck on a disk or a name lookup.
+    runtime.shutdown_background();
+    let evidence = evidence?;
+
+    let report = Report::new(&evidence);
+    output::print_if_read(&match options.output {
+        Output::Text => text::render(&report),
+        Output::Json => format!("{}\n", serde_json::to_string_pretty(&report)?),
+    })?;
+    if let Some(path) = &options.bundle {
+        bundle::save(path, &report, &evidence)
+            .with_context(|| format!("cannot save the support bundle to {}", path.display()))?;
+        output::print_to_stderr(&format!("Saved the support bundle to {}.", path.display()));
+    }
+    Ok(report.state.exit_code().into())
+}

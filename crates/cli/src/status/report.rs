@@ -1,0 +1,365 @@
+//! Derives the status from the evidence. Performs no I/O. The serialized form is the documented JSON output.
+
+use super::evidence::Evidence;
+use super::members::{self, Member};
+use super::view::View;
+use quorate::health::{Cause, Effect, diagnose};
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// The status of a cluster. `None` means unknown.
+#[derive(Debug, Serialize)]
+pub(super) struct Report {
+    pub(super) state: State,
+    accepts_writes: Option<bool>,
+    pub(super) failures_tolerated: Option<usize>,
+    /// The advice for the most important problem.
+    next_step: Option<String>,
+    pub(super) problems: Vec<Problem>,
+    pub(super) members: Vec<Member>,
+    pub(super) backup: Backup,
+    /// The certificate that expires first comes first.
+    pub(super) certificates: BTreeSet<Certificate>,
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum State {
+    Healthy,
+    Unknown,
+    Degraded,
+    Unavailable,
+    SplitBrain,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Problem {
+    cause: String,
+    member: Option<String>,
+    pub(super) text: String,
+    pub(super) advice: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Backup {
+    pub(super) configured: Option<bool>,
+    /// The age of the oldest write that the continuous backup lacks.
+    pub(super) lag_seconds: Option<f64>,
+    /// Known only if the backup itself was examined.
+    pub(super) last_entry: Option<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Certificate {
+    /// In seconds since the Unix epoch.
+    pub(super) expires: i64,
+    pub(super) member: String,
+    pub(super) description: String,
+}
+
+impl Report {
+    pub(super) fn new(evidence: &Evidence) -> Self {
+        let members = members::list(evidence);
+        let accepts_writes = accepts_writes(evidence);
+        let problems = if accepts_writes.is_some() {
+            problems(evidence, &members)
+        } else {
+            members
+                .iter()
+                .filter(|member| member.is_absent())
+                .map(|member| absence(evidence, member))
+                .collect()
+        };
+        let is_split = problems
+            .iter()
+            .any(|problem| problem.cause == Cause::SplitBrain.name());
+        let state = match accepts_writes {
+            None => State::Unknown,
+            Some(_) if is_split => State::SplitBrain,
+            Some(false) => State::Unavailable,
+            Some(true) if problems.is_empty() => State::Healthy,
+            Some(true) => State::Degraded,
+        };
+
+        let notes = notes(evidence, &members, &problems);
+        let working_view = evidence.views.iter().find(|view| view.accepts_writes());
+        Self {
+            state,
+            accepts_writes,
+            failures_tolerated: working_view.and_then(|view| failures_tolerated(view, &members)),
+            next_step: problems.first().map(|problem| problem.advice.clone()),
+            problems,
+            members,
+            backup: backup(evidence),
+            certificates: evidence.views.iter().flat_map(certificates).collect(),
+            notes,
+        }
+    }
+}
+
+impl State {
+    pub(super) fn exit_code(self) -> u8 {
+        match self {
+            Self::Healthy => 0,
+            Self::Unknown => 1,
+            Self::Degraded => 3,
+            Self::Unavailable => 4,
+            Self::SplitBrain => 5,
+        }
+    }
+}
+
+impl Problem {
+    fn new(cause: Cause, member: Option<&str>, text: String) -> Self {
+        Self {
+            cause: cause.name().to_owned(),
+            member: member.map(str::to_owned),
+            text,
+            advice: cause.server_advice().to_owned(),
+        }
+    }
+
+    fn is_any_of(&self, causes: &[Cause]) -> bool {
+        causes.iter().any(|cause| cause.name() == self.cause)
+    }
+}
+
+/// True for the causes that say that a member is not participating at all.
+pub(super) fn is_absence(cause: &str) -> bool {
+    cause == Cause::Down.name() || cause == Cause::Silent.name()
+}
+
+fn accepts_writes(evidence: &Evidence) -> Option<bool> {
+    let has_older_member = evidence
+        .survey
+        .unreachable
+        .iter()
+        .any(|source| source.is_older_release);
+    // If not even the local member answers, the fault may be this command's, such as an expired certificate.
+    let could_ask_peers =
+        evidence.local.is_some() && !evidence.survey.reports.is_empty() && !has_older_member;
+    (could_ask_peers || !evidence.views.is_empty()).then(|| evidence.views.iter().any(View::accepts_writes))
+}
+
+/// A member takes seconds to declare a peer failed. Until then, its count would invite stopping one member too many.
+fn failures_tolerated(view: &View, members: &[Member]) -> Option<usize> {
+    let is_counted = |member: &Member| {
+        view.findings
+            .iter()
+            .any(|finding| finding.member == member.id && finding.effect == Effect::NotStoring.name())
+    };
+    let uncounted = members
+        .iter()
+        .filter(|member| member.is_voter() && member.is_absent() && !is_counted(member));
+    Some(view.failures_tolerated?.saturating_sub(uncounted.count()))
+}
+
+/// Returns the problems, the most important first.
+fn problems(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
+    let mut problems = reported_problems(&evidence.views);
+    for member in members.iter().filter(|member| member.is_absent()) {
+        let name = member.name.as_str();
+        let is_reported = problems
+            .iter()
+            .any(|problem| problem.member.as_deref() == Some(name) && is_absence(&problem.cause));
+        if !is_reported {
+            problems.push(absence(evidence, member));
+        }
+    }
+
+    // The survey sees more than any one member does, so its diagnosis replaces theirs.
+    let diagnosis = Some(&evidence.survey)
+        .filter(|survey| !survey.reports.is_empty())
+        .and_then(diagnose);
+    let is_unexplained = evidence.views.iter().all(|view| {
+        !view.has_quorum
+            && view
+                .findings
+                .iter()
+                .all(|finding| finding.effect != Effect::WritesStop.name())
+    });
+    if let Some(finding) = diagnosis {
+        problems.retain(|problem| !problem.is_any_of(&[finding.cause, Cause::NoMajority]));
+        problems.insert(0, Problem::new(finding.cause, None, finding.to_string()));
+    } else if is_unexplained {
+        let text = "no member could confirm that the cluster has a leader with a quorum".to_owned();
+        problems.insert(0, Problem::new(Cause::NoLeader, None, text));
+    }
+    problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
+    share_next_step(&mut problems);
+    problems
+}
+
+fn absence(evidence: &Evidence, member: &Member) -> Problem {
+    let name = &member.name;
+    let reason = members::unreachable_reason(evidence, name).map(|reason| format!(": {reason}"));
+    let text = format!(
+        "member {name:?} is {}{}",
+        member.state,
+        reason.unwrap_or_default()
+    );
+    Problem::new(Cause::Down, Some(name), text)
+}
+
+fn notes(evidence: &Evidence, members: &[Member], problems: &[Problem]) -> Vec<String> {
+    let mut notes = evidence.notes.clone();
+    for source in evidence
+        .survey
+        .unreachable
+        .iter()
+        .filter(|source| source.is_older_release)
+    {
+        notes.push(format!(
+            "Details of {} need --endpoints, because it runs an older release",
+            source.id
+        ));
+    }
+    // During an outage, a waiting member would only repeat the next step.
+    if !problems.iter().any(|problem| problem.is_any_of(&OUTAGES)) {
+        notes.extend(members.iter().filter_map(|member| member.waiting_reason.clone()));
+    }
+    notes
+}
+
+/// Returns the findings of the best informed member, and what the others know about themselves. Their findings about
+/// the rest of the cluster are left out, because a partitioned member believes that all others have failed.
+fn reported_problems(views: &[View]) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = Vec::new();
+    for (rank, view) in views.iter().enumerate() {
+        for finding in &view.findings {
+            let member = finding.member.as_deref().and_then(|id| view.name_of(id));
+            let is_firsthand =
+                (member.is_some() && finding.member == view.id) || finding.cause == Cause::SplitBrain.name();
+            let is_known = problems
+                .iter()
+                .any(|known| known.cause == finding.cause && known.member.as_deref() == member);
+            if rank == 0 || (is_firsthand && !is_known) {
+                problems.push(Problem {
+                    cause: finding.cause.clone(),
+                    member: member.map(str::to_owned),
+                    text: finding.text.clone(),
+                    advice: finding.advice.clone(),
+                });
+            }
+        }
+    }
+    problems
+}
+
+/// Gives the symptoms of an outage the advice for the outage itself, so that the operator sees one remedy.
+fn share_next_step(problems: &mut [Problem]) {
+    let [first, others @ ..] = problems else { return };
+    if !first.is_any_of(&OUTAGES) && !first.is_any_of(&[Cause::NoData]) {
+        return;
+    }
+    let symptoms = [
+        Cause::Down,
+        Cause::NoLeader,
+        Cause::ListDiffers,
+        Cause::OtherCluster,
+        Cause::HistoryDiffers,
+    ];
+    for problem in others.iter_mut().filter(|problem| problem.is_any_of(&symptoms)) {
+        problem.advice.clone_from(&first.advice);
+    }
+}
+
+fn backup(evidence: &Evidence) -> Backup {
+    let lag_seconds = evidence.views.iter().find_map(|view| view.backup_lag);
+    let in_settings = evidence
+        .local
+        .as_ref()
+        .map(|local| local.options.backup.is_some());
+    let latest = evidence.survey.external.iter().max_by_key(|source| &source.id);
+    Backup {
+        configured: lag_seconds.map(|_| true).or(in_settings),
+        lag_seconds,
+        last_entry: latest
+            .and_then(|source| source.data.last())
+            .map(|last| last.to_string()),
+    }
+}
+
+fn certificates(view: &View) -> impl Iterator<Item = Certificate> {
+    view.certificates
+        .iter()
+        .map(|(description, expires)| Certificate {
+            expires: *expires,
+            member: view.name().unwrap_or_default().to_owned(),
+            description: description.clone(),
+        })
+}
+
+/// The causes whose next step is, or may be, `quorate recover`.
+const OUTAGES: [Cause; 4] = [
+    Cause::SplitBrain,
+    Cause::NoMajority,
+    Cause::RecoveryUnfinished,
+    Cause::NeedsRecovery,
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate::recovery::{Slot, SourceId, Unreachable};
+    use serde_json::{Value, json};
+
+    fn view(id: &str, findings: &Value) -> View {
+        let members = ["a", "b", "c"].map(|name| json!({"id": name, "name": name, "state": "well"}));
+        serde_json::from_value(json!({
+            "id": id, "hasQuorum": true, "failuresTolerated": 1, "members": members, "findings": findings,
+            "replication": {"a": {"role": "leader"}, "b": {"role": "follower"}, "c": {"role": "follower"}},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn failure_counts_before_the_leader_has_noticed_it() {
+        let mut evidence = Evidence {
+            views: vec![view("a", &json!([]))],
+            ..Evidence::default()
+        };
+        let report = Report::new(&evidence);
+        assert_eq!(
+            (report.state, report.failures_tolerated),
+            (State::Healthy, Some(1))
+        );
+
+        let id = SourceId::Member("c".to_owned(), Slot::Current);
+        evidence.survey.unreachable.push(Unreachable {
+            id,
+            reason: "refused".to_owned(),
+            is_older_release: false,
+        });
+        let report = Report::new(&evidence);
+        assert_eq!(
+            (report.state, report.failures_tolerated),
+            (State::Degraded, Some(0))
+        );
+    }
+
+    #[test]
+    fn partitioned_member_is_believed_only_about_itself() {
+        let findings = json!([{"cause": "no_majority"}, {"cause": "silent", "member": "a"}, {"cause": "link_cut", "member": "c"}]);
+        let problems = reported_problems(&[view("a", &json!([])), view("c", &findings)]);
+        assert_eq!(
+            Vec::from_iter(problems.iter().map(|problem| &problem.cause)),
+            ["link_cut"]
+        );
+    }
+
+    #[test]
+    fn unconfirmed_quorum_is_unavailable_and_has_a_next_step() {
+        let views = vec![View {
+            has_quorum: false,
+            ..view("a", &json!([]))
+        }];
+        let report = Report::new(&Evidence {
+            views,
+            ..Evidence::default()
+        });
+        assert_eq!(report.state, State::Unavailable);
+        assert_eq!(report.next_step.as_deref(), Some(Cause::NoLeader.server_advice()));
+    }
+}

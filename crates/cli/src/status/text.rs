@@ -1,0 +1,130 @@
+//! Formats the status for a terminal.
+
+use super::members::{DataSummary, Member};
+use super::report::{Backup, Certificate, Problem, Report, State};
+use comfy_table::{Table, presets};
+use quorate::health::{Size, Span};
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+pub(super) fn render(report: &Report) -> String {
+    let mut lines = vec![headline(report), String::new()];
+    lines.extend(table(report));
+    lines.push(String::new());
+    lines.push(format!("Continuous backup: {}", backup(&report.backup)));
+    lines.extend(report.certificates.first().map(certificate));
+    lines.extend(problems(&report.problems));
+    if !report.notes.is_empty() {
+        lines.push(String::new());
+        lines.extend(report.notes.iter().map(|note| format!("Note: {note}.")));
+    }
+    // Much of the text comes from other machines, and must not control the terminal.
+    lines
+        .iter()
+        .map(|line| line.replace(char::is_control, " ") + "\n")
+        .collect()
+}
+
+fn headline(report: &Report) -> String {
+    let tolerance = match report.failures_tolerated {
+        None => String::new(),
+        Some(0) => ", but cannot tolerate another member failure".to_owned(),
+        Some(1) => ", and tolerates 1 more member failure".to_owned(),
+        Some(count) => format!(", and tolerates {count} more member failures"),
+    };
+    match report.state {
+        State::Healthy => format!("Healthy: the cluster accepts writes{tolerance}."),
+        State::Degraded => format!("Degraded: the cluster accepts writes{tolerance}."),
+        State::Unavailable => "Unavailable: no reachable member accepts writes.".to_owned(),
+        State::SplitBrain => {
+            "Split brain: the members have diverged, and any write that they accept may be lost.".to_owned()
+        }
+        State::Unknown => "Unknown: no member could be asked whether the cluster accepts writes.".to_owned(),
+    }
+}
+
+fn table(report: &Report) -> Vec<String> {
+    let shows_data =
+        report.state != State::Healthy && report.members.iter().any(|member| member.data.is_some());
+    let columns = if shows_data {
+        COLUMNS.len()
+    } else {
+        COLUMNS.len() - 1
+    };
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(&COLUMNS[..columns]);
+    for member in &report.members {
+        table.add_row(&cells(member)[..columns]);
+    }
+    table.lines().map(|line| line.trim().to_owned()).collect()
+}
+
+fn cells(member: &Member) -> [String; COLUMNS.len()] {
+    let cells = [
+        Some(member.name.clone()),
+        member.role.clone(),
+        Some(member.state.to_owned()),
+        member.lag_entries.map(|lag| lag.to_string()),
+        member.free_bytes.map(|bytes| Size(bytes).to_string()),
+        member.version.clone(),
+        member.data.as_ref().map(data),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+fn data(data: &DataSummary) -> String {
+    match (&data.cluster_id, &data.last_entry) {
+        (Some(cluster), Some(last)) => format!("{}, cluster {cluster}, entry {last}", data.condition),
+        _ => data.condition.to_owned(),
+    }
+}
+
+fn backup(backup: &Backup) -> String {
+    if let Some(last) = &backup.last_entry {
+        return format!("ends at entry {last}");
+    }
+    let lag = backup
+        .lag_seconds
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    match (lag, backup.configured) {
+        (Some(Duration::ZERO), _) => "up to date".to_owned(),
+        (Some(lag), _) => format!("{} behind", Span(lag)),
+        (None, Some(true)) => "age unknown".to_owned(),
+        (None, Some(false)) => "not configured".to_owned(),
+        (None, None) => "none reported".to_owned(),
+    }
+}
+
+fn certificate(first: &Certificate) -> String {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let expiry = Duration::from_secs(u64::try_from(first.expires).unwrap_or(0));
+    let distance = Span(expiry.abs_diff(now));
+    let when = if expiry < now {
+        format!("expired {distance} ago")
+    } else {
+        format!("expires in {distance}")
+    };
+    format!(
+        "Certificates: the first {when} ({} of {:?})",
+        first.description, first.member
+    )
+}
+
+/// Groups the problems that have the same next step.
+fn problems(problems: &[Problem]) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut shown = BTreeSet::new();
+    for advice in problems
+        .iter()
+        .map(|problem| &problem.advice)
+        .filter(|advice| shown.insert(*advice))
+    {
+        lines.push(String::new());
+        let group = problems.iter().filter(|problem| problem.advice == *advice);
+        lines.extend(group.map(|problem| format!("Problem: {}.", problem.text)));
+        lines.push(format!("Next step: {advice}"));
+    }
+    lines
+}
+
+const COLUMNS: [&str; 7] = ["MEMBER", "ROLE", "STATE", "LAG", "FREE", "VERSION", "DATA"];

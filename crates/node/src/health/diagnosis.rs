@@ -1,0 +1,101 @@
+//! Diagnoses the problems that only a [`Survey`] reveals, because the affected members run no node.
+//!
+//! The diagnosis is derived from the recovery plan, so it never advises a recovery that the planner considers
+//! unnecessary.
+
+use super::{Cause, Effect, Finding};
+use crate::recovery::{Activity, Condition, Intent, MemberReport, PlanError, SourceId, Survey, plan};
+
+/// How to start a recovery, for messages that both the server and library applications log.
+pub const RUN_RECOVERY: &str = "run `quorate recover` (in a library application, use `quorate::recovery`)";
+
+/// Returns the finding that determines the operator's next step, or `None` if the survey shows no need for one.
+#[must_use]
+pub fn diagnose(survey: &Survey) -> Option<Finding> {
+    let (cause, detail) = cause_and_detail(survey)?;
+    let has_leader = survey
+        .reports
+        .values()
+        .any(|report| report.activity == Activity::Serving);
+    let effect = if has_leader {
+        Effect::Warning
+    } else {
+        Effect::WritesStop
+    };
+    Some(Finding::new(None, cause, effect, detail))
+}
+
+fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
+    let fenced = names(survey, |report| report.fence.is_some());
+    Some(match plan(survey, &Intent::Repair) {
+        Err(error @ PlanError::SplitBrain(_)) => (Cause::SplitBrain, format!("has a {error}")),
+        Err(error @ PlanError::DifferentClusters(_)) => {
+            (Cause::OtherCluster, format!("has unrelated data: {error}"))
+        }
+        _ if !fenced.is_empty() => (
+            Cause::RecoveryUnfinished,
+            format!("has an unfinished recovery, which has stopped {fenced}"),
+        ),
+        // A member of an older release reports nothing, and may be part of a working quorum.
+        Err(PlanError::Healthy | PlanError::Busy(_) | PlanError::OlderRelease(_)) => return None,
+        Err(PlanError::QuorumIntact) => (
+            Cause::NoLeader,
+            "has no leader, but needs no recovery: a quorum of members has intact data".to_owned(),
+        ),
+        Err(PlanError::NoSource) => (
+            Cause::NoData,
+            "has no usable data on any reachable member or backup".to_owned(),
+        ),
+        Err(error) => quorum_loss(survey, &format!("a recovery is not possible yet: {error}")),
+        Ok(plan) => match plan.rebuild() {
+            Some(rebuild) => quorum_loss(
+                survey,
+                &format!("{} has the newest reachable data", rebuild.source.id),
+            ),
+            None => {
+                let rejoining = names(survey, |report| plan.rejoining.contains(&report.name));
+                (
+                    Cause::NeedsRecovery,
+                    format!("cannot use the data of {rejoining}, which must rejoin"),
+                )
+            }
+        },
+    })
+}
+
+fn quorum_loss(survey: &Survey, outlook: &str) -> (Cause, String) {
+    // Starting a member can restore the quorum only if one is missing.
+    let is_member_missing = survey
+        .unreachable
+        .iter()
+        .any(|source| matches!(source.id, SourceId::Member(..)));
+    let cause = if is_member_missing {
+        Cause::NoMajority
+    } else {
+        Cause::NeedsRecovery
+    };
+
+    let mut parts = vec!["has lost quorum".to_owned()];
+    for (condition, description) in [
+        (None, "no data"),
+        (
+            Some(Condition::Retired),
+            "outdated data, such as a restored copy,",
+        ),
+        (Some(Condition::Corrupt), "corrupt data"),
+    ] {
+        let affected = names(survey, |report| {
+            report.current().map(|data| data.condition) == condition
+        });
+        if !affected.is_empty() {
+            parts.push(format!("there is {description} on {affected}"));
+        }
+    }
+    parts.push(outlook.to_owned());
+    (cause, parts.join("; "))
+}
+
+fn names(survey: &Survey, is_selected: impl Fn(&MemberReport) -> bool) -> String {
+    let selected = survey.reports.values().filter(|report| is_selected(report));
+    Vec::from_iter(selected.map(|report| format!("{:?}", report.name))).join(", ")
+}

@@ -1,0 +1,80 @@
+//! This member's view of the cluster, for `quorate status`.
+//!
+//! The report extends the verdict of `/health?verbose`. It waits for neither the disk nor the state machine, and
+//! contains no keys, values or user names. On the client port it needs a login, like the other reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::managed::is_standby;
+use quorate::{MemberKind, NodeId, Status};
+use serde_json::{Value, json};
+
+use super::status::{hex, lag};
+use crate::node::Node;
+use crate::pages::verdict;
+
+/// The name of the report on both ports.
+pub(super) const NAME: &str = "diagnosis";
+
+/// Serves the report on the peer port, where it needs no login and therefore no quorum.
+pub(super) fn serve_queries(node: &Arc<Node>) {
+    // The node owns the handler, which therefore must not own the node.
+    let weak = Arc::downgrade(node);
+    node.replica().on_query(NAME, move |_request| {
+        let node = weak.upgrade();
+        async move {
+            let node = node.ok_or_else(|| "the member is stopping".to_owned())?;
+            Ok(report(&node).await.to_string().into())
+        }
+    });
+}
+
+pub(super) async fn report(node: &Node) -> Value {
+    let has_quorum = confirm_quorum(node).await;
+    let raft = node.raft();
+    let roles = raft.configuration.members().into_iter().map(|id| {
+        let lag = if raft.leader == Some(id) {
+            Some(0)
+        } else {
+            lag(&raft, id)
+        };
+        (hex(id.0), json!({"role": role(&raft, id), "lag": lag}))
+    });
+    let certificates = node.replica().certificate_expiry().into_iter();
+
+    let mut report = verdict::json(node);
+    report["version"] = env!("CARGO_PKG_VERSION").into();
+    report["hasQuorum"] = has_quorum.into();
+    report["replication"] = roles.collect();
+    report["certificates"] = certificates.collect();
+    report
+}
+
+/// The verdict takes seconds to notice a failure, whereas a linearizable read tests the quorum right now.
+async fn confirm_quorum(node: &Node) -> bool {
+    if !node.has_leader() || node.is_witness() {
+        return node.has_leader();
+    }
+    matches!(
+        tokio::time::timeout(READ_TIMEOUT, node.confirm_current()).await,
+        Ok(Ok(()))
+    )
+}
+
+fn role(raft: &Status, id: NodeId) -> &'static str {
+    let members = &raft.configuration;
+    if raft.leader == Some(id) {
+        "leader"
+    } else if is_standby(members, id) {
+        "standby"
+    } else if !members.is_voter(id) {
+        "learner"
+    } else if members.kind(id) == MemberKind::Witness {
+        "witness"
+    } else {
+        "follower"
+    }
+}
+
+const READ_TIMEOUT: Duration = Duration::from_secs(1);

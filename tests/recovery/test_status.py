@@ -1,0 +1,193 @@
+"""`quorate status` and the other diagnostic tools, with TLS and authentication enabled."""
+
+import base64
+import json
+import re
+import shutil
+import socket
+import time
+
+import pytest
+from deployment import ROOT_PASSWORD, Deployment
+from launcher import CLIENT_PORT, Json, Node
+
+HEALTHY, FAILED, USAGE, DEGRADED, UNAVAILABLE, SPLIT_BRAIN = range(6)
+
+
+def wait_for_status(deployment: Deployment, node: Node, code: int, cause: str | None = None) -> Json:
+    """Waits for an exit code, and for the cause of the most important problem."""
+
+    def attempt() -> Json | None:
+        output = deployment.status(node, "-w", "json")
+        if output.code != code or (cause and output.json["problems"][0]["cause"] != cause):
+            return None
+        return output.json
+
+    try:
+        return deployment.wait(f"exit code {code} with cause {cause}", attempt, every=0.3)
+    finally:
+        output = deployment.status(node)
+        print(output.stdout, output.stderr)
+
+
+def column(status: Json, field: str) -> list:
+    return [member[field] for member in status["members"]]
+
+
+def anonymous_flags(deployment: Deployment, node: Node) -> list[str]:
+    return deployment.client_flags(node)[:-2]
+
+
+def assert_answers_in_time(deployment: Deployment, *flags: str) -> None:
+    """A busy machine may delay one run, but a missing deadline delays all of them."""
+
+    def is_fast() -> bool:
+        started = time.monotonic()
+        deployment.run("status", *flags, code=UNAVAILABLE)
+        return time.monotonic() - started < 3
+
+    deployment.wait("an answer within 3 seconds", is_fast)
+
+
+@pytest.mark.quick
+def test_quorum_loss_is_diagnosed_by_every_tool(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap()
+    status = wait_for_status(deployment, a, HEALTHY)
+    assert (status["accepts_writes"], status["failures_tolerated"]) == (True, 1)
+    assert sorted(column(status, "role")) == ["follower", "follower", "leader"]
+    assert None not in column(status, "version") + column(status, "free_bytes") + column(status, "lag_entries")
+    assert {certificate["member"] for certificate in status["certificates"]} == {"a", "b", "c"}
+
+    c.kill()
+    assert wait_for_status(deployment, a, DEGRADED, "down")["failures_tolerated"] == 0
+
+    b.kill()
+    advice = wait_for_status(deployment, a, UNAVAILABLE, "no_majority")["next_step"]
+    assert "`quorate recover`" in advice
+    deployment.wait("the same advice in the log", lambda: advice in a.log())
+    deployment.wait("the line for scripts", lambda: re.search(r"`recover a [0-9a-f]{16} \d+@\d+`", a.log()))
+
+    for flags in (deployment.client_flags(a), anonymous_flags(deployment, a)):
+        assert deployment.run("status", *flags, "-w", "json", code=UNAVAILABLE).json["next_step"] == advice
+    for command in (["endpoint", "health"], ["top"]):
+        text = deployment.run("ctl", *deployment.client_flags(a), *command, code=FAILED).text
+        assert advice in text
+        assert "deadline exceeded" not in text
+    for call in ("hello", "v3/auth/authenticate"):
+        connection = a.connect(CLIENT_PORT, 30)
+        login = json.dumps({"name": "root", "password": ROOT_PASSWORD})
+        connection.request("POST", f"/dashboard/api/{call}", login, {"Content-Type": "application/json"})
+        assert advice in connection.getresponse().read().decode()
+        connection.close()
+
+
+def test_details_need_a_login(deployment: Deployment) -> None:
+    a, _, _ = deployment.bootstrap()
+    wait_for_status(deployment, a, HEALTHY)
+    full = deployment.run("status", *deployment.client_flags(a), "-w", "json", code=None).json
+    assert None not in column(full, "role") + column(full, "version")
+
+    for login in ([], ["--user", "root:wrong"]):
+        public = deployment.run("status", *anonymous_flags(deployment, a), *login, "-w", "json", code=None).json
+        assert public["accepts_writes"]
+        assert column(public, "role") == column(public, "lag_entries") == column(public, "data") == [None] * 3
+        assert public["certificates"] == []
+        assert "Only public information" in public["notes"][0]
+
+
+def test_bundle_has_no_keys_values_or_secrets(deployment: Deployment) -> None:
+    deployment.flags += ["--initial-cluster-token", "planted-token"]
+    (a,) = deployment.bootstrap("a", managed=False, backup=True)
+    deployment.writer.put(a, "small/planted-key", b"planted-value", timeout=30)
+    deployment.call(a, "auth/user/add", {"name": "planted-user", "password": "planted-password"})
+    assert wait_for_status(deployment, a, HEALTHY)["backup"]["lag_seconds"] is not None
+
+    local, remote = deployment.folder / "local.json", deployment.folder / "remote.json"
+    deployment.status(a, "--bundle", local)
+    deployment.run("status", *deployment.client_flags(a), "--bundle", remote, code=None)
+    assert json.loads(local.read_text())["settings"]["name"] == "a"
+    private_key = (a.folder / "peer.key").read_text().splitlines()[1]
+    for file in (local, remote, a.data / "SETTINGS"):
+        assert file.stat().st_mode & 0o077 == 0
+        for secret in ("planted", "small/", ROOT_PASSWORD, deployment.backup_key.read_text().strip(), private_key):
+            assert secret not in file.read_text()
+            assert base64.b64encode(secret.encode()).decode()[:8] not in file.read_text()
+    assert "File exists" in deployment.status(a, "--bundle", local, code=FAILED).text
+
+
+def test_hung_members_do_not_delay_the_answer(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap()
+    b.freeze()
+    c.freeze()
+    assert_answers_in_time(deployment, "--data-dir", str(a.data))
+    assert_answers_in_time(deployment, "--data-dir", str(b.data))
+    assert_answers_in_time(deployment, *deployment.client_flags(a), "--endpoints", b.client_url)
+
+
+def test_hung_backup_store_does_not_delay_the_answer(deployment: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as store:
+        # None of the caller's cloud or proxy settings may redirect the requests.
+        variables = {
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{store.getsockname()[1]}",
+            "AWS_ACCESS_KEY_ID": "id",
+            "AWS_SECRET_ACCESS_KEY": "planted",
+        }
+        monkeypatch.setattr(deployment, "variables", lambda: variables)
+        deployment.flags += ["--backup-url", "s3://bucket/prefix"]
+        (a,) = deployment.bootstrap("a", managed=False)
+        a.kill()
+        assert_answers_in_time(deployment, "--data-dir", str(a.data))
+        bundle = deployment.folder / "bundle.json"
+        assert "backup could not be examined" in deployment.status(a, "--bundle", bundle).text
+        assert "planted" not in bundle.read_text()
+
+
+def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> None:
+    (a,) = deployment.bootstrap("a", managed=False)
+    a.stop()
+
+    def files() -> dict:
+        return {path: path.read_bytes() for path in a.data.rglob("*") if path.is_file()}
+
+    before = files()
+    status = wait_for_status(deployment, a, UNAVAILABLE, "no_leader")
+    assert column(status, "state") == ["stopped"]
+    assert "recover" not in status["next_step"]
+    assert files() == before
+
+    (a.data / "SETTINGS").unlink()
+    assert column(deployment.status(a, "-w", "json", code=FAILED).json, "data") == column(status, "data")
+
+    shutil.rmtree(a.data)
+    assert "start the member once" in deployment.status(a, code=FAILED).text
+    assert not a.data.exists()
+    deployment.status(a, "--endpoints", a.client_url, code=USAGE)
+
+
+def test_members_without_data_are_told_to_recover(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(backup=True)
+    for node in (b, c):
+        node.destroy()
+    for node in (b, c):
+        deployment.start(node)
+    status = wait_for_status(deployment, b, UNAVAILABLE, "needs_recovery")
+    assert [data["condition"] for data in column(status, "data")] == ["intact", "empty", "empty"]
+    assert 'member "a" has the newest' in status["problems"][0]["text"]
+
+    a.destroy()
+    deployment.start(a)
+    status = wait_for_status(deployment, a, UNAVAILABLE, "needs_recovery")
+    assert "the continuous backup" in status["problems"][0]["text"]
+
+
+def test_split_brain_has_its_own_exit_code(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap()
+    a.kill()
+    deployment.write(b)
+    b.kill()
+    c.kill()
+    wait_for_status(deployment, a, UNAVAILABLE, "no_majority")
+    deployment.start(a)
+    deployment.wait("the recovery", lambda: deployment.recover(a, "--yes", code=None).code == 0)
+    status = wait_for_status(deployment, b, SPLIT_BRAIN, "split_brain")
+    assert "quorate recover" in status["next_step"]
