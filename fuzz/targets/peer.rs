@@ -15,6 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use quorate::codec::frame::{self, Frame, MAX_HANDSHAKE_BYTES};
 use quorate_node::health::{Monitor, Report, Sample, TICK};
+use quorate_node::managed::ProcessStatus;
 use quorate_node::recovery::wire;
 use quorate_raft::{
     Config, Configuration, Consistency, Delivery, GroupId, Input, Limits, LogReadError, MemberKind, Node,
@@ -24,6 +25,9 @@ use quorate_raft::{
 fuzz_target!(|data: &[u8]| {
     if let Ok(request) = wire::Request::decode(&[wire::PREFIX, data].concat()) {
         assert_eq!(wire::Request::decode(&request.encode()), Ok(request));
+    }
+    if let Ok(status) = ProcessStatus::decode(data) {
+        assert!(ProcessStatus::decode(&status.encode()).is_ok());
     }
     if let Ok(response) = wire::Response::decode(data) {
         assert!(wire::Response::decode(&response.encode()).is_ok());

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_node::health::{BackupReport, Finding, Verdict};
 use quorate_node::managed::Backup;
+use quorate_node::recovery::Source;
 use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
 use tokio::sync::watch;
@@ -36,6 +37,10 @@ impl ArchiveConfig {
     }
 
     pub(crate) fn lookup(&self) -> Result<fn() -> Backup, Infallible> {
+        match *self {}
+    }
+
+    pub(crate) fn sources(&self, _: Duration) -> Result<Vec<Source>, Infallible> {
         match *self {}
     }
 

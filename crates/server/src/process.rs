@@ -16,7 +16,7 @@ use http::StatusCode;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use quorate::archive::Goal;
+use quorate::archive::{ArchiveConfig, Goal};
 use quorate::managed::{Assignment, Job, Launcher, Managed, Origin};
 use quorate::recovery::Gate;
 use quorate::{Start, Stopped};
@@ -184,6 +184,10 @@ impl Launcher for Launch<'_> {
             waiting.start = Start::Join;
         }
         Ok(waiting)
+    }
+
+    fn archive(&self) -> Option<ArchiveConfig> {
+        self.server.options.backup.clone()
     }
 
     async fn launch(

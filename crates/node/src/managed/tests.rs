@@ -4,8 +4,10 @@
 //! Each test drives one component with constructed peer answers and an in-memory disk. The simulator's `healing`
 //! profile tests how several processes interact.
 
+mod late_mount;
 mod listing_errors;
 mod membership;
+mod repairs;
 mod space;
 mod standby;
 
@@ -211,13 +213,8 @@ fn witness_keeps_old_data_unless_peers_report_intact_copies() {
         let directory = Arc::new(directory(&disk));
         write_node_files(&disk, "set-aside/1", "old");
         let cluster = ClusterId(8);
-        let owner = Identity {
-            cluster,
-            node: NodeId(9),
-            incarnation: Incarnation(9),
-        };
         let old = directory.subdirectory(Path::new("set-aside/1"));
-        identity::write(old.as_ref(), owner).unwrap();
+        write_identity(old.as_ref(), cluster);
 
         let mut old_data = old_data::OldData::new(directory, cluster, 0);
         let mut actions = Actions::default();
@@ -250,6 +247,15 @@ fn restore(disk: &MemDisk, data: &[&str]) -> Result<bool, StorageError> {
         write_node_files(disk, "", text);
     }
     process.end_recovery(true, &inputs.wanted, &Answers::default())
+}
+
+fn write_identity(disk: &dyn Disk, cluster: ClusterId) {
+    let owner = Identity {
+        cluster,
+        node: NodeId(9),
+        incarnation: Incarnation(9),
+    };
+    identity::write(disk, owner).unwrap();
 }
 
 fn directory(disk: &MemDisk) -> Directory {

@@ -66,7 +66,10 @@ impl Config {
             watch(progress)
         })?;
 
-        let succession = succession_of(&state);
+        let succession = Succession {
+            inherited: archive.ancestry(state.lineage)?,
+            ..succession_of(&state)
+        };
         let backup = self.begin_with(&staging, state.replay, ClusterId(state.cluster), succession)?;
 
         // The scratch directory is inside the staging directory, and would otherwise move into the data directory.

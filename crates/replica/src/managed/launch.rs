@@ -18,6 +18,7 @@ use quorate_node::managed::{Assignment, Directory, Next};
 use quorate_node::recovery::Duty;
 use tokio::task::JoinSet;
 
+use super::restoring::backup_reader;
 use super::{Managed, blocking};
 use crate::PeerCredentials;
 use crate::archive::ArchiveConfig;
@@ -36,6 +37,9 @@ pub trait Launcher {
 
     /// The settings of a process without a node: its peer port, its certificates and its backup.
     fn prepare(&mut self) -> impl Future<Output = Result<Config, Self::Error>> + Send;
+
+    /// The settings of the continuous backup, if there is one.
+    fn archive(&self) -> Option<ArchiveConfig>;
 
     /// Starts a node and its [reconciler](Managed::start_reconciler), with newly assigned ids and members if given, or
     /// else from the data directory. Returns `None` if the data has gone.
@@ -134,8 +138,14 @@ impl Managed {
     ) -> Result<Option<L::Node>, L::Error> {
         let duty = self.pass_gate(data_dir, launcher).await?;
         let wanted = self.wanted();
+        let backup_reader = launcher.archive().map(backup_reader);
         let next = self
-            .decide(data_dir, move |lifecycle| lifecycle.start(&wanted))
+            .decide(data_dir, move |lifecycle| {
+                if let Some(reader) = backup_reader {
+                    lifecycle.set_backup_reader(reader);
+                }
+                lifecycle.start(&wanted)
+            })
             .await?;
         if next == Some(Next::Open) {
             return launcher.launch(None).await;

@@ -16,6 +16,7 @@ use quorate_wal::OsDisk;
 
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
 use crate::PeerCredentials;
+use crate::archive::ArchiveConfig;
 use crate::backup::{BackupError, Succession, read_stopped};
 use crate::codec::MemberContext;
 use crate::config::{Config, Start};
@@ -35,9 +36,10 @@ impl Managed {
     ///
     /// Call it before the first [`Self::start`], and only on the member whose name sorts first, not counting witnesses
     /// and standbys. The other members start with empty data directories, in any order, and receive a copy.
+    /// This member starts its node only after all of them have answered.
     ///
     /// Run the import as a one-time step, and not whenever the data directory is empty. A member that has lost its disk
-    /// and cannot reach its peers would otherwise create a second cluster from the outdated database.
+    /// would otherwise import the outdated database again, and wait for an operator instead of rejoining.
     ///
     /// # Errors
     /// Returns the same errors as [`Setup::bootstrap`]. Also fails on any other member, on a `LocalNetwork`, and if
@@ -146,6 +148,10 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
     async fn prepare(&mut self) -> Result<Config, StartError> {
         self.config()
+    }
+
+    fn archive(&self) -> Option<ArchiveConfig> {
+        self.config.archive.clone()
     }
 
     async fn launch(
