@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate::managed::{Managed, Wanted};
+use quorate::recovery::{Coordinator, ExecuteOptions, Intent, LocalMember, Survey, plan};
 use quorate::{Config, Typed};
 use tokio::task::JoinHandle;
 
@@ -350,4 +352,80 @@ async fn a_process_that_waits_starts_from_a_volume_that_is_mounted_late() {
     processes.start(3);
     assert_eq!(processes.settled().await, first);
     processes.stop_all().await;
+}
+
+impl Processes {
+    fn local_member(&self, number: u64) -> LocalMember {
+        LocalMember::managed(&self.running[&number].managed, &self.room.config(number))
+    }
+}
+
+/// Waits until all three members answer, and a plan for `intent` exists.
+async fn planned(member: &LocalMember, intent: &Intent) -> (Survey, Coordinator) {
+    eventually("a plan", || async {
+        let survey = member
+            .survey_for_plan()
+            .await
+            .ok()
+            .filter(|survey| survey.reports.len() == 3)?;
+        let coordinator = Coordinator::new(&survey, plan(&survey, intent).ok()?, 7);
+        Some((survey, coordinator))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn application_recovers_from_quorum_loss_on_a_machine_without_data() {
+    let mut processes = Processes::started(3).await;
+    processes.lose(2).await;
+    processes.lose(3).await;
+    processes.start(2);
+    processes.start(3);
+
+    let member = processes.local_member(2);
+    let (survey, coordinator) = planned(&member, &Intent::Repair).await;
+    let executed = member.execute(&survey, coordinator, ExecuteOptions::default(), |_| {
+        ControlFlow::Continue(())
+    });
+    let outcome = executed.await.unwrap();
+    assert_eq!(outcome.plan.rebuild().unwrap().builder, "m1");
+    assert_ne!(Some(outcome.cluster), survey.reports["m1"].cluster());
+    processes.write(2).await;
+    assert_eq!(processes.settled().await.1, [1, 2]);
+    processes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn instruction_is_refused_without_access_to_a_data_directory() {
+    let mut processes = Processes::started(3).await;
+    let before = processes.settled().await;
+    let elsewhere = tempfile::tempdir().unwrap();
+    // The receiver checks its own directory in one case, and asks another member in the other.
+    for sender in [3, 1] {
+        let mut member = processes.local_member(sender);
+        let (survey, coordinator) = planned(&member, &Intent::Replace("m3".into())).await;
+        member.data_dir = elsewhere.path().to_owned();
+        let mut options = ExecuteOptions::default();
+        options.timeout = Duration::ZERO;
+        let result = member
+            .execute(&survey, coordinator, options, |_| ControlFlow::Continue(()))
+            .await;
+        let error = result.unwrap_err().to_string();
+        assert!(
+            error.contains("\"m3\"") && error.contains("not authorized"),
+            "{error}"
+        );
+    }
+    assert!(!processes.room.data_dir(3).join("FENCE").exists());
+    assert_eq!(processes.settled().await, before);
+    processes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_recovery_support_refuses_a_fenced_directory() {
+    let room = Cluster::prepare(1, 1, |config| config);
+    room.config(1).start::<Journal>().unwrap().shutdown().await;
+    fs::write(room.data_dir(1).join("FENCE"), "").unwrap();
+    let error = room.config(1).start::<Journal>().unwrap_err().to_string();
+    assert!(error.contains("unfinished recovery"), "{error}");
 }

@@ -1,0 +1,104 @@
+"""`quorate recover` in clusters without a members file. No member's flags ever change."""
+
+import pytest
+from deployment import Deployment
+
+
+def restart_and_verify(deployment: Deployment) -> None:
+    deployment.verify()
+    ids = deployment.settle()
+    deployment.kill_all()
+    deployment.start_all()
+    assert deployment.settle() == ids
+    deployment.verify()
+
+
+def test_member_with_a_lost_disk_is_replaced(deployment: Deployment) -> None:
+    _, _, c = deployment.bootstrap(managed=False)
+    old_id = deployment.settle()["c"]
+    c.destroy()
+    deployment.start(c)
+    assert c.wait_for_exit() == 1
+
+    deployment.recover(c, "--yes")
+    deployment.start(c)
+    deployment.settle(gone=[old_id])
+    restart_and_verify(deployment)
+
+
+def test_running_leader_is_replaced_from_another_machine(deployment: Deployment) -> None:
+    nodes = deployment.bootstrap(managed=False)
+    leader = deployment.leader()
+    old_id = deployment.settle()[leader.name]
+    other = next(node for node in nodes if node is not leader)
+
+    deployment.recover(other, "--replace", leader.name, "--yes")
+    deployment.settle(gone=[old_id])
+    assert (leader.data / "set-aside/1/IDENTITY").exists()
+    deployment.verify()
+
+
+@pytest.mark.parametrize("survivor", [pytest.param("running", marks=pytest.mark.quick), "stopped"])
+def test_quorum_loss(deployment: Deployment, survivor: str) -> None:
+    a, b, c = deployment.bootstrap(managed=False)
+    b.kill()
+    c.kill()
+    if survivor == "stopped":
+        a.stop()
+    else:
+        deployment.wait("the loss of the leader", lambda: not a.status().get("leader"))
+
+    deployment.expect_new_cluster()
+    deployment.recover(a, "--yes")
+    if survivor == "stopped":
+        deployment.start(a)
+    deployment.write(a)
+    for node in (b, c):
+        deployment.recover(node, "--yes")
+    for node in (b, c):
+        deployment.start(node)
+    restart_and_verify(deployment)
+    for node in (b, c):
+        deployment.wait("the ancestry", (node.data / "ANCESTRY").exists)
+
+
+def test_total_loss(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(managed=False, backup=True)
+    for node in (a, b, c):
+        node.destroy()
+    # Without a members file, empty members bootstrap an empty cluster.
+    deployment.start_all()
+    deployment.settle()
+
+    deployment.expect_new_cluster()
+    deployment.recover(b, "--keep", "backup", "--yes")
+    restart_and_verify(deployment)
+
+
+def test_rejoining_member_that_lists_only_itself_never_bootstraps(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(managed=False)
+    old_id = deployment.settle()["c"]
+    # kubeadm configures its first member like this.
+    c.flags += ["--initial-cluster", f"c={c.peer_url}"]
+    c.stop()
+    deployment.start(c)
+    deployment.settle()
+    c.stop()
+    deployment.write(a)
+    deployment.write(b)
+    deployment.recover(c, "--replace", "c", "--yes")
+
+    a.kill()
+    b.kill()
+    deployment.start(c)
+    deployment.wait("the wait", lambda: "waiting to rejoin" in c.probe("/readyz")[1])
+    assert c.probe("/livez")[0] == 200
+    assert not (c.data / "set-aside/1").exists()
+
+    deployment.start(a)
+    deployment.start(b)
+    deployment.wait("the old data to be set aside", (c.data / "set-aside/1").exists, every=0.002)
+    c.kill()
+    deployment.start(c)
+    deployment.settle(gone=[old_id])
+    restart_and_verify(deployment)
