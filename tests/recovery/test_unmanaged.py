@@ -26,7 +26,9 @@ def test_member_with_a_lost_disk_is_replaced(deployment: Deployment) -> None:
     restart_and_verify(deployment)
 
 
-def test_running_leader_is_replaced_from_another_machine(deployment: Deployment) -> None:
+def test_running_leader_is_replaced_from_another_machine(
+    deployment: Deployment,
+) -> None:
     nodes = deployment.bootstrap(managed=False)
     leader = deployment.leader()
     old_id = deployment.settle()[leader.name]
@@ -38,7 +40,9 @@ def test_running_leader_is_replaced_from_another_machine(deployment: Deployment)
     deployment.verify()
 
 
-@pytest.mark.parametrize("survivor", [pytest.param("running", marks=pytest.mark.quick), "stopped"])
+@pytest.mark.parametrize(
+    "survivor", [pytest.param("running", marks=pytest.mark.quick), "stopped"]
+)
 def test_quorum_loss(deployment: Deployment, survivor: str) -> None:
     a, b, c = deployment.bootstrap(managed=False)
     b.kill()
@@ -75,7 +79,9 @@ def test_total_loss(deployment: Deployment) -> None:
     restart_and_verify(deployment)
 
 
-def test_rejoining_member_that_lists_only_itself_never_bootstraps(deployment: Deployment) -> None:
+def test_rejoining_member_that_lists_only_itself_never_bootstraps(
+    deployment: Deployment,
+) -> None:
     a, b, c = deployment.bootstrap(managed=False)
     old_id = deployment.settle()["c"]
     # kubeadm configures its first member like this.
@@ -97,7 +103,9 @@ def test_rejoining_member_that_lists_only_itself_never_bootstraps(deployment: De
 
     deployment.start(a)
     deployment.start(b)
-    deployment.wait("the old data to be set aside", (c.data / "set-aside/1").exists, every=0.002)
+    deployment.wait(
+        "the old data to be set aside", (c.data / "set-aside/1").exists, every=0.002
+    )
     c.kill()
     deployment.start(c)
     deployment.settle(gone=[old_id])

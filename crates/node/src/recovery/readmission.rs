@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn pending_addition_blocks_other_applicants_but_not_a_restarted_one() {
-        let pending = cluster().toward(&apply("b", "b", 8, &cluster()).unwrap());
+        let pending = cluster().with_learning_voters(&apply("b", "b", 8, &cluster()).unwrap());
         assert_eq!(apply("c", "c", 9, &pending), Err(NotAdmitted::ChangeInProgress));
         let target = apply("b", "b", 9, &pending).unwrap();
         assert_eq!(*target.voters(), [1, 3, 9].map(NodeId).into());

@@ -17,20 +17,19 @@ use std::time::Instant;
 use quorate_connections::LogThrottle;
 use quorate_node::managed::{Actions, Examination, Lifecycle, ProcessStatus, ROUND, is_intact};
 use quorate_node::timeouts::LOG_PERIOD;
-use quorate_raft::{MemberInfo, NodeId, Precondition, Status, Target};
-use tokio::sync::{oneshot, watch};
+use quorate_raft::{MemberInfo, NodeId, Status, Target};
+use tokio::sync::watch;
 
 use super::{BoundLifecycle, Managed, Shared, blocking};
 use crate::PeerCredentials;
 use crate::codec::MemberContext;
-use crate::driver::DriverInput;
 use crate::error::Stopped;
 use crate::health::Board;
 use crate::local::Answering;
 use crate::machine::Machine;
 use crate::replica::Replica;
 use crate::storage::Snapshots;
-use crate::threads::{Inbox, Operator, StopSignal};
+use crate::threads::{Inbox, StopSignal};
 use crate::transport::{Listed, Questioner, Requests};
 
 /// The parts of a node that its rounds need. They do not keep the node running.
@@ -295,11 +294,6 @@ impl<M: Machine> ReconcilerTask<M> {
             }
         }
 
-        // `target` is a complete membership. Without the precondition, it would undo any change made since `status`.
-        self.inbox.submit(DriverInput::Reconfigure {
-            target,
-            precondition: Precondition::Current(Box::new(status.configuration.as_ref().clone())),
-            operator: Operator(oneshot::channel().0),
-        });
+        self.inbox.propose_members(target, status);
     }
 }

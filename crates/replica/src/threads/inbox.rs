@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_raft::{Envelope, Rejection, Status, Transferee};
+use quorate_raft::{Envelope, Precondition, Rejection, Status, Target, Transferee};
 use tokio::sync::oneshot;
 
 use super::mailbox::{Amount, Mailbox};
@@ -42,6 +42,16 @@ impl<M: Machine> Inbox<M> {
         let operator = Operator(sender);
         self.submit(DriverInput::TransferLeadership { to, operator });
         receiver
+    }
+
+    /// Proposes a membership that was computed from `status`, without waiting for the result.
+    pub(crate) fn propose_members(&self, target: Target, status: &Status) {
+        // `target` is a complete membership. Without the precondition, it would undo any change made since `status`.
+        self.submit(DriverInput::Reconfigure {
+            target,
+            precondition: Precondition::Current(Box::new(status.configuration.as_ref().clone())),
+            operator: Operator(oneshot::channel().0),
+        });
     }
 
     /// Gives a client's request to the loop. If too many are waiting, the request is answered with a refusal.

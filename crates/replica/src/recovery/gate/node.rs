@@ -9,16 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::recovery::Duty;
-use quorate_raft::{NodeId, Precondition, Status, Target};
+use quorate_raft::{NodeId, Status, Target};
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use super::Gate;
 use crate::config::{ClusterId, Observer};
-use crate::driver::DriverInput;
 use crate::recovery::Site;
 use crate::storage::StorageError;
-use crate::threads::{Operator, Running};
+use crate::threads::Running;
 use crate::{Machine, Replica, Stopped};
 
 /// The parts of a node that a gate uses.
@@ -59,11 +58,7 @@ impl<M: Machine> Control for Running<M> {
     }
 
     fn propose_members(&self, target: Target, status: &Status) {
-        self.inbox.submit(DriverInput::Reconfigure {
-            target,
-            precondition: Precondition::Current(Box::new(status.configuration.as_ref().clone())),
-            operator: Operator(oneshot::channel().0),
-        });
+        self.inbox.propose_members(target, status);
     }
 }
 
