@@ -76,6 +76,11 @@ pub(crate) enum Command {
     Snapshot(snapshot::Options),
     /// List, verify and restore a continuous backup
     Backup(Box<backup::Options>),
+    /// Set a new password for the root user, without the old one
+    ///
+    /// Run this on the machine of a running member, as a user who can write to its data directory. The cluster must have
+    /// a quorum. The command prompts for the password twice, or reads one line if standard input is not a terminal.
+    ResetRootPassword(crate::local_member::Flags),
     /// Read and write keys and administer a cluster, using etcdctl-compatible commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
     /// Serve a cluster's web dashboard locally, using the same certificates and credentials as `quorate ctl`

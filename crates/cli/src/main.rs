@@ -24,6 +24,7 @@ mod program;
 mod recover;
 #[cfg(test)]
 mod reference;
+mod reset_root_password;
 mod settings_file;
 mod sim;
 mod snapshot;
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
         Command::Member(options) => block_on(member::run(options)),
         Command::Snapshot(options) => block_on(snapshot::run(options)),
         Command::Backup(options) => block_on(backup::run(*options)),
+        Command::ResetRootPassword(flags) => block_on(reset_root_password::run(flags)),
         Command::Ctl(options) => match block_on(async { Ok(quorate_ctl::run(*options).await) }) {
             Ok(code) => return code,
             Err(error) => Err(error),

@@ -17,6 +17,15 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+/// Reads a new password for `user`: prompts twice on a terminal, and otherwise reads one line of standard input.
+///
+/// # Errors
+/// Fails if there is no input, or if the two entries differ.
+pub fn read_new_password(user: &str) -> anyhow::Result<String> {
+    crate::terminal::new_password(user, std::io::stdin().is_terminal())
+        .map_err(|failure| anyhow!("{failure}"))
+}
+
 /// The login flags of commands that are clients.
 #[derive(Args, Clone, Default)]
 pub struct LoginFlags {

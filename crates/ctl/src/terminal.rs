@@ -23,6 +23,22 @@ pub(super) fn secret(question: &str) -> Result<String, Failure> {
     Ok(answer)
 }
 
+/// Reads a new password: asks for it twice if `interactive`, else takes a line of standard input.
+pub(super) fn new_password(name: &str, interactive: bool) -> Result<String, Failure> {
+    if !interactive {
+        return line();
+    }
+    let first = secret(&format!("Password of {name}: "))?;
+    if first.is_empty() {
+        return Err(Failure::arguments("empty password"));
+    }
+    let second = secret(&format!("Type password of {name} again for confirmation: "))?;
+    match first == second {
+        true => Ok(first),
+        false => Err(Failure::arguments("given passwords are different.")),
+    }
+}
+
 /// One line of standard input, without its end.
 ///
 /// # Errors

@@ -51,6 +51,7 @@ mod translate;
 mod url;
 mod usage;
 
+pub use auth::{PasswordResetError, reset_root_password};
 pub use background::compaction::AutoCompaction;
 use compat::OLDEST_CLUSTER_VERSION;
 #[allow(deprecated)]

@@ -220,6 +220,7 @@ impl Server {
         markers: MarkerKeeper,
         options: &StartOptions,
     ) -> Server {
+        crate::auth::serve_password_resets(&node);
         let health = HealthReporter::new();
         let pages = Pages::new(&node);
         let recorder = Recorder::new();

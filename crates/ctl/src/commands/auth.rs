@@ -8,7 +8,7 @@ use crate::output;
 use crate::print::json::{self, Object};
 use crate::print::text::Text;
 use crate::print::{Done, Printer, Report};
-use crate::terminal;
+use crate::terminal::new_password;
 use clap::{Args, Subcommand};
 use prost::Message;
 use quorate_etcd_api::EtcdError;
@@ -256,22 +256,6 @@ impl Add {
         let response = client.ask(Idempotency::NotIdempotent, add).await?;
         let line = format!("User {name} created");
         printer.print(&Done::new(&response, response.header, line))
-    }
-}
-
-/// Reads a new password: asks for it twice if `interactive`, else takes a line of standard input.
-fn new_password(name: &str, interactive: bool) -> Result<String, Failure> {
-    if !interactive {
-        return terminal::line();
-    }
-    let first = terminal::secret(&format!("Password of {name}: "))?;
-    if first.is_empty() {
-        return Err(Failure::arguments("empty password"));
-    }
-    let second = terminal::secret(&format!("Type password of {name} again for confirmation: "))?;
-    match first == second {
-        true => Ok(first),
-        false => Err(Failure::arguments("given passwords are different.")),
     }
 }
 

@@ -9,6 +9,7 @@ mod attempts;
 mod audit;
 mod gate;
 mod rights;
+mod root_password;
 
 pub(crate) use attempts::LoginLimiter;
 pub(crate) use audit::{About, Ended, Record, Who, audit_login, is_audited};
@@ -17,3 +18,5 @@ pub(crate) use quorate_auth::{
     AuthConfig, AuthTokenError, Passwords, ProvenPasswords, Token, Tokens, own_time,
 };
 pub(crate) use rights::{OwnRight, permit_leases, unwatchable};
+pub(crate) use root_password::serve_password_resets;
+pub use root_password::{PasswordResetError, reset_root_password};
