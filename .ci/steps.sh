@@ -113,6 +113,7 @@ step_simulator() {
     simulate limping 60
     simulate filling 40
     simulate healing 300
+    simulate recovery 100
     simulate backup 100
 }
 
@@ -562,6 +563,7 @@ step_many_seeds() {
     simulate keyspace 10000
     simulate filling 2000
     simulate healing 100000
+    simulate recovery 20000
     simulate backup 50000
 }
 

@@ -30,7 +30,7 @@ impl Profile {
 
     pub(crate) fn draw_in(scenario: Scenario, seed: u64, options: &Options) -> Self {
         let kind = match scenario {
-            Scenario::Ordinary | Scenario::Healing | Scenario::Backup => options.kind,
+            Scenario::Ordinary | Scenario::Healing | Scenario::Backup | Scenario::Recovery => options.kind,
             Scenario::Limping => Kind::Swarm,
             Scenario::Filling => Kind::Keyspace,
         };
@@ -41,7 +41,9 @@ impl Profile {
         let rng = &mut Rng::new(seed, Stream::Config);
         let nodes = draw_nodes(rng, options);
         let mut faults = match scenario {
-            Scenario::Ordinary | Scenario::Healing | Scenario::Backup => draw_faults(rng, options.kind),
+            Scenario::Ordinary | Scenario::Healing | Scenario::Backup | Scenario::Recovery => {
+                draw_faults(rng, options.kind)
+            }
             Scenario::Limping => half_and(rng, &LIMPING, &BESIDE_LIMPING),
             Scenario::Filling => half_and(rng, &FILLING, &[]),
         };
@@ -91,7 +93,7 @@ impl Profile {
         }
         match scenario {
             Scenario::Ordinary => {}
-            Scenario::Healing | Scenario::Backup => {
+            Scenario::Healing | Scenario::Backup | Scenario::Recovery => {
                 crate::world::manage(&mut profile, (seed, scenario), options)
             }
             Scenario::Limping => profile.limp(rng),

@@ -252,12 +252,19 @@ impl Marks {
     /// The name of each mark of [`Scenario::Healing`](crate::Scenario::Healing), and the number of times that it was
     /// reached. There are none if that scenario has not run.
     pub fn of_healing(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        let has_run = self.1.iter().any(|count| *count > 0);
-        HealingMark::NAMES
-            .iter()
-            .copied()
-            .zip(self.1)
+        self.of_managed(0..HealingMark::Converged as usize)
+    }
+
+    /// As [`Self::of_healing`], for [`Scenario::Recovery`](crate::Scenario::Recovery).
+    pub fn of_recovery(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        self.of_managed(HealingMark::Converged as usize..self.1.len())
+    }
+
+    fn of_managed(&self, marks: std::ops::Range<usize>) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        let has_run = marks.clone().any(|mark| self.1[mark] > 0);
+        marks
             .filter(move |_| has_run)
+            .map(|mark| (HealingMark::NAMES[mark], self.1[mark]))
     }
 
     /// Adds the counts of another run.

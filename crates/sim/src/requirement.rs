@@ -293,6 +293,19 @@ fn service_rule_sentence(rule: ServiceRule) -> &'static str {
         ServiceRule::ManualChangesLast => {
             "a leader must not revert a manual membership change that was accepted"
         }
+        ServiceRule::RecoveryKeepsWrites => {
+            "a disaster recovery must keep every acknowledged write that a reachable member or backup has, \
+             unless the operator has chosen to discard it"
+        }
+        ServiceRule::SplitBrainIsReported => {
+            "two clusters may serve at once only if a disaster recovery could not reach a member, and the \
+             split brain must then be reported"
+        }
+        ServiceRule::RefusalsChangeNothing => "planning a disaster recovery must not change any file",
+        ServiceRule::RecoveriesConverge => {
+            "after fault injection ends, repeating the disaster recovery must bring all members into one \
+             cluster, unless no copy of the data is left"
+        }
         ServiceRule::SafeMeansRestorable => {
             "every write that a member reports as backed up must be restorable, and the health status must \
              report the backup lag and any detectable loss of backup data"

@@ -36,6 +36,9 @@ pub enum Scenario {
     /// As [`Self::Healing`], and each run has a continuous backup, whose bucket fails, hangs, is emptied, harmed, swapped
     /// or shared with other clusters.
     Backup,
+    /// Managed members lose their quorum, all of their data or a whole site, and operators run disaster recoveries,
+    /// which are interrupted, repeated and run concurrently. The time of the faults is as in [`Self::Healing`].
+    Recovery,
 }
 
 impl Scenario {
@@ -73,8 +76,14 @@ impl Scenario {
     /// If there is no such profile.
     pub fn of_profile(name: &str) -> Result<(Self, Kind), UnknownName> {
         let ordinary = Kind::ALL.map(|kind| (Self::Ordinary, kind));
-        let others = [Self::Limping, Self::Filling, Self::Healing, Self::Backup]
-            .map(|scenario| (scenario, Kind::default()));
+        let others = [
+            Self::Limping,
+            Self::Filling,
+            Self::Healing,
+            Self::Backup,
+            Self::Recovery,
+        ]
+        .map(|scenario| (scenario, Kind::default()));
         let all = || ordinary.into_iter().chain(others);
         let names: Vec<String> = all().map(|(scenario, kind)| scenario.profile(kind)).collect();
         let found = all().zip(&names).find(|(_, known)| *known == name);
@@ -91,6 +100,7 @@ impl Scenario {
             Self::Filling => "filling".to_owned(),
             Self::Healing => "healing".to_owned(),
             Self::Backup => "backup".to_owned(),
+            Self::Recovery => "recovery".to_owned(),
         }
     }
 }

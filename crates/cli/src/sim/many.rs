@@ -47,13 +47,16 @@ impl Totals {
     fn marks(&self) -> impl Iterator<Item = (String, u64)> {
         let is_ordinary = self.marks.of_healing().next().is_none();
         let ordinary = self.marks.iter().filter(move |_| is_ordinary);
-        let healing = self
+        let is_recovery = self.marks.of_recovery().next().is_some();
+        let managed = self
             .marks
             .of_healing()
+            .filter(move |_| !is_recovery)
+            .chain(self.marks.of_recovery())
             .map(|(name, count)| (name.to_owned(), count));
         ordinary
             .map(|(mark, count)| (mark.to_string(), count))
-            .chain(healing)
+            .chain(managed)
     }
 
     /// The progress of the runs, in one line.

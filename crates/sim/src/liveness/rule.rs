@@ -5,7 +5,8 @@ use std::fmt;
 use crate::invariant::{Invariant, Violation};
 
 /// A promise of service within a stated time, or of managed members. [`Failure::rule`](crate::Failure::rule) names
-/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5 the nearest one of safety.
+/// the promise that a run breaks. Its invariant is [`Invariant::Progress`], and for G1 to G5, G17 and G18 the nearest
+/// one of safety.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServiceRule {
@@ -69,6 +70,14 @@ pub enum ServiceRule {
     FullLeaderHandsOver,
     /// L8: if no quorum has disk space, writes are refused within five seconds, which keeps the reserve for deletions.
     ReserveIsKept,
+    /// G17: a recovery loses no acknowledged write that a reachable source has, unless the operator has chosen that.
+    RecoveryKeepsWrites,
+    /// G18: two clusters serve only if a recovery could not reach a member, and the planner then reports split brain.
+    SplitBrainIsReported,
+    /// G19: the survey from which a recovery is planned or refused changes no file.
+    RefusalsChangeNothing,
+    /// G20: once faults end, repeating the recovery brings all members into one cluster, if any data is left.
+    RecoveriesConverge,
 }
 
 impl ServiceRule {
@@ -77,6 +86,16 @@ impl ServiceRule {
         let of_safety = OF_SAFETY.into_iter().find(|(rule, _)| *rule == self);
         let invariant = of_safety.map_or(Invariant::Progress, |(_, invariant)| invariant);
         invariant.require(holds, || format!("{self}: {}", detail()))
+    }
+
+    pub(crate) fn is_of_recovery(self) -> bool {
+        matches!(
+            self,
+            Self::RecoveryKeepsWrites
+                | Self::SplitBrainIsReported
+                | Self::RefusalsChangeNothing
+                | Self::RecoveriesConverge
+        )
     }
 
     /// The rule that the details of a failure begin with, and the rest of them.
@@ -94,7 +113,7 @@ impl fmt::Display for ServiceRule {
 
 /// In the order of the declaration. The names are identifiers, not prose: JSON output reports them as `invariant`, and
 /// the public `Failure`, which cannot gain a field, carries its rule as a prefix of `detail`.
-const NAMES: [(ServiceRule, &str); 30] = [
+const NAMES: [(ServiceRule, &str); 34] = [
     (ServiceRule::WritesGoOn, "L4 writes go on"),
     (ServiceRule::ServesAgain, "L5 every member serves again"),
     (ServiceRule::StableLeader, "L6 a healthy leader stays"),
@@ -128,9 +147,21 @@ const NAMES: [(ServiceRule, &str); 30] = [
     (ServiceRule::BackupCatchesUp, "B4 the backup catches up"),
     (ServiceRule::FullLeaderHandsOver, "L7 a full leader hands over"),
     (ServiceRule::ReserveIsKept, "L8 the reserve is kept"),
+    (
+        ServiceRule::RecoveryKeepsWrites,
+        "G17 a recovery keeps reachable writes",
+    ),
+    (ServiceRule::SplitBrainIsReported, "G18 no hidden split brain"),
+    (
+        ServiceRule::RefusalsChangeNothing,
+        "G19 a refusal changes nothing",
+    ),
+    (ServiceRule::RecoveriesConverge, "G20 recoveries converge"),
 ];
 
-const OF_SAFETY: [(ServiceRule, Invariant); 5] = [
+const OF_SAFETY: [(ServiceRule, Invariant); 7] = [
+    (ServiceRule::RecoveryKeepsWrites, Invariant::SilentLoss),
+    (ServiceRule::SplitBrainIsReported, Invariant::ElectionSafety),
     (ServiceRule::OneCluster, Invariant::ElectionSafety),
     (ServiceRule::NeverEmpty, Invariant::SilentLoss),
     (ServiceRule::WritesAreKept, Invariant::StateMachineSafety),

@@ -37,7 +37,7 @@ impl Environment {
     pub(super) fn new(seed: u64, options: &Options, scenario: Scenario, wiring: Wiring) -> Self {
         let has_keyspace = match scenario {
             Scenario::Ordinary => options.kind == Kind::Keyspace,
-            Scenario::Limping => false,
+            Scenario::Limping | Scenario::Recovery => false,
             Scenario::Healing | Scenario::Backup => has_records(seed),
             Scenario::Filling => true,
         };
@@ -58,7 +58,10 @@ impl Environment {
     }
 
     pub(super) fn is_managed(&self) -> bool {
-        matches!(self.scenario, Scenario::Healing | Scenario::Backup)
+        matches!(
+            self.scenario,
+            Scenario::Healing | Scenario::Backup | Scenario::Recovery
+        )
     }
 
     pub(super) fn later(&mut self, delay: Duration, event: Event) {

@@ -22,7 +22,7 @@
 //! | [`Operator`] | membership changes |
 //! | [`Convergence`] | progress after the faults have ended |
 //!
-//! [`managed`] describes the five components that runs with managed members add.
+//! [`managed`] describes the six components that runs with managed members add.
 //!
 //! The fields of a component are private to its module. Its methods take the other components that they need as
 //! arguments, and never the [`World`]. Logic that has no state of its own is a free function with such arguments.
@@ -77,6 +77,7 @@ use self::managed::checker::ManagedChecker;
 use self::managed::convergence::ManagedConvergence;
 use self::managed::hosts::Hosts;
 pub(crate) use self::managed::profile::manage;
+use self::managed::recovery::Recoveries;
 use self::operator::Operator;
 use self::oracle::Oracle;
 use self::probes::Probes;
@@ -113,6 +114,7 @@ pub(crate) struct World {
     checker: ManagedChecker,
     review: ManagedConvergence,
     backup: ContinuousBackup,
+    recoveries: Recoveries,
 }
 
 /// The way in which the simulated parts are connected. All but one are wrong on purpose, to show that the
@@ -164,6 +166,7 @@ impl World {
             checker: ManagedChecker::default(),
             review: ManagedConvergence::default(),
             backup: ContinuousBackup::new(env.seed(), env.scenario()),
+            recoveries: Recoveries::default(),
             cluster,
             env,
         }

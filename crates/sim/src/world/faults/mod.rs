@@ -83,7 +83,9 @@ impl FaultInjector {
         let after = match env.scenario() {
             Scenario::Limping => self.limping_pause(env),
             Scenario::Ordinary | Scenario::Filling => self.rng.tail(every / 4, every / 2),
-            Scenario::Healing | Scenario::Backup => self.rng.span(Duration::ZERO, 2 * every),
+            Scenario::Healing | Scenario::Backup | Scenario::Recovery => {
+                self.rng.span(Duration::ZERO, 2 * every)
+            }
         };
         env.schedule(after, ScheduledEvent::Strike);
     }

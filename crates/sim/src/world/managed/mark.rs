@@ -71,6 +71,27 @@ marks! {
     RestoreAsked "restore-asked" "A restore asked which history was meant.";
     RestoredByTime "restored-by-time" "A restore gave the state at a time.";
     TimeUnknown "time-unknown" "A restore refused a time at which the backup had not dated the writes.";
+
+    Converged "converged" "A run of the scenario `recovery` ended with one cluster. Its marks start with this one.";
+    NothingLeft "nothing-left" "The run ended because the disasters had destroyed every copy of the data.";
+    FilesRestored "files-restored" "All members were restored from file-level copies.";
+    RebuiltFromMember "rebuilt-from-member" "A recovery built a cluster from a member's data.";
+    RebuiltFromBackup "rebuilt-from-backup" "A recovery built a cluster from the backup.";
+    LaggingMemberSkipped "lagging-member-skipped" "A member's data lacked acknowledged writes of the chosen source.";
+    OlderBackupSkipped "older-backup-skipped" "The backup lacked acknowledged writes of the chosen source.";
+    RolledBack "rolled-back" "A point-in-time recovery was completed.";
+    TwoClustersServed "two-clusters-served" "Two clusters had leaders at once.";
+    SideKept "side-kept" "A recovery continued with the history that the operator had chosen.";
+    FailedOver "failed-over" "A recovery made the other site active.";
+    SwitchedOver "switched-over" "A switchover was completed.";
+    ReplacedOnRequest "replaced-on-request" "A recovery replaced the member that the operator had named.";
+    Rejoined "rejoined" "A recovery brought members into an existing cluster.";
+    Resumed "resumed" "A recovery released the members that an interrupted one had fenced.";
+    Superseded "superseded" "A coordinator stopped because another one had taken over.";
+    BuilderGivenUp "builder-given-up" "The operator chose to continue without an unreachable builder.";
+    BuildDiscarded "build-discarded" "A build failed, or its attempt had lost the fence.";
+    InstructionRefused "instruction-refused" "A member refused an outdated instruction.";
+    RestartedFenced "restarted-fenced" "A process found a fence at startup.";
 }
 
 impl HealingMark {

@@ -1,4 +1,4 @@
-//! The scenarios `healing` and `backup`: processes that manage their membership from a members file.
+//! The scenarios `healing`, `backup` and `recovery`: processes that manage their membership from a members file.
 //!
 //! Each server is a host that runs production's `Lifecycle`, which starts and stops ordinary nodes under the member IDs
 //! that it draws.
@@ -10,6 +10,7 @@
 //! | [`checker::ManagedChecker`] | the safety rules for each decision and commit |
 //! | [`convergence::ManagedConvergence`] | that the listed membership is reached after the faults |
 //! | [`backup::ContinuousBackup`] | the bucket, each node's archiver, and the rules for restores |
+//! | [`recovery::Recoveries`] | disasters, runs of `quorate recover`, and the rules for them |
 //!
 //! [`sequences`] connects them to the rest of the simulation.
 //!
@@ -26,6 +27,7 @@ pub(super) mod disturbances;
 pub(super) mod hosts;
 mod mark;
 pub(super) mod profile;
+pub(super) mod recovery;
 mod sequences;
 
 use std::fmt::Display;
@@ -61,6 +63,7 @@ pub(super) enum Event {
     SetClock(usize, Duration, Direction),
     /// The state after the faults is examined.
     Review,
+    Recovery(Box<recovery::RecoveryEvent>),
 }
 
 #[derive(Debug)]

@@ -14,7 +14,11 @@ use crate::scenario::Scenario;
 /// Makes a healing run of an ordinary one, of which it keeps the delays and the losses.
 pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), options: &Options) {
     let rng = &mut Rng::new(seed, Stream::Workload);
-    let drawn = *rng.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5]);
+    let drawn = if scenario == Scenario::Recovery {
+        *rng.pick(&[3, 3, 3, 4, 4, 5, 5, 6])
+    } else {
+        *rng.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5])
+    };
     profile.nodes = match options.size {
         Size::Drawn => drawn,
         // No list has two members.
@@ -59,7 +63,9 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
         profile.node.snapshot_every = 5;
         profile.client.think = Duration::from_millis(500);
     }
-    if has_records(seed) {
+    if scenario == Scenario::Recovery {
+        configure_disasters(profile, options);
+    } else if has_records(seed) {
         // A member without a snapshot would get the values from the log.
         profile.node.snapshot_every = 20;
         profile.node.segment_bytes = 32 << 10;
@@ -69,6 +75,29 @@ pub(crate) fn manage(profile: &mut Profile, (seed, scenario): (u64, Scenario), o
         profile.strike_lasts = Duration::from_secs(1);
         profile.witnesses = Chance::percent(100 * u32::from(!seed.is_multiple_of(4)));
     }
+}
+
+/// Leaves only the faults that interrupt a recovery. The disasters are what destroys data.
+fn configure_disasters(profile: &mut Profile, options: &Options) {
+    let replaced = [
+        Fault::Pause,
+        Fault::LostDirectory,
+        Fault::Rot,
+        Fault::OldCopy,
+        Fault::Duplicate,
+        Fault::Reconfigure,
+    ];
+    profile.faults.retain(|fault| !replaced.contains(fault));
+    profile.strikes.retain(|fault| !replaced.contains(fault));
+    profile.strikes.push(Fault::Crash);
+    if !options.edits.without.contains(&Fault::Crash) {
+        profile.faults.insert(Fault::Crash);
+    }
+    profile.strike_every *= 3;
+    profile.strike_lasts /= 4;
+    // Sources differ only if there are writes between their failures.
+    profile.client.think = Duration::from_millis(400);
+    profile.client.patience = Duration::from_secs(1);
 }
 
 /// Draws the settings of the nodes and the client.

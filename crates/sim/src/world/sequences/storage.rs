@@ -142,6 +142,9 @@ impl World {
         for (index, [before, state]) in states {
             self.backup
                 .note_applied(&self.env, &self.cluster, node, index, [before, state]);
+            self.recoveries
+                .ledger
+                .note_applied(&self.env, node, index, [before, state]);
             self.oracle.check_safety(&self.cluster, node, |safety, node| {
                 safety.in_state(node, index, state)
             })?;

@@ -241,6 +241,10 @@ impl World {
                 .check_safety(&self.cluster, node, |safety, _| safety.acknowledged(response.id))?;
             self.checker
                 .note_write(&self.env, &self.cluster, &mut self.backup, node, response.id);
+            let (cluster, _) = self.cluster.server(node).owner;
+            self.recoveries
+                .ledger
+                .note_acknowledged(node, cluster, response.id);
         }
         self.clients.on_reply(&mut self.env, &self.oracle, reply)
     }

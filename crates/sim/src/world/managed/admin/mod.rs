@@ -14,8 +14,10 @@ use quorate_node::managed::{Recovery, Wanted};
 
 use super::backup::ContinuousBackup;
 use super::hosts::Hosts;
+use super::recovery::FIRST_STANDBY;
 use super::{Event, letter, name_in};
 use crate::rng::{Chance, Rng};
+use crate::scenario::Scenario;
 use crate::world::client_workload::ClientWorkload;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
@@ -39,6 +41,7 @@ pub(in crate::world) struct Admin {
     /// True if processes are told that there has been a cluster, once one has acknowledged a write.
     has_existing: bool,
     has_witness: bool,
+    has_standbys: bool,
     /// The percentage of steps at which a strike is aimed.
     ambushes: u32,
     edition: u64,
@@ -57,12 +60,14 @@ impl Admin {
     /// Lists the first `nodes` names, and draws the settings of the deployment.
     pub(super) fn draw_setup(&mut self, env: &Environment, injector: &mut FaultInjector, nodes: usize) {
         let rng = injector.rng();
+        let has_disasters = env.scenario() == Scenario::Recovery;
         *self = Self {
             names: nodes.max(5),
             listed: (0..nodes).collect(),
             ever_unlisted: (nodes..nodes.max(5)).collect(),
             dead_hosts_are_silent: rng.coin(),
-            has_existing: rng.chance(Chance::percent(25)),
+            has_existing: rng.chance(Chance::percent(25)) || has_disasters,
+            has_standbys: has_disasters && matches!(nodes, 4 | 6),
             has_witness: env.profile().witnesses != Chance::NEVER,
             ambushes: *rng.pick(&[0, 5, 25]),
             ..Self::default()
@@ -151,6 +156,8 @@ impl Admin {
         let line = |name: &usize| {
             let kind = if self.has_witness && *name == WITNESS {
                 " witness"
+            } else if self.has_standbys && *name >= FIRST_STANDBY {
+                " standby"
             } else {
                 ""
             };
@@ -179,6 +186,10 @@ impl Admin {
 
     pub(super) fn edition(&self) -> u64 {
         self.edition
+    }
+
+    pub(super) fn has_standbys(&self) -> bool {
+        self.has_standbys
     }
 
     pub(super) fn has_twins(&self) -> bool {

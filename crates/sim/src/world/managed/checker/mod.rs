@@ -114,6 +114,12 @@ impl ManagedChecker {
         hosts.host_mut(host).volume.0.push(data);
     }
 
+    /// Notes a cluster that `quorate recover` has built. It may replace a healthy one, so G18 takes the place of G1.
+    pub(super) fn note_built_cluster(&mut self, hosts: &mut Hosts, host: usize, data: Data) {
+        self.is_forked = true;
+        self.note_new_cluster(hosts, host, data, false);
+    }
+
     pub(in crate::world) fn note_write(
         &mut self,
         env: &Environment,

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::managed::{Assignment, Blocker, Lifecycle, Next, Wanted};
+use quorate_node::recovery::Participant;
 use quorate_node::storage::{Allowance, identity};
 use quorate_raft::{Configuration, MemberKind, NodeId, Status};
 use quorate_wal::MemDisk;
@@ -22,6 +23,7 @@ use self::volume::{Condition, Data, Volume};
 use super::admin::Admin;
 use super::backup::ContinuousBackup;
 use super::profile::TICK;
+use super::recovery::ProcessId;
 use super::{Event, Local, host_of, letter, machine};
 use crate::digest::Digest;
 use crate::schedule::Time;
@@ -60,6 +62,10 @@ pub(super) struct Host {
     pub(in crate::world::managed) mounted: Time,
     /// `None` while no process runs.
     pub(in crate::world::managed) lifecycle: Option<Lifecycle>,
+    /// `None` while no process runs, and outside the scenario `recovery`.
+    pub(in crate::world::managed) participant: Option<Participant>,
+    /// The number of its processes that have ended.
+    run: u64,
     /// The step that the process has decided on. Its port is closed meanwhile.
     pub(in crate::world::managed) next: Option<Next>,
     /// `None` while no node runs.
@@ -97,6 +103,17 @@ impl Hosts {
 
     pub(super) fn peers(&self, host: usize) -> Option<&Peers> {
         self.hosts.get(host)?.peers.as_ref()
+    }
+
+    pub(super) fn process_id(&self, host: usize) -> ProcessId {
+        ProcessId {
+            host,
+            run: self.host(host).run,
+        }
+    }
+
+    pub(super) fn is_running(&self, process: ProcessId) -> bool {
+        self.process_id(process.host) == process && self.host(process.host).participant.is_some()
     }
 
     /// All hosts but the copies.
@@ -153,6 +170,8 @@ impl Hosts {
             beneath: Default::default(),
             mounted: env.now(),
             lifecycle: None,
+            participant: None,
+            run: 0,
             next: None,
             peers: None,
             turn: 0,
@@ -299,6 +318,13 @@ impl Hosts {
 }
 
 impl Host {
+    /// Returns false if no process was running.
+    pub(in crate::world::managed) fn end_process(&mut self) -> bool {
+        self.run += 1;
+        self.participant = None;
+        self.lifecycle.take().is_some()
+    }
+
     /// True if its own list has its name.
     pub(in crate::world::managed) fn is_listed(&self) -> bool {
         self.list.named(letter(self.name)).is_some()

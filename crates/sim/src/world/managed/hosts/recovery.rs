@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::machine::Machine;
-use quorate_node::managed::{Backup, Directory};
+use quorate_node::managed::Backup;
 use quorate_node::replay::Replay;
+use quorate_node::storage::ancestry::Ancestry;
 use quorate_node::storage::predecessor::Predecessor;
-use quorate_node::storage::{RESTORED, bootstrap, predecessor};
+use quorate_node::storage::{Opened, RESTORED, Storage, bootstrap, predecessor};
 use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use quorate_raft::Configuration;
 use quorate_wal::Folder;
@@ -33,6 +34,14 @@ pub(in crate::world::managed) struct Look {
     arrives: Time,
     /// The time of the first look.
     pub(in crate::world::managed) began: Time,
+}
+
+/// The data directory of a new cluster.
+pub(in crate::world::managed) struct NewData<'a> {
+    pub(in crate::world::managed) path: &'a str,
+    pub(in crate::world::managed) chunks: Vec<Bytes>,
+    pub(in crate::world::managed) predecessor: Option<Predecessor>,
+    pub(in crate::world::managed) ancestry: Option<Ancestry>,
 }
 
 impl Hosts {
@@ -65,19 +74,7 @@ impl Hosts {
         let mut old = self.data(host).cloned().ok_or("the member has no data")?;
         let disk = cluster.server(machine(host)).disk.clone();
         let (storage, opened) = read(env, cluster, host, &disk, &mut old)?;
-        let mut replay = Replay::of_snapshot(
-            keyspace.empty_machine(env),
-            storage.snapshots(),
-            &opened.stored.snapshot,
-        )?;
-        while replay.last().index < old.last.index {
-            let entries = storage
-                .reader()
-                .entries(replay.last().index.next(), old.last.index, u64::MAX)?;
-            for entry in entries {
-                replay.apply(entry)?;
-            }
-        }
+        let mut replay = replay_log(keyspace.empty_machine(env), &storage, &opened)?;
         // No member has applied the entries that were not committed.
         for (index, states) in replay.machine_mut().machine_mut().take_states() {
             backup.note_applied(env, cluster, machine(host), index, states);
@@ -97,8 +94,7 @@ impl Hosts {
         env: &Environment,
         cluster: &mut Cluster,
         host: usize,
-        chunks: Vec<Bytes>,
-        predecessor: Option<Predecessor>,
+        contents: NewData<'_>,
         new: &mut Data,
     ) -> Result<(), Box<dyn Error>> {
         let own = &self.hosts[host];
@@ -111,13 +107,35 @@ impl Hosts {
         options.configuration = Configuration::new([new.node], [])?.with_info([(new.node, info)])?;
         new.last = RESTORED;
         new.members = Arc::new(options.configuration.clone());
-        let folder = Folder::of(&cluster.server(machine(host)).shared_disk(), Directory::NEW_DATA);
+        let folder = Folder::of(&cluster.server(machine(host)).shared_disk(), contents.path);
         folder.create_dir("".as_ref())?;
-        let text = predecessor.map(|it| it.format());
+        if let Some(ancestry) = contents.ancestry {
+            ancestry.write(folder.as_ref())?;
+        }
+        let text = contents.predecessor.map(|it| it.format());
         let files = Vec::from_iter(text.iter().map(|text| (predecessor::FILE, text.as_bytes())));
-        bootstrap(&folder, options, &files, &mut chunks.into_iter().map(Ok))?;
+        bootstrap(&folder, options, &files, &mut contents.chunks.into_iter().map(Ok))?;
         Ok(())
     }
+}
+
+/// Gives `machine` the state after all entries of a log.
+pub(in crate::world::managed) fn replay_log(
+    machine: Replicated,
+    storage: &Storage,
+    opened: &Opened,
+) -> Result<Replay<Replicated>, Box<dyn Error>> {
+    let last = opened.stored.last.index;
+    let mut replay = Replay::of_snapshot(machine, storage.snapshots(), &opened.stored.snapshot)?;
+    while replay.last().index < last {
+        for entry in storage
+            .reader()
+            .entries(replay.last().index.next(), last, u64::MAX)?
+        {
+            replay.apply(entry)?;
+        }
+    }
+    Ok(replay)
 }
 
 /// The knowledge of a process that begins to apply.

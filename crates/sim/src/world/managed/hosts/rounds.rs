@@ -265,7 +265,7 @@ impl Hosts {
 }
 
 /// The time that a question or an answer takes, unless it is lost.
-fn latency(env: &mut Environment) -> Option<Duration> {
+pub(in crate::world::managed) fn latency(env: &mut Environment) -> Option<Duration> {
     let are_over = env.are_faults_over();
     let NetworkProfile {
         latency,

@@ -139,6 +139,7 @@ impl Hosts {
         let disk = cluster.server(machine(host)).disk.clone();
         let mut names = disk.list(Path::new(SET_ASIDE)).unwrap_or_default();
         names.retain(|name| !["deleting", "abandoning", "scratch", "recovered"].contains(&name.as_str()));
+        names.retain(|name| !name.starts_with("build-"));
         let paths = names
             .iter()
             .map(|name| format!("{SET_ASIDE}/{name}"))

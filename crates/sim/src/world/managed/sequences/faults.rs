@@ -10,6 +10,7 @@ use quorate_wal::{DiskOp, MemDisk};
 use crate::fault::Fault;
 use crate::profile::Losses;
 use crate::rng::{Chance, Rng, Stream};
+use crate::scenario::Scenario;
 use crate::server::Death;
 use crate::world::World;
 use crate::world::managed::admin::Askers;
@@ -30,13 +31,18 @@ impl World {
         lasts: Duration,
         rng: &mut Rng,
     ) -> bool {
-        self.admin
-            .consider_recovery(&mut self.env, &self.cluster, &self.hosts, &self.checker);
+        let edits_lists = self.env.scenario() != Scenario::Recovery;
+        if edits_lists {
+            self.admin
+                .consider_recovery(&mut self.env, &self.cluster, &self.hosts, &self.checker);
+        }
         let host = host_of(node);
         if self.hosts.host(host).is_copy {
             return true;
         }
-        self.make_mistake(host, lasts);
+        if edits_lists {
+            self.make_mistake(host, lasts);
+        }
         if self.backup.exists() {
             let struck = self.strike_backup(host, lasts);
             self.checker.defer(struck);

@@ -1,8 +1,11 @@
 //! The course of a managed run: its start, its events, and the reviews after the faults.
 
+mod disasters;
 mod faults;
 mod handshake;
+mod participant;
 mod process;
+mod recover;
 
 use std::time::Duration;
 
@@ -13,9 +16,11 @@ use quorate_raft::Status;
 use super::admin::manual_changes::draw_manual_change;
 use super::convergence::{AFTERMATH, LIMIT, STEADY, has_listed_data, wanted_members};
 use super::profile::TICK;
+use super::recovery::RecoveryEvent;
 use super::{Checked, Event, HealingMark, Local, machine};
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
+use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::server::Death;
 use crate::world::World;
@@ -45,6 +50,7 @@ impl World {
             Event::Silence(host, lasts) => self.crash(host, lasts),
             Event::Ambush(host) => return self.strike_near(Some(machine(host))),
             Event::Undo(host) => return self.undo(host),
+            Event::Recovery(event) => return self.on_recovery_event(*event),
             Event::Review => return self.review(),
         }
         Ok(())
@@ -66,6 +72,10 @@ impl World {
             self.hosts
                 .switch_on(&mut self.env, &mut self.cluster, &mut self.clients, host, delay);
         }
+        if self.env.scenario() == Scenario::Recovery {
+            RecoveryEvent::Tick.after(&mut self.env, Duration::ZERO);
+            return Ok(());
+        }
         // A second process or another list may be there before any cluster is.
         if self.injector.rng().coin() {
             self.strike_near(None)
@@ -78,6 +88,9 @@ impl World {
     pub(in crate::world) fn undo_mistakes(&mut self) -> Checked {
         for server in self.cluster.servers() {
             server.disk.clear_faults();
+        }
+        if self.env.scenario() == Scenario::Recovery {
+            return Ok(());
         }
         for host in 0..self.hosts.count() {
             self.undo(host)?;
@@ -287,9 +300,12 @@ impl World {
             && (is_forbidden || has_listed_data(&self.cluster, &self.hosts, &self.admin, &self.checker)))
     }
 
-    /// Ends the run early if a rule is broken after an old copy has taken part. No assertion is excused.
+    /// Ends the run early if a rule is broken after an old copy has taken part. No assertion is excused, and neither
+    /// is a rule for recoveries, which must cope with old copies.
     pub(in crate::world) fn excuse(&mut self, violation: Violation) -> Checked {
-        if !self.checker.was_stale_data_used() || ServiceRule::split(&violation.detail).is_none() {
+        let is_excusable =
+            ServiceRule::split(&violation.detail).is_some_and(|(rule, _)| !rule.is_of_recovery());
+        if !self.checker.was_stale_data_used() || !is_excusable {
             return Err(violation);
         }
         self.env.note(violation.detail);

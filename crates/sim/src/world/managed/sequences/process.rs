@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::driver::DriverInput;
-use quorate_node::managed::{Actions, Answers, Assignment, Lifecycle, Next, ROUND, Stop, Wait, Wanted};
+use quorate_node::managed::{
+    Actions, Answers, Assignment, Directory, Lifecycle, Next, ROUND, Stop, Wait, Wanted,
+};
 use quorate_node::storage::{Damage, StorageError};
 use quorate_raft::{Configuration, MemberKind, NodeId, Precondition, Status, Target};
 
@@ -18,7 +20,7 @@ use crate::world::managed::checker::check_damage;
 use crate::world::managed::checker::replacement::check_set_aside;
 use crate::world::managed::disturbances::{disturb_join, stall_change};
 use crate::world::managed::hosts::draw_id;
-use crate::world::managed::hosts::recovery::{chunks_of, first_look};
+use crate::world::managed::hosts::recovery::{NewData, chunks_of, first_look};
 use crate::world::managed::hosts::rounds::Reconciled;
 use crate::world::managed::hosts::volume::{Condition, Data};
 use crate::world::managed::{Checked, HealingMark, Local, host_of, letter, machine};
@@ -37,7 +39,7 @@ impl World {
     /// Notes the end of a machine's process.
     pub(in crate::world) fn end_managed(&mut self, node: NodeId) {
         if self.env.is_managed() {
-            self.hosts.host_mut(host_of(node)).lifecycle = None;
+            self.hosts.host_mut(host_of(node)).end_process();
             let surveyed = self.on_node_stopped(host_of(node));
             self.checker.defer(surveyed);
         }
@@ -70,7 +72,7 @@ impl World {
         let lifecycle = own.lifecycle.as_mut();
         if lifecycle.is_some_and(|it| it.on_stopped(stop, &own.list)) {
             self.plan(host, Next::Retry);
-        } else if own.lifecycle.take().is_some() && own.is_listed() {
+        } else if own.end_process() && own.is_listed() {
             self.env.schedule(ROUND, ScheduledEvent::Restart(machine(host)));
         }
         Ok(())
@@ -86,7 +88,7 @@ impl World {
     }
 
     /// Finds out where the data of a host is, and checks what has moved or gone.
-    fn survey(&mut self, host: usize) -> Checked {
+    pub(super) fn survey(&mut self, host: usize) -> Checked {
         let gone = self.hosts.locate_data(&mut self.env, &mut self.cluster, host)?;
         for data in &gone {
             self.checker.check_deletion(
@@ -118,8 +120,11 @@ impl World {
         }
     }
 
-    fn resume(&mut self, host: usize) -> Checked {
+    pub(super) fn resume(&mut self, host: usize) -> Checked {
         self.hosts.host_mut(host).joined = None;
+        if !self.consult_participant(host)? {
+            return Ok(());
+        }
         let list = Arc::clone(&self.hosts.host(host).list);
         match self.call(host, |it| it.start(&list))? {
             None => return Ok(()),
@@ -229,9 +234,15 @@ impl World {
         let cluster_id = ClusterId(draw_id(&mut self.env));
         let node = NodeId(draw_id(&mut self.env));
         let mut new = Data::new(cluster_id, node, MemberKind::Full);
-        let made =
-            self.hosts
-                .write_cluster(&self.env, &mut self.cluster, host, chunks, predecessor, &mut new);
+        let contents = NewData {
+            path: Directory::NEW_DATA,
+            chunks,
+            predecessor,
+            ancestry: None,
+        };
+        let made = self
+            .hosts
+            .write_cluster(&self.env, &mut self.cluster, host, contents, &mut new);
         self.hosts.trace(&mut self.env, host, || {
             format!(
                 "attempted to create cluster {} from recovered data (previous cluster: {predecessor:?}; \
@@ -362,6 +373,7 @@ impl World {
             self.disturb_admission(host, &status, target);
         }
         self.carry_out(host, &status, actions, has_left)?;
+        self.note_membership(host, &status)?;
         self.disturb_replacement(host, &status)
     }
 

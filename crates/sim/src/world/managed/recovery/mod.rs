@@ -1,0 +1,104 @@
+//! The scenario `recovery`: disasters strike managed members, and operators run `quorate recover`.
+//!
+//! The inspection of directories, the planner, the coordinator and the participants are the production code.
+//!
+//! | Module | Simulates or checks |
+//! |---|---|
+//! | [`reports`] | what a member or the backup tells a survey |
+//! | [`session`] | one run of the command |
+//! | [`ledger`] | which acknowledged writes each copy of the data really has |
+//! | [`rules`] | the rules that do not depend on those writes |
+//!
+//! Left out: unmanaged members, a recovery on a stopped member's machine, and the object store. The backup is a state
+//! that a leader has applied. The scenario `backup` checks that the real one restores such states.
+
+pub(super) mod ledger;
+pub(super) mod reports;
+pub(super) mod rules;
+pub(super) mod session;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_node::recovery::{Build, Instruction, Intent};
+
+use self::ledger::Ledger;
+use self::reports::BackedUp;
+use self::session::Session;
+use super::Event;
+use crate::schedule::Time;
+use crate::world::environment::Environment;
+
+/// The state of the disasters and their recoveries. It is plain data, which the sequences use.
+#[derive(Default)]
+pub(in crate::world) struct Recoveries {
+    pub(in crate::world) ledger: Ledger,
+    /// The commands that are running, by their random nonce.
+    pub(super) sessions: BTreeMap<u64, Session>,
+    /// What the operators ask for, until a command has completed or refused it.
+    pub(super) intent: Intent,
+    /// The host that the operators prefer, because it is on their side of a partition.
+    pub(super) favorite: Option<usize>,
+    /// The states in the latest lineage of the backup, oldest first.
+    pub(super) backup: Vec<BackedUp>,
+    /// The time of the latest disaster.
+    pub(super) struck: Option<Time>,
+    /// True once a plan has been executed without some member.
+    pub(super) has_missed_member: bool,
+    /// How the latest command has ended, for the report of a violation.
+    pub(super) last_outcome: String,
+}
+
+#[derive(Debug)]
+pub(in crate::world) enum RecoveryEvent {
+    /// The backup advances, the rules are checked, and a disaster or a command may begin.
+    Tick,
+    Strike(Disaster),
+    /// A file-level backup of this host is taken.
+    Copy(usize),
+    /// The survey of this session reaches this host.
+    Report(u64, usize),
+    /// The survey of this session is complete.
+    Surveyed(u64),
+    /// An instruction reaches a process.
+    Deliver(ProcessId, Instruction),
+    /// A process has finished the work of a build.
+    Built(ProcessId, Box<Build>),
+}
+
+/// One run of a host's process. Connections and builds end with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::world) struct ProcessId {
+    pub(super) host: usize,
+    pub(super) run: u64,
+}
+
+/// A reason to run a recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::world) enum Disaster {
+    /// Most hosts lose their data, or are down for a long time.
+    QuorumLoss,
+    /// All hosts lose their data.
+    TotalLoss,
+    /// All hosts are restored from copies that were taken at different times.
+    FileCopies,
+    /// The operators are partitioned with one host, and believe that the others are lost.
+    Partition,
+    /// The same as quorum loss, for all hosts of the primary site.
+    SiteLoss,
+    /// The operators want to undo writes.
+    BadWrite,
+    /// The operators want to replace a member.
+    SuspectMember,
+    /// The operators want to switch to the other site.
+    Maintenance,
+}
+
+impl RecoveryEvent {
+    pub(super) fn after(self, env: &mut Environment, delay: Duration) {
+        env.later(delay, Event::Recovery(Box::new(self)));
+    }
+}
+
+/// In a cluster of four or six, the members from this one on are standbys.
+pub(super) const FIRST_STANDBY: usize = 3;

@@ -1,0 +1,147 @@
+//! One run of `quorate recover`: its surveys and its instructions, which the network loses, delays and repeats.
+
+use std::time::Duration;
+
+use quorate_node::recovery::{Coordinator, Instruction, Intent, SourceId, Stage, Survey};
+
+use super::ledger::{Ledger, Sources};
+use super::reports::{BackedUp, Image, peers_of, report_of};
+use super::{ProcessId, RecoveryEvent};
+use crate::rng::Chance;
+use crate::schedule::Time;
+use crate::world::cluster::Cluster;
+use crate::world::environment::Environment;
+use crate::world::keyspace::KeyspaceWorkload;
+use crate::world::managed::hosts::Hosts;
+use crate::world::managed::hosts::rounds::latency;
+use crate::world::managed::{Checked, letter, name_in};
+
+/// The state of a running command.
+pub(in crate::world::managed) struct Session {
+    /// The command ends if this process does, because its machine has then failed.
+    pub(in crate::world::managed) local: ProcessId,
+    pub(in crate::world::managed) intent: Intent,
+    pub(in crate::world::managed) survey: Survey,
+    /// `None` until there is a plan.
+    pub(in crate::world::managed) coordinator: Option<Coordinator>,
+    /// The backup as it was when the command started.
+    pub(in crate::world::managed) backup: Vec<BackedUp>,
+    /// The time at which the current stage began.
+    pub(in crate::world::managed) since: Time,
+    /// The disks as they were when they were surveyed. They are kept only while the plan can become final.
+    images: Vec<Image>,
+}
+
+impl Session {
+    pub(in crate::world::managed) fn new(
+        env: &Environment,
+        hosts: &Hosts,
+        host: usize,
+        intent: Intent,
+        backup: Vec<BackedUp>,
+    ) -> Self {
+        let mut survey = Survey::default();
+        letter(host).clone_into(&mut survey.local);
+        survey.peers = peers_of(&hosts.host(host).list);
+        survey
+            .external
+            .extend(backup.last().map(|latest| latest.source.clone()));
+        Self {
+            local: hosts.process_id(host),
+            intent,
+            survey,
+            coordinator: None,
+            backup,
+            since: env.now(),
+            images: Vec::new(),
+        }
+    }
+
+    /// Schedules a survey. The members answer at different times, so it is not a consistent snapshot.
+    pub(in crate::world::managed) fn begin_survey(&mut self, env: &mut Environment, nonce: u64) {
+        self.survey.reports.clear();
+        self.images.clear();
+        let mut longest = Duration::ZERO;
+        for name in self.survey.peers.keys() {
+            if let Some(delay) = latency(env) {
+                RecoveryEvent::Report(nonce, name_in(name)).after(env, PAUSE + delay);
+                longest = longest.max(delay);
+            }
+        }
+        RecoveryEvent::Surveyed(nonce).after(env, PAUSE + longest + Duration::from_millis(1));
+    }
+
+    pub(in crate::world::managed) fn collect_report(
+        &mut self,
+        cluster: &Cluster,
+        hosts: &Hosts,
+        host: usize,
+    ) -> Checked {
+        if cluster.connects(self.local.host, host)
+            && let Some(report) = report_of(cluster, hosts, host)?
+        {
+            self.survey.reports.insert(report.name.clone(), report);
+            if self
+                .coordinator
+                .as_ref()
+                .is_some_and(|it| it.stage() == Stage::Fencing)
+            {
+                self.images.push(Image::of(cluster, hosts, host));
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::world::managed) fn send(
+        &self,
+        env: &mut Environment,
+        cluster: &Cluster,
+        hosts: &Hosts,
+        instructions: Vec<(String, Instruction)>,
+    ) {
+        for (name, instruction) in instructions {
+            let host = name_in(&name);
+            if !cluster.connects(self.local.host, host) {
+                continue;
+            }
+            let mut delays = Vec::from_iter(latency(env));
+            if !env.are_faults_over() && env.managed_rng().chance(REPEATED) {
+                delays.push(env.managed_rng().span(Duration::ZERO, LATEST_REPEAT));
+            }
+            for delay in delays {
+                RecoveryEvent::Deliver(hosts.process_id(host), instruction.clone()).after(env, delay);
+            }
+        }
+    }
+
+    /// Returns the real contents of everything that the latest survey has reached.
+    pub(in crate::world::managed) fn sources(
+        &self,
+        env: &Environment,
+        cluster: &mut Cluster,
+        keyspace: &mut KeyspaceWorkload,
+        ledger: &mut Ledger,
+    ) -> Sources {
+        let mut sources = Sources::new();
+        sources.extend(
+            self.backup
+                .last()
+                .map(|latest| (latest.source.id.clone(), latest.contents)),
+        );
+        for image in &self.images {
+            for (slot, (contents, _)) in image.replay(env, cluster, keyspace, ledger) {
+                sources.insert(SourceId::Member(letter(image.host).to_owned(), slot), contents);
+            }
+        }
+        sources
+    }
+
+    pub(in crate::world::managed) fn has_reached_all(&self) -> bool {
+        self.survey.reports.len() == self.survey.peers.len()
+    }
+}
+
+/// The time between the end of one survey and the next.
+const PAUSE: Duration = Duration::from_millis(300);
+const REPEATED: Chance = Chance::percent(15);
+const LATEST_REPEAT: Duration = Duration::from_secs(5);

@@ -1,0 +1,218 @@
+//! The course of the scenario `recovery`: its events, its backup and its disasters.
+
+use std::time::Duration;
+
+use quorate_node::recovery::Intent;
+
+use crate::cut::Cut;
+use crate::liveness::ServiceRule;
+use crate::rng::{Rng, Stream};
+use crate::world::World;
+use crate::world::faults::cut;
+use crate::world::managed::recovery::reports::BackedUp;
+use crate::world::managed::recovery::rules::{leaders, sole_leader};
+use crate::world::managed::recovery::{Disaster, FIRST_STANDBY, RecoveryEvent};
+use crate::world::managed::{Checked, HealingMark, letter, machine};
+
+impl World {
+    pub(super) fn on_recovery_event(&mut self, event: RecoveryEvent) -> Checked {
+        match event {
+            RecoveryEvent::Tick => return self.tick_recoveries(),
+            RecoveryEvent::Strike(_) if self.env.are_faults_over() => {}
+            RecoveryEvent::Strike(disaster) => self.strike_disaster(disaster),
+            RecoveryEvent::Copy(host) => {
+                self.hosts.host_mut(host).backup = Some(self.hosts.copy_of(&self.cluster, host));
+            }
+            RecoveryEvent::Report(nonce, host) => {
+                let session = self
+                    .recoveries
+                    .sessions
+                    .get_mut(&nonce)
+                    .expect("a session ends between surveys");
+                return session.collect_report(&self.cluster, &self.hosts, host);
+            }
+            RecoveryEvent::Surveyed(nonce) => return self.on_surveyed(nonce),
+            RecoveryEvent::Deliver(process, _) | RecoveryEvent::Built(process, _)
+                if !self.hosts.is_running(process) => {}
+            RecoveryEvent::Deliver(process, instruction) => {
+                return self.on_instruction(process.host, instruction);
+            }
+            RecoveryEvent::Built(process, build) => return self.end_build(process.host, &build),
+        }
+        Ok(())
+    }
+
+    fn tick_recoveries(&mut self) -> Checked {
+        RecoveryEvent::Tick.after(&mut self.env, TICK);
+        self.recoveries
+            .check_leaders(&mut self.env, &self.cluster, &self.hosts)?;
+        self.advance_backup();
+
+        let leader = sole_leader(&self.cluster, &self.hosts);
+        let now = self.env.now();
+        if self.env.are_faults_over() {
+            if let Some(leader) = leader
+                && self.recoveries.sessions.is_empty()
+            {
+                return self.finish_recoveries(leader);
+            }
+            ServiceRule::RecoveriesConverge.require(now.since(self.env.faults_end()) < LIMIT, || {
+                format!(
+                    "the members do not form one cluster; the last recovery {}",
+                    self.recoveries.last_outcome
+                )
+            })?;
+        } else {
+            // A later disaster may strike in the middle of a recovery.
+            let is_due = match self.recoveries.struck {
+                None => leader.is_some() && self.admin.says_existing(&self.clients),
+                Some(struck) => now.since(struck) > CALM && self.env.managed_rng().below(6) == 0,
+            };
+            if is_due {
+                self.prepare_disaster();
+            }
+        }
+
+        let is_needed = leader.is_none() || self.recoveries.intent != Intent::Repair;
+        if is_needed && self.recoveries.struck.is_some_and(|struck| struck <= now) {
+            self.consider_session();
+        }
+        Ok(())
+    }
+
+    fn finish_recoveries(&mut self, leader: usize) -> Checked {
+        let last = BackedUp::of(&mut self.cluster, leader).contents;
+        let state = last.state.expect("a leader has a state");
+        self.recoveries
+            .ledger
+            .check_final_state(last.cluster, last.committed, state)?;
+        self.convergence.end(&mut self.env, HealingMark::Converged);
+        Ok(())
+    }
+
+    /// Two of three runs have a backup. It belongs to one cluster until a successor takes it over.
+    fn advance_backup(&mut self) {
+        if self.env.seed().is_multiple_of(3) || self.env.managed_rng().coin() {
+            return;
+        }
+        for (cluster, host) in leaders(&self.cluster, &self.hosts) {
+            let new = BackedUp::of(&mut self.cluster, host);
+            let backup = &mut self.recoveries.backup;
+            let ancestors = &new.source.data.ancestry.ancestors;
+            backup.retain(|old| !ancestors.contains_key(&old.contents.cluster));
+            let is_owner = backup.last().is_none_or(|old| old.contents.cluster == cluster);
+            let saved = backup
+                .last()
+                .map(|old| old.contents.committed)
+                .unwrap_or_default();
+            if is_owner && new.contents.committed > saved {
+                backup.push(new);
+            }
+        }
+    }
+
+    /// Draws a disaster, and lets some members fall behind until it strikes.
+    fn prepare_disaster(&mut self) {
+        let mut choices = vec![Disaster::QuorumLoss; 3];
+        choices.extend([Disaster::FileCopies, Disaster::Partition, Disaster::SuspectMember]);
+        if !self.recoveries.backup.is_empty() {
+            choices.extend([Disaster::TotalLoss, Disaster::BadWrite]);
+        }
+        if self.admin.has_standbys() {
+            choices.extend([Disaster::SiteLoss, Disaster::Maintenance].repeat(2));
+        }
+        let rng = &mut self.disaster_rng();
+        let disaster = *rng.pick(&choices);
+        let delay = rng.span(TICK, Duration::from_secs(3));
+        for host in self.admin.listed().clone() {
+            if disaster == Disaster::FileCopies {
+                RecoveryEvent::Copy(host).after(&mut self.env, rng.span(Duration::ZERO, delay - TICK));
+            } else if rng.below(4) == 0 {
+                self.isolate_host(host, delay);
+            }
+        }
+        self.recoveries.struck = Some(self.env.now() + delay);
+        RecoveryEvent::Strike(disaster).after(&mut self.env, delay);
+    }
+
+    fn strike_disaster(&mut self, disaster: Disaster) {
+        self.env.note(format!("disaster: {disaster:?}"));
+        let rng = &mut self.disaster_rng();
+        let mut hosts = Vec::from_iter(self.admin.listed().iter().copied());
+        rng.shuffle(&mut hosts);
+        let name = letter(hosts[0]).to_owned();
+        match disaster {
+            Disaster::QuorumLoss => {
+                for host in &hosts[..=hosts.len() / 2] {
+                    self.lose_host(*host, rng);
+                }
+            }
+            Disaster::SiteLoss => {
+                for host in 0..FIRST_STANDBY {
+                    self.lose_host(host, rng);
+                }
+            }
+            Disaster::TotalLoss | Disaster::FileCopies => {
+                if disaster == Disaster::FileCopies {
+                    self.env.reach_healing(HealingMark::FilesRestored);
+                    self.oracle.note_second_history();
+                }
+                for host in hosts {
+                    self.replace_disk(host, rng.span(Duration::ZERO, SHORT_OUTAGE));
+                }
+            }
+            Disaster::Partition => {
+                self.isolate_host(hosts[0], rng.span(SHORT_OUTAGE, LONG_OUTAGE));
+                self.recoveries.favorite = Some(hosts[0]);
+            }
+            Disaster::BadWrite => self.recoveries.intent = Intent::PointInTime,
+            Disaster::SuspectMember => self.recoveries.intent = Intent::Replace(name),
+            Disaster::Maintenance => self.recoveries.intent = Intent::Switchover(name),
+        }
+    }
+
+    fn lose_host(&mut self, host: usize, rng: &mut Rng) {
+        let short = rng.span(Duration::ZERO, SHORT_OUTAGE);
+        match rng.below(6) {
+            0..3 => self.replace_disk(host, short),
+            3 => {
+                self.crash(host, short);
+                self.hosts
+                    .damage_directory(&mut self.env, &mut self.cluster, host, short, rng);
+            }
+            _ => self.crash(host, rng.span(SHORT_OUTAGE, LONG_OUTAGE)),
+        }
+    }
+
+    /// Restarts a host on its file-level copy, or on an empty disk if none was taken.
+    fn replace_disk(&mut self, host: usize, down: Duration) {
+        self.hosts.trace(&mut self.env, host, || "had its disk replaced");
+        self.crash(host, down);
+        let disk = self.hosts.host_mut(host).backup.take().unwrap_or_default();
+        self.hosts.swap_disk(
+            &self.env,
+            &mut self.cluster,
+            &mut self.checker,
+            &mut self.backup,
+            host,
+            disk,
+        );
+    }
+
+    fn isolate_host(&mut self, host: usize, lasts: Duration) {
+        let around = Cut::around(machine(host), &self.cluster.remaining_nodes());
+        cut(&mut self.env, &mut self.cluster, around, lasts);
+    }
+
+    fn disaster_rng(&mut self) -> Rng {
+        Rng::new(self.env.seed(), Stream::Strike(self.env.managed_rng().number()))
+    }
+}
+
+const TICK: Duration = Duration::from_millis(500);
+/// The shortest time between two disasters.
+const CALM: Duration = Duration::from_secs(8);
+const SHORT_OUTAGE: Duration = Duration::from_secs(2);
+const LONG_OUTAGE: Duration = Duration::from_secs(14);
+/// The time after the faults within which repeated recoveries must lead to one cluster.
+const LIMIT: Duration = Duration::from_secs(90);

@@ -1,0 +1,200 @@
+//! The operators of the scenario `recovery`, who run `quorate recover` whenever the cluster looks unhealthy.
+//!
+//! They confirm every plan, and choose a side when they are asked to. Until the faults end, two commands can run at
+//! once, and any command can be killed or canceled.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use quorate_node::recovery::{
+    Aborted, Action, Coordinator, Intent, Plan, PlanError, Slot, SourceId, Stage, plan,
+};
+use quorate_raft::{Index, MemberKind};
+
+use crate::liveness::ServiceRule;
+use crate::world::World;
+use crate::world::managed::recovery::session::Session;
+use crate::world::managed::{Checked, HealingMark};
+
+/// `Break` ends a command, with a description of its outcome.
+type Flow = ControlFlow<String>;
+
+impl World {
+    pub(super) fn consider_session(&mut self) {
+        let odds = match self.recoveries.sessions.len() {
+            0 => 2,
+            1 if !self.env.are_faults_over() => 10,
+            _ => return,
+        };
+        let rng = self.env.managed_rng();
+        let any = rng.index(self.admin.listed().len());
+        let host = self.recoveries.favorite.filter(|_| rng.coin()).unwrap_or(any);
+        if rng.below(odds) != 0 || self.hosts.host(host).participant.is_none() {
+            return;
+        }
+        let nonce = rng.number();
+        let intent = self.recoveries.intent.clone();
+        let mut session = Session::new(
+            &self.env,
+            &self.hosts,
+            host,
+            intent,
+            self.recoveries.backup.clone(),
+        );
+        session.begin_survey(&mut self.env, nonce);
+        self.recoveries.sessions.insert(nonce, session);
+    }
+
+    pub(super) fn on_surveyed(&mut self, nonce: u64) -> Checked {
+        let mut session = self
+            .recoveries
+            .sessions
+            .remove(&nonce)
+            .expect("a session ends between surveys");
+        let is_killed = !self.env.are_faults_over() && self.env.managed_rng().below(KILL_ODDS) == 0;
+        let flow = match session.coordinator.take() {
+            _ if is_killed || !self.hosts.is_running(session.local) => Flow::Break("was killed".to_owned()),
+            None => self.make_plan(&mut session, nonce)?,
+            Some(coordinator) => self.coordinate(&mut session, coordinator)?,
+        };
+        if let Flow::Break(outcome) = flow {
+            self.env.note(format!("recovery {nonce:016x} {outcome}"));
+            self.recoveries.last_outcome = outcome;
+        } else {
+            session.begin_survey(&mut self.env, nonce);
+            self.recoveries.sessions.insert(nonce, session);
+        }
+        Ok(())
+    }
+
+    fn make_plan(&mut self, session: &mut Session, nonce: u64) -> Checked<Flow> {
+        let plan = match plan(&session.survey, &session.intent) {
+            Ok(plan) => plan,
+            Err(error) => {
+                self.on_plan_refused(session, &error)?;
+                return Ok(Flow::Break(format!("refused {:?}: {error}", session.intent)));
+            }
+        };
+        self.hosts.trace(&mut self.env, session.local.host, || {
+            format!("planned recovery {nonce:016x}: {plan:?}")
+        });
+        let coordinator = Coordinator::new(&session.survey, plan, nonce);
+        let plan = coordinator.plan();
+        if plan
+            .rebuild()
+            .is_some_and(|rebuild| matches!(rebuild.source.id, SourceId::Backup(_)))
+        {
+            let state = if plan.intent == Intent::PointInTime {
+                self.env.managed_rng().pick(&session.backup)
+            } else {
+                session.backup.last().expect("the plan uses the backup")
+            };
+            if let Err(error) =
+                self.write_build(session.local.host, coordinator.attempt(), state.chunks.clone())
+            {
+                return Ok(Flow::Break(format!("failed to restore the backup: {error}")));
+            }
+        }
+        session.coordinator = Some(coordinator);
+        Ok(Flow::Continue(()))
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "after most refusals, the operators just try again"
+    )]
+    fn on_plan_refused(&mut self, session: &Session, error: &PlanError) -> Checked {
+        self.recoveries.intent = match error {
+            PlanError::Busy(_) | PlanError::LocalWitness(_) => return Ok(()),
+            PlanError::SplitBrain(sides) | PlanError::DifferentClusters(sides) => {
+                Intent::Keep(self.env.managed_rng().pick(sides).id.clone())
+            }
+            PlanError::BuilderUnreachable(_) if self.env.managed_rng().below(4) == 0 => {
+                self.env.reach_healing(HealingMark::BuilderGivenUp);
+                Intent::Keep(SourceId::Member(session.survey.local.clone(), Slot::Current))
+            }
+            _ => Intent::Repair,
+        };
+
+        let is_settled = session.since > self.env.faults_end() && session.has_reached_all();
+        let mut copies = self
+            .hosts
+            .hosts()
+            .flat_map(|host| self.hosts.host(host).volume.all());
+        let has_data = !session.backup.is_empty()
+            || copies.any(|data| data.kind == MemberKind::Full && data.last.index > Index::ZERO);
+        if is_settled && *error == PlanError::NoSource && session.intent == Intent::Repair {
+            ServiceRule::RecoveriesConverge.require(!has_data, || {
+                "the planner found no source, but one exists".to_owned()
+            })?;
+        }
+        if is_settled && !has_data {
+            self.convergence.end(&mut self.env, HealingMark::NothingLeft);
+        }
+        Ok(())
+    }
+
+    fn coordinate(&mut self, session: &mut Session, mut coordinator: Coordinator) -> Checked<Flow> {
+        let before = coordinator.stage();
+        let is_interrupted = !self.env.are_faults_over() && self.env.managed_rng().below(KILL_ODDS) == 0;
+        if is_interrupted || self.env.now().since(session.since) > PATIENCE {
+            session.send(&mut self.env, &self.cluster, &self.hosts, coordinator.cancel());
+            return Ok(Flow::Break(format!("was canceled in stage {before:?}")));
+        }
+        let step = match coordinator.step(&session.survey) {
+            Ok(step) => step,
+            Err(aborted) => {
+                if matches!(aborted, Aborted::Superseded(_)) {
+                    self.env.reach_healing(HealingMark::Superseded);
+                }
+                session.send(&mut self.env, &self.cluster, &self.hosts, coordinator.cancel());
+                return Ok(Flow::Break(format!("was aborted: {aborted}")));
+            }
+        };
+
+        let stage = coordinator.stage();
+        if stage != before {
+            self.env.note(format!(
+                "recovery {:016x} reached stage {stage:?}",
+                coordinator.attempt().nonce
+            ));
+            session.since = self.env.now();
+        }
+        if before == Stage::Fencing && stage != before {
+            let plan = coordinator.plan();
+            let ledger = &mut self.recoveries.ledger;
+            let sources = session.sources(&self.env, &mut self.cluster, &mut self.keyspace, ledger);
+            ledger.check_plan(&mut self.env, plan, &sources)?;
+            self.recoveries.has_missed_member |= plan.rebuild().is_some() && !session.has_reached_all();
+        }
+        if matches!(stage, Stage::Done(_)) {
+            self.env.reach_healing(mark_of(coordinator.plan()));
+            self.recoveries.intent = Intent::Repair;
+            return Ok(Flow::Break("is complete".to_owned()));
+        }
+        session.send(&mut self.env, &self.cluster, &self.hosts, step.send);
+        session.coordinator = Some(coordinator);
+        Ok(Flow::Continue(()))
+    }
+}
+
+fn mark_of(plan: &Plan) -> HealingMark {
+    match (&plan.intent, &plan.action) {
+        (Intent::Keep(_), _) => HealingMark::SideKept,
+        (Intent::PointInTime, _) => HealingMark::RolledBack,
+        (Intent::Replace(_), _) => HealingMark::ReplacedOnRequest,
+        (_, Action::Switchover(..)) => HealingMark::SwitchedOver,
+        (_, Action::Rebuild(rebuild)) if rebuild.is_failover => HealingMark::FailedOver,
+        (_, Action::Rebuild(rebuild)) if matches!(rebuild.source.id, SourceId::Backup(_)) => {
+            HealingMark::RebuiltFromBackup
+        }
+        (_, Action::Rebuild(_)) => HealingMark::RebuiltFromMember,
+        _ if plan.rejoining.is_empty() => HealingMark::Resumed,
+        _ => HealingMark::Rejoined,
+    }
+}
+
+/// One survey in so many is followed by a kill, and as many by a cancellation.
+const KILL_ODDS: u64 = 25;
+/// The longest time that a command waits in one stage.
+const PATIENCE: Duration = Duration::from_secs(12);
