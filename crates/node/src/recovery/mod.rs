@@ -30,6 +30,8 @@ mod plan;
 mod planner;
 mod readmission;
 mod survey;
+#[cfg(test)]
+mod tests;
 pub mod wire;
 
 pub use crate::managed::Site;

@@ -1,0 +1,90 @@
+//! The coordinator's reaction to surveys that differ from the confirmed one.
+
+use super::*;
+
+#[test]
+fn build_waits_until_all_participants_are_fenced_and_stopped() {
+    for (reports, expected) in [
+        ("a 11| fenced", Stage::Fencing),
+        ("a 11| fenced, b 1|", Stage::Fencing),
+        ("a 11| fenced, b 1| fenced leaderless", Stage::Fencing),
+        ("a 11| fenced, b 1| fenced, c", Stage::Fencing),
+        (FENCED, Stage::Building),
+    ] {
+        let mut coordinator = confirmed();
+        coordinator.step(&survey(reports)).unwrap();
+        assert_eq!(coordinator.stage(), expected, "{reports}");
+    }
+}
+
+#[test]
+fn write_before_the_fence_changes_the_builder() {
+    let step = confirmed().step(&survey("a 11| fenced, b 111| fenced")).unwrap();
+    assert_eq!(step.send, to_both(&fence(1, "b")));
+}
+
+#[test]
+fn plan_that_is_worse_or_no_longer_needed_is_canceled() {
+    for reports in [
+        "a fenced, b 1| fenced",
+        "a 11| fenced corrupt, b 1| fenced",
+        "a 11| fenced, b 1| fenced, c 1|",
+    ] {
+        let mut coordinator = confirmed();
+        assert_eq!(
+            coordinator.step(&survey(reports)),
+            Err(Aborted::Changed),
+            "{reports}"
+        );
+        assert_eq!(coordinator.cancel(), to_both(&Instruction::Cancel(attempt(1))));
+    }
+}
+
+#[test]
+fn build_can_be_canceled_only_after_it_has_failed() {
+    for (reports, cancellations) in [(FENCED, 0), ("a 11| fenced failed, b 1| fenced", 2)] {
+        let mut coordinator = confirmed();
+        coordinator.step(&survey(FENCED)).unwrap();
+        let _ = coordinator.step(&survey(reports));
+        assert_eq!(coordinator.cancel().len(), cancellations, "{reports}");
+    }
+}
+
+#[test]
+fn revision_of_a_running_node_is_remembered_after_it_stops() {
+    let mut coordinator = confirmed();
+    coordinator.step(&survey(FENCED)).unwrap();
+    assert_eq!(coordinator.plan().rebuild().unwrap().highest_revision, REVISION);
+}
+
+#[test]
+fn replacing_the_leader_waits_for_an_election() {
+    let before = survey("a 1| serving, b 1| serving, c 1| serving, d 1| serving");
+    let plan = plan(&before, &Intent::Replace("a".to_owned())).unwrap();
+    let mut coordinator = Coordinator::new(&before, plan, 1);
+    coordinator
+        .step(&survey("a 1| fenced, b 1|, c 1|, d 1|"))
+        .unwrap();
+    assert_eq!(coordinator.stage(), Stage::Fencing);
+    coordinator
+        .step(&survey(
+            "a 1| fenced, b 12| serving, c 12| serving, d 12| serving",
+        ))
+        .unwrap();
+    assert_eq!(coordinator.stage(), Stage::Joining(OLD));
+}
+
+/// Returns the first attempt to build a cluster from "a", which "b" then joins.
+fn confirmed() -> Coordinator {
+    let mut survey = survey("a 11| leaderless, b 1| leaderless");
+    let report = survey.reports.get_mut("a").unwrap();
+    report.data.get_mut(&Slot::Current).unwrap().revision = Some(REVISION);
+    Coordinator::new(&survey, plan(&survey, &Intent::Repair).unwrap(), 1)
+}
+
+fn to_both(instruction: &Instruction) -> [(String, Instruction); 2] {
+    ["a", "b"].map(|name| (name.to_owned(), instruction.clone()))
+}
+
+const FENCED: &str = "a 11| fenced, b 1| fenced";
+const REVISION: u64 = 42;

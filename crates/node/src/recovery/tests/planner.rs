@@ -1,0 +1,165 @@
+//! Each row is a [`survey`] and the plan that follows from it.
+
+use super::*;
+
+#[test]
+fn repair_uses_the_source_that_loses_the_fewest_writes() {
+    check(
+        &Intent::Repair,
+        &[
+            ("a 11|, b 11|1, c", "build b, rejoin a c"),
+            ("a 11|1, b 111|", "build a, rejoin b"),
+            ("a 11|, backup 111|", "build backup"),
+            ("a 11|11, backup 111|", "build a"),
+            ("a 111|, backup 111|", "build a"),
+            ("a, b, c, backup 1|", "build backup, rejoin b c"),
+            ("a 1|, b 11| retired aside", "build b, rejoin a"),
+            ("a 1|, b 11|, c 111| retired", "build c, rejoin a b"),
+            ("a 1|, b 1|, c 1|, backup 11|", "build backup, rejoin b c"),
+            ("a 11| full, b 11|", "build b, rejoin a"),
+            ("a 1|, b 111| corrupt", "build a, rejoin b, 2 newer in b"),
+            ("a 11|, b 1| corrupt", "build a, rejoin b, unknown in b"),
+        ],
+    );
+}
+
+#[test]
+fn later_term_wins_unless_it_lacks_committed_entries() {
+    check(
+        &Intent::Repair,
+        &[
+            ("a 1|11, b 1|2", "build b, rejoin a, conflict in a"),
+            ("a 122|, b 1|3", "build a, rejoin b, conflict in b"),
+            (
+                "a 1|2, b 1|3, c 124| corrupt",
+                "build a, rejoin b c, conflict in b, 1 newer in c",
+            ),
+            (
+                "a 1|1111, b 12|, c 122|2 corrupt compacted",
+                "build b, rejoin a c, conflict in a, 2 newer in c",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn repair_refuses_when_it_is_unnecessary_or_ambiguous() {
+    check(
+        &Intent::Repair,
+        &[
+            ("a 1| serving, b", "Healthy"),
+            ("a 1|, b 11|, c 1|", "QuorumIntact"),
+            ("a 1|, b busy", "Busy"),
+            ("a, b 1| corrupt", "NoSource"),
+            ("a 11| full, b 1|", "NoSpace"),
+            ("a 1|, backup 1| foreign", "DifferentClusters"),
+            ("a 1|, b 11| retired nameless", "Incomparable"),
+            ("a 11|, b 12|", "SplitBrain"),
+            ("a 111| compacted, b 12| compacted", "SplitBrain"),
+            ("a 1| serving, b 11| disputed", "SplitBrain"),
+            ("a 12| new serving, b 111| serving", "SplitBrain"),
+            ("a 12| new serving, b 111|1", "SplitBrain"),
+            ("a 12| new retired aside, b 1111|", "SplitBrain"),
+            ("b 1| fenced, c 1| fenced, d 1|", "BuilderUnreachable"),
+        ],
+    );
+}
+
+#[test]
+fn repair_continues_a_cluster_that_can_run() {
+    check(
+        &Intent::Repair,
+        &[
+            ("a 1| serving, b unmanaged", "continue, rejoin b"),
+            ("a 12| new serving, b 111|", "continue, rejoin b"),
+            ("a 12| new serving, b 111| retired aside", "continue, rejoin b"),
+            ("a 1| fenced, b 1| fenced, c 1|", "continue, resume a b"),
+        ],
+    );
+}
+
+#[test]
+fn keep_rebuilds_unless_the_chosen_side_has_the_higher_revisions() {
+    check(
+        &Intent::Keep(SourceId::Member("a".to_owned(), Slot::Current)),
+        &[
+            (
+                "a 12| new serving, b 1111| serving",
+                "continue, rejoin b, history in b",
+            ),
+            (
+                "a 1111| serving, b 12| new serving",
+                "build a, rejoin b, history in b",
+            ),
+            ("a 111|, b 1111|, c 12| new", "build b, rejoin a c, history in c"),
+            ("a 1| retired nameless, b 1|", "build a, rejoin b, unknown in b"),
+            ("b 1|", "Unavailable"),
+        ],
+    );
+}
+
+#[test]
+fn point_in_time_recovery_replaces_only_its_own_cluster_and_only_once() {
+    check(
+        &Intent::PointInTime,
+        &[
+            ("a 111| serving, backup 11|", "build backup, 1 newer in a"),
+            ("a 1| serving", "Unavailable"),
+            ("a 1| serving, backup 1| foreign", "DifferentClusters"),
+            (
+                "a 12| new serving, b 111| fenced, backup 11|",
+                "continue, rejoin b",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn replace_needs_a_quorum_of_other_members() {
+    check(
+        &Intent::Replace("a".to_owned()),
+        &[
+            (
+                "a 1|, b 1| serving, c 1| serving, d 1| serving",
+                "continue, rejoin a",
+            ),
+            ("a 1| serving, b 1| serving, c 1| serving", "NoQuorum"),
+        ],
+    );
+}
+
+fn check(intent: &Intent, rows: &[(&str, &str)]) {
+    for (reports, expected) in rows {
+        let outcome = match plan(&survey(reports), intent) {
+            Ok(plan) => describe(&plan),
+            Err(error) => format!("{error:?}")
+                .chars()
+                .take_while(char::is_ascii_alphabetic)
+                .collect(),
+        };
+        assert_eq!(outcome, *expected, "{reports}");
+    }
+}
+
+fn describe(plan: &Plan) -> String {
+    let name = |id: &SourceId| match id {
+        SourceId::Member(name, _) | SourceId::Path(name) => name.clone(),
+        SourceId::Backup(_) => "backup".to_owned(),
+    };
+    let mut parts = vec![match plan.rebuild() {
+        Some(rebuild) => format!("build {}", name(&rebuild.source.id)),
+        None => "continue".to_owned(),
+    }];
+    for (verb, names) in [("rejoin", &plan.rejoining), ("resume", &plan.resuming)] {
+        if !names.is_empty() {
+            parts.push(format!("{verb} {}", Vec::from_iter(names.clone()).join(" ")));
+        }
+    }
+    parts.extend(plan.losses.iter().map(|loss| match loss {
+        Loss::Newer(id, entries) => format!("{entries} newer in {}", name(id)),
+        Loss::Conflicting(id) => format!("conflict in {}", name(id)),
+        Loss::OtherHistory(id) => format!("history in {}", name(id)),
+        Loss::Unknown(id) => format!("unknown in {}", name(id)),
+    }));
+    parts.join(", ")
+}
