@@ -136,6 +136,17 @@ impl ManagedChecker {
         let ReconcilerView { host, status, list } = view;
         let leader = machine(host);
         let name = name_of(&status.configuration, node);
+        // A switchover turns the voters of one site into standbys, and so does its cancellation.
+        let is_switching = |(switching, site): &(_, _)| {
+            let is_other_site = list
+                .named(letter(name))
+                .is_some_and(|listed| listed.site != *site);
+            cluster.cluster_of(host) == Some(*switching)
+                && is_other_site == status.configuration.is_voter(node)
+        };
+        if target.learners().contains(&node) && self.switchovers.iter().any(is_switching) {
+            return Ok(());
+        }
         let mark = if !status.configuration.is_voter(node) {
             check_dropped_newcomer(env, hosts, host, status, list, target, node)?;
             HealingMark::NewcomerDropped

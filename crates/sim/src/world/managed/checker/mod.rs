@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_node::codec::MemberContext;
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::{Backup, Next, Recovery, Wanted};
+use quorate_node::managed::{Backup, Next, Recovery, Site, Wanted};
 use quorate_node::storage::{Damage, RESTORED};
 use quorate_raft::{Entry, EntryId, Event, Index, MemberKind, NodeId, Payload};
 
@@ -45,6 +45,8 @@ pub(in crate::world) struct ManagedChecker {
     /// True once a mistake has made two histories that can both go on.
     is_forked: bool,
 
+    /// The switchovers that an operator has requested.
+    switchovers: Vec<(ClusterId, Site)>,
     /// True once a manual membership change was accepted in the healed cluster.
     has_manual_change: bool,
     /// True once an old copy has taken part, which ends Raft's promises (docs/internals/design/membership.md).
@@ -423,6 +425,10 @@ impl ManagedChecker {
 
     pub(super) fn note_rash_line(&mut self, line: Recovery) {
         self.rash_line = Some(line);
+    }
+
+    pub(super) fn note_switchover(&mut self, cluster: ClusterId, site: Site) {
+        self.switchovers.push((cluster, site));
     }
 
     pub(super) fn note_manual_change(&mut self) {

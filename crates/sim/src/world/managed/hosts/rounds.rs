@@ -138,13 +138,16 @@ impl Hosts {
         let own = self.host(host);
         let cluster_id = cluster.server(machine(host)).owner.0;
         match cluster.node(host) {
-            Some(node) => Some(ProcessStatus::of_member(
-                letter(own.name),
-                cluster_id,
-                &node.driver.status(),
-                &own.list,
-                true,
-            )),
+            Some(node) => Some(
+                ProcessStatus::of_member(
+                    letter(own.name),
+                    cluster_id,
+                    &node.driver.status(),
+                    &own.list,
+                    true,
+                )
+                .with_ancestry(&node.admission.relatives.provenance().ancestry),
+            ),
             None => own
                 .lifecycle
                 .as_ref()
@@ -232,6 +235,7 @@ impl Hosts {
             lifecycle.on_examined(examination);
         }
         peers.set_moved(lifecycle.reconciler().expect("the node runs").moved());
+        peers.newer_source.clone_from(&actions.newer_source);
         let is_removed = status.removed && status.role != RoleKind::Leader;
         if is_removed {
             peers.removed_since.get_or_insert(now);

@@ -22,6 +22,10 @@ impl World {
             RecoveryEvent::Strike(disaster) => self.strike_disaster(disaster),
             RecoveryEvent::Copy(host) => {
                 self.hosts.host_mut(host).backup = Some(self.hosts.copy_of(&self.cluster, host));
+                // If the member is restarted for its backup, the later copies of its peers show that this one is old.
+                if !self.env.seed().is_multiple_of(8) && !self.env.are_faults_over() {
+                    self.crash(host, Duration::ZERO);
+                }
             }
             RecoveryEvent::Report(nonce, host) => {
                 let session = self

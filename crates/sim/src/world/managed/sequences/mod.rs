@@ -6,18 +6,22 @@ mod handshake;
 mod participant;
 mod process;
 mod recover;
+mod relatives;
 
 use std::time::Duration;
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::managed::Backup;
+use quorate_node::managed::{Backup, Blocker, Conflict};
+use quorate_node::recovery::{Slot, SourceId};
+use quorate_node::storage::SET_ASIDE;
 use quorate_raft::Status;
+use quorate_wal::Disk;
 
 use super::admin::manual_changes::draw_manual_change;
 use super::convergence::{AFTERMATH, LIMIT, STEADY, has_listed_data, wanted_members};
 use super::profile::TICK;
 use super::recovery::RecoveryEvent;
-use super::{Checked, Event, HealingMark, Local, machine};
+use super::{Checked, Event, HealingMark, Local, letter, machine};
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
 use crate::scenario::Scenario;
@@ -162,7 +166,7 @@ impl World {
                 .admin
                 .subject_leader(&self.env, &self.cluster, &self.hosts, &self.checker)
                 .is_none();
-        if self.clear_other_clusters(subject) {
+        if self.accept_mounted_volumes() || self.give_up_newer_data() || self.clear_other_clusters(subject) {
             return true;
         }
         if self.review.intact().is_none()
@@ -237,6 +241,46 @@ impl World {
         Ok(())
     }
 
+    /// Continues with the data of each volume that was mounted over another cluster, as the waiting member offers. True
+    /// if there was one.
+    fn accept_mounted_volumes(&mut self) -> bool {
+        let mut has_accepted = false;
+        for host in self.hosts.hosts() {
+            if let Some(Blocker::Contested(Conflict::Mounted(cluster))) = self.hosts.blocker(host) {
+                let note = format!("{SET_ASIDE}/undecided-{cluster}");
+                has_accepted |= self
+                    .cluster
+                    .server(machine(host))
+                    .disk
+                    .remove_dir(note.as_ref())
+                    .is_ok();
+            }
+        }
+        has_accepted
+    }
+
+    /// Empties a host whose data keeps a `recover` line from taking effect, if that data really is newer. True if there
+    /// was one. The scenario `recovery` covers the alternative, which is to run `quorate recover`.
+    fn give_up_newer_data(&mut self) -> bool {
+        let list = self.admin.list();
+        let Some(line) = list.recovery() else {
+            return false;
+        };
+        let is_newer = |host: &usize| {
+            let own = self.hosts.host(*host);
+            let id = SourceId::Member(letter(own.name).to_owned(), Slot::Current);
+            let mut running = self.hosts.hosts().filter_map(|other| self.hosts.peers(other));
+            let mut copies = own.volume.all().filter(|data| data.cluster == line.cluster);
+            running.any(|peers| peers.newer_source.as_ref() == Some(&id))
+                && copies.any(|data| data.last > line.last || data.last.index > line.last.index)
+        };
+        let Some(host) = self.admin.listed_hosts(&self.hosts).find(is_newer) else {
+            return false;
+        };
+        self.empty(host);
+        true
+    }
+
     /// Gives up the unlisted remains of a lost cluster, if their calls keep the listed ones waiting. True if they do.
     fn stop_callers(&mut self) -> bool {
         let callers = self.admin.blocking_callers(&self.cluster, &self.hosts);
@@ -271,7 +315,7 @@ impl World {
         self.hosts.trace(
             &mut self.env,
             host,
-            || "was wiped because its data belongs to another cluster",
+            || "was wiped because the operator has chosen other data",
         );
         self.crash(host, Duration::ZERO);
         self.hosts.swap_disk(

@@ -63,6 +63,7 @@ impl World {
             && let Some(lifecycle) = &mut self.hosts.host_mut(host).lifecycle
         {
             lifecycle.switch_over(site);
+            self.checker.note_switchover(cluster, site);
         }
         let before = self.participant(host).duty();
         match self.participant(host).on_instruction(instruction) {

@@ -373,6 +373,7 @@ impl World {
             self.disturb_admission(host, &status, target);
         }
         self.carry_out(host, &status, actions, has_left)?;
+        self.ask_relatives(host)?;
         self.note_membership(host, &status)?;
         self.disturb_replacement(host, &status)
     }
