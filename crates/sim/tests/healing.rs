@@ -1,4 +1,4 @@
-//! Seeds of the profiles `healing` and `backup`.
+//! Seeds of the profiles `healing`, `backup` and `recovery`.
 
 use quorate_sim::{Marks, Options, Report, Scenario};
 
@@ -38,6 +38,21 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
         missing,
         [],
         "add seeds that reach these; `quorate sim run --profile healing` counts them"
+    );
+}
+
+#[test]
+fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
+    let mut marks = Marks::new();
+    for seed in [5, 7, 21, 54, 200, 201, 202, 264] {
+        marks.add(&run_in("recovery", seed, 0).marks);
+    }
+    let (reached, missing): (Vec<_>, Vec<_>) = marks.of_recovery().partition(|(_, count)| *count > 0);
+    assert!(!reached.is_empty());
+    assert_eq!(
+        missing,
+        [],
+        "add seeds that reach these; `quorate sim run --profile recovery` counts them"
     );
 }
 
