@@ -6,6 +6,8 @@ import re
 import shutil
 import socket
 import time
+from pathlib import Path
+from typing import Any
 
 import pytest
 from deployment import ROOT_PASSWORD, Deployment
@@ -30,7 +32,7 @@ def wait_for_status(deployment: Deployment, node: Node, code: int, cause: str | 
         print(output.stdout, output.stderr)
 
 
-def column(status: Json, field: str) -> list:
+def column(status: Json, field: str) -> list[Any]:
     return [member[field] for member in status["members"]]
 
 
@@ -146,7 +148,7 @@ def test_stopped_directory_is_read_but_not_changed(deployment: Deployment) -> No
     (a,) = deployment.bootstrap("a", managed=False)
     a.stop()
 
-    def files() -> dict:
+    def files() -> dict[Path, bytes]:
         return {path: path.read_bytes() for path in a.data.rglob("*") if path.is_file()}
 
     before = files()

@@ -2,7 +2,7 @@
 //!
 //! [`evidence`] asks the members, [`report`] combines their answers, and [`text`] and [`bundle`] present the result.
 //!
-//! - The command changes nothing, so it works on a full or read-only disk.
+//! - The command works on a full or read-only disk. It writes only a self-signed peer certificate, if that is missing.
 //! - It has no advice of its own. All advice belongs to a [`quorate::health::Cause`], as in the logs and the dashboard.
 //! - Every request has a deadline, and whatever has not answered by then is reported as unreachable.
 
