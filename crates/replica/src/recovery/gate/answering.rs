@@ -179,7 +179,7 @@ impl Gate {
                 state.was_instructed = true;
                 state.idle_under = None;
                 if before == Duty::Run {
-                    tracing::warn!("an operator has started a recovery on the machine of member {sender:?}");
+                    tracing::info!("an operator has started a recovery on the machine of member {sender:?}");
                 }
             }
             Ok(())

@@ -153,7 +153,7 @@ impl Gate {
         build: Build,
         prepare: impl FnOnce(BuildJob) -> Result<Job, E>,
     ) -> Result<(), E> {
-        tracing::warn!("{BUILDING}");
+        tracing::info!("{BUILDING}");
         *self.0.waiting.lock() = Some(BUILDING.into());
         let path = Build::directory(build.attempt);
         let into = self.data_dir().join(&path);
