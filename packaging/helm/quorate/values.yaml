@@ -26,7 +26,8 @@ extraEnv: []
 
 # Rebuild the cluster from one surviving member after a majority of the members have lost their data. Copy the value
 # from the `recover` line in the surviving member's log, for example `quorate-0 88969dbf9c292978 5120@3` (member name,
-# cluster ID, and last Raft log index and term). Setting this value does not restart the pods.
+# cluster ID, and last Raft log index and term). Setting this value does not restart the pods. Prefer
+# `kubectl exec -it quorate-0 -- quorate recover`, which selects the newest data automatically.
 recover: ""
 
 # Prevent the members from bootstrapping a new, empty cluster if all volumes are lost after the initial bootstrap. The
