@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use quorate::codec::frame::{self, Frame, MAX_HANDSHAKE_BYTES};
 use quorate_node::health::{Monitor, Report, Sample, TICK};
-use quorate_node::managed::ProcessStatus;
+use quorate_node::managed::{ProcessStatus, State, is_standby};
 use quorate_node::recovery::wire;
 use quorate_raft::{
     Config, Configuration, Consistency, Delivery, GroupId, Input, Limits, LogReadError, MemberKind, Node,
@@ -28,6 +28,11 @@ fuzz_target!(|data: &[u8]| {
     }
     if let Ok(status) = ProcessStatus::decode(data) {
         assert!(ProcessStatus::decode(&status.encode()).is_ok());
+        if let State::Member(peer) = status.state {
+            for node in peer.members.members() {
+                assert!(!is_standby(&peer.members, node) || !peer.members.is_voter(node));
+            }
+        }
     }
     if let Ok(response) = wire::Response::decode(data) {
         assert!(wire::Response::decode(&response.encode()).is_ok());

@@ -169,9 +169,9 @@ impl Managed {
                 let id = format!("{:016x}", assignment.node.0);
                 tracing::info!(
                     %id,
-                    "joining the cluster with a new member ID; this member will vote after catching up, \
-                     and any previous data has been moved to the `set-aside` subdirectory of the data \
-                     directory"
+                    "joining the cluster with a new member ID; this member will vote after catching up \
+                     unless it is a standby, and any previous data has been moved to the `set-aside` \
+                     subdirectory of the data directory"
                 );
                 return launcher.launch(Some((assignment, Start::Join))).await;
             }
