@@ -55,7 +55,9 @@ impl SaveLoop {
         let is_from_restore = predecessor.end.is_some();
         // The predecessor never changes once it is known, so further writes would only cost disk syncs.
         if is_from_restore && !self.is_predecessor_saved {
-            self.is_predecessor_saved = predecessor.write(disk).is_ok();
+            // Replacing a file that existed at startup would be reported as tampering by another process.
+            let is_stored = Predecessor::read(disk).is_ok_and(|stored| stored == Some(predecessor));
+            self.is_predecessor_saved = is_stored || predecessor.write(disk).is_ok();
         }
     }
 

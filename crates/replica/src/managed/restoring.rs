@@ -124,8 +124,8 @@ pub(super) fn backup_reader(archive: ArchiveConfig) -> BackupReader {
     })
 }
 
-/// An outage of the backup location delays every restart by this much.
-const START_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for a dozen requests to a remote bucket. A backup location that hangs delays every restart by this much.
+const START_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer, because a recovery is rare and can lose writes.
 const RECOVERY_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Short, because the cluster is unavailable until a restore succeeds.
