@@ -7,7 +7,9 @@ from deployment import Deployment
 from launcher import Node
 
 RECOVER_LINE = re.compile(r"`(recover \w+ [0-9a-f]{16} \d+@\d+)`")
-BOTH_KINDS = pytest.mark.parametrize("managed", [True, False], ids=["managed", "unmanaged"])
+BOTH_KINDS = pytest.mark.parametrize(
+    "managed", [True, False], ids=["managed", "unmanaged"]
+)
 
 
 def cluster_id(node: Node) -> str:
@@ -19,7 +21,10 @@ def wait_for_refusal(deployment: Deployment, node: Node, reason: str) -> None:
     """Waits until the node logs the reason and the remedy. Fails if it becomes ready instead."""
 
     def has_refused() -> bool:
-        if any(reason in line and "quorate recover" in line for line in node.log().splitlines()):
+        if any(
+            reason in line and "quorate recover" in line
+            for line in node.log().splitlines()
+        ):
             return True
         assert node.probe("/readyz")[0] != 200, f"{node.name} is serving"
         return False
@@ -38,7 +43,9 @@ def has_finding(node: Node, cause: str) -> bool:
 
 
 def add_recover_line(deployment: Deployment, survivor: Node) -> None:
-    lines = deployment.wait("the survivor's line", lambda: RECOVER_LINE.findall(survivor.log()))
+    lines = deployment.wait(
+        "the survivor's line", lambda: RECOVER_LINE.findall(survivor.log())
+    )
     deployment.write_file(deployment.listed, lines[-1])
 
 
@@ -68,7 +75,9 @@ def test_recover_line_does_not_discard_backed_up_writes(deployment: Deployment) 
     deployment.verify()
 
 
-def test_recover_line_does_not_discard_writes_of_another_survivor(deployment: Deployment) -> None:
+def test_recover_line_does_not_discard_writes_of_another_survivor(
+    deployment: Deployment,
+) -> None:
     older, newer, *lost = deployment.bootstrap("abcde")
     older.kill()
     deployment.write(newer)
@@ -84,11 +93,24 @@ def test_recover_line_does_not_discard_writes_of_another_survivor(deployment: De
     deployment.verify()
 
 
-@pytest.mark.parametrize("managed", [pytest.param(True, marks=pytest.mark.quick), False], ids=["managed", "unmanaged"])
-def test_restored_member_does_not_serve_next_to_the_original(deployment: Deployment, managed: bool) -> None:
+@pytest.mark.parametrize(
+    "managed",
+    [pytest.param(True, marks=pytest.mark.quick), False],
+    ids=["managed", "unmanaged"],
+)
+def test_restored_member_does_not_serve_next_to_the_original(
+    deployment: Deployment, managed: bool
+) -> None:
     a, _, c = deployment.bootstrap(managed=managed, backup=True)
     c.destroy()
-    deployment.run("backup", "restore", deployment.backup_directory, "--key-file", deployment.backup_key, *c.restore_flags())
+    deployment.run(
+        "backup",
+        "restore",
+        deployment.backup_directory,
+        "--key-file",
+        deployment.backup_key,
+        *c.restore_flags(),
+    )
     deployment.write(a)
     deployment.start(c)
     if managed:
@@ -116,21 +138,30 @@ def restore_without_volumes(deployment: Deployment) -> int:
 
 
 @pytest.mark.quick
-def test_late_mount_keeps_the_writes_of_the_restored_cluster(deployment: Deployment) -> None:
+def test_late_mount_keeps_the_writes_of_the_restored_cluster(
+    deployment: Deployment,
+) -> None:
     nodes = deployment.bootstrap(backup=True)
     revision = restore_without_volumes(deployment)
     for node in nodes:
         mount(node)
-    deployment.wait("restarts", lambda: all(node.log().count("opened data directory") > 1 for node in nodes))
+    deployment.wait(
+        "restarts",
+        lambda: all(node.log().count("opened data directory") > 1 for node in nodes),
+    )
 
     deployment.verify()
     assert deployment.write(nodes[0]) > revision
     for node in nodes:
         assert (node.data / "set-aside/1/IDENTITY").exists()
-        assert not (node.folder / "hidden/IDENTITY").exists(), "an outdated copy could start after the next reboot"
+        assert not (node.folder / "hidden/IDENTITY").exists(), (
+            "an outdated copy could start after the next reboot"
+        )
 
 
-def test_late_mount_reports_writes_that_the_backup_lacked(deployment: Deployment) -> None:
+def test_late_mount_reports_writes_that_the_backup_lacked(
+    deployment: Deployment,
+) -> None:
     (node,) = deployment.bootstrap("a", backup=True)
     away = deployment.backup_directory.rename(deployment.folder / "away")
     deployment.call(node, "kv/put", {"key": "b25seQ=="})
@@ -142,10 +173,14 @@ def test_late_mount_reports_writes_that_the_backup_lacked(deployment: Deployment
     deployment.verify()
 
     (node.data / "set-aside/1").rename(node.folder / "kept")
-    deployment.wait("the finding to end", lambda: not has_finding(node, "unmerged_data"))
+    deployment.wait(
+        "the finding to end", lambda: not has_finding(node, "unmerged_data")
+    )
 
 
-def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(deployment: Deployment) -> None:
+def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(
+    deployment: Deployment,
+) -> None:
     (node,) = deployment.bootstrap("a")
     node.kill()
     unmount(node)
@@ -153,7 +188,10 @@ def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(deployment: D
     deployment.wait("the empty cluster", node.is_ready)
     unrelated = cluster_id(node)
     mount(node)
-    deployment.wait("the member to wait", lambda: "quorate recover --keep" in node.probe("/readyz")[1])
+    deployment.wait(
+        "the member to wait",
+        lambda: "quorate recover --keep" in node.probe("/readyz")[1],
+    )
     assert unrelated in (node.data / "set-aside/1/IDENTITY").read_text()
     node.kill()
     deployment.start(node)
@@ -164,7 +202,9 @@ def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(deployment: D
     deployment.verify()
 
 
-def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(deployment: Deployment) -> None:
+def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(
+    deployment: Deployment,
+) -> None:
     # A short retention shortens the time for which the successor waits before it takes over the backup.
     deployment.flags += ["--backup-retention", "60s"]
     nodes = deployment.bootstrap(backup=True)
@@ -182,7 +222,9 @@ def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(deployment: 
 
 
 @BOTH_KINDS
-def test_both_sides_of_a_manual_takeover_report_split_brain(deployment: Deployment, managed: bool) -> None:
+def test_both_sides_of_a_manual_takeover_report_split_brain(
+    deployment: Deployment, managed: bool
+) -> None:
     a, b, c = deployment.bootstrap(managed=managed)
     deployment.kill_all()
     snapshot = deployment.folder / "snapshot.db"
@@ -194,20 +236,27 @@ def test_both_sides_of_a_manual_takeover_report_split_brain(deployment: Deployme
     deployment.start(a)
     deployment.start(b)
     deployment.write(a)
-    deployment.wait("both sides to report it", lambda: all(has_finding(node, "split_brain") for node in (a, b, c)))
+    deployment.wait(
+        "both sides to report it",
+        lambda: all(has_finding(node, "split_brain") for node in (a, b, c)),
+    )
     for node in (a, c):
         status = deployment.status(node, code=5)
-        print(status.stdout, node.log())
         assert "quorate recover" in status.text
         assert "empty data directory" not in status.text
 
     deployment.expect_new_cluster()
     deployment.recover(a, "--keep", "a", "--yes")
     deployment.verify()
-    deployment.wait("the finding to end", lambda: not any(has_finding(node, "split_brain") for node in (a, b, c)))
+    deployment.wait(
+        "the finding to end",
+        lambda: not any(has_finding(node, "split_brain") for node in (a, b, c)),
+    )
 
 
-def test_returning_member_rejoins_only_if_the_recovery_accounts_for_its_log(deployment: Deployment) -> None:
+def test_returning_member_rejoins_only_if_the_recovery_accounts_for_its_log(
+    deployment: Deployment,
+) -> None:
     builder, emptied, behind, ahead, lost = deployment.bootstrap("abcde")
     behind.kill()
     deployment.expect_new_cluster(kept_until=deployment.write(builder))
@@ -218,7 +267,9 @@ def test_returning_member_rejoins_only_if_the_recovery_accounts_for_its_log(depl
         node.destroy()
     for node in (builder, emptied, lost):
         deployment.start(node)
-    deployment.wait("the builder to start", lambda: "opened data directory" in builder.log())
+    deployment.wait(
+        "the builder to start", lambda: "opened data directory" in builder.log()
+    )
     deployment.recover(builder, "--yes")
     for node in (emptied, lost):
         deployment.wait(f"{node.name} to join", node.is_ready)

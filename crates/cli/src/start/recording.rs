@@ -27,9 +27,12 @@ pub(super) async fn while_waiting(
 pub(super) fn after_start(settings: &Settings, data_dir: &Path, started: &Result<Server, StartError>) {
     match started {
         Ok(_) => settings.record(data_dir),
-        Err(StartError::Damaged { .. } | StartError::DataLost { .. } | StartError::Join(_)) => {
-            settings.record_if_vacant(data_dir)
-        }
+        Err(
+            StartError::Damaged { .. }
+            | StartError::DataLost { .. }
+            | StartError::Join(_)
+            | StartError::RestoreConflict(_),
+        ) => settings.record_if_vacant(data_dir),
         Err(_) => {}
     }
 }
