@@ -179,7 +179,11 @@ fn of_directory(unknown: UnknownSettings) -> anyhow::Result<Evidence> {
     if quorate::storage::owner(path)?.is_none() {
         bail!(unknown);
     }
-    quorate::storage::inspect(path).context("for a running member of an older release, use --endpoints")?;
+    ensure!(
+        quorate::storage::inspect(path).is_ok(),
+        "{} has no recorded settings and cannot be locked; if its member runs an older release, use --endpoints",
+        path.display()
+    );
     let report = read_report(path)?;
 
     let mut evidence = Evidence::default();

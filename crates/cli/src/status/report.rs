@@ -211,7 +211,7 @@ fn notes(evidence: &Evidence, members: &[Member], problems: &[Problem]) -> Vec<S
         .filter(|source| source.is_older_release)
     {
         notes.push(format!(
-            "Details of {} need --endpoints, because it runs an older release",
+            "Details of {} are missing, because it runs an older release",
             source.id
         ));
     }
