@@ -80,6 +80,7 @@ pub(crate) enum Command {
     ///
     /// Run this on the machine of a running member, as a user who can write to its data directory. The cluster must have
     /// a quorum. The command prompts for the password twice, or reads one line if standard input is not a terminal.
+    #[command(after_help = "Example:\n  quorate reset-root-password --data-dir /var/lib/quorate")]
     ResetRootPassword(crate::local_member::Flags),
     /// Read and write keys and administer a cluster, using etcdctl-compatible commands
     Ctl(Box<quorate_ctl::Options<Quorate>>),
