@@ -190,7 +190,7 @@ step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 # Scripts and settings that were made for etcd work, or fail with the cure.
 step_habits() { needs curl openssl && build_release && script habits; }
 
-# The commands of docs/3-run/disaster-recovery.md bring clusters back.
+# The recovery procedures of earlier releases still work.
 step_recovery() { needs openssl && build_release && script recovery; }
 
 # `quorate status` and `quorate recover` resolve the most common incidents, with TLS and authentication.

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Has the accidents of docs/3-run/disaster-recovery.md, in a managed cluster and in another one, and follows that page's commands:
+# Stages incidents in managed and unmanaged clusters, and resolves them with the commands in released-runbook.md.
+# tests/recovery covers `quorate recover`.
 #
 #   tests/e2e/recovery.sh target/release/quorate
 set -uo pipefail
@@ -9,9 +10,10 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/machines.sh
 
 for section in "shell:Before you begin" "one:Replacing a failed member" "majority:Quorum loss" "restore:Restoring a backup" \
-    "only:Corruption in a single-member cluster" "space:Disk full or quota exceeded" "password:Lost root password"; do
-    blocks docs/3-run/disaster-recovery.md "${section#*:}" sh "$scratch/${section%%:*}"
+    "only:Corruption in a single-member cluster" "password:Lost root password"; do
+    blocks tests/e2e/released-runbook.md "${section#*:}" sh "$scratch/${section%%:*}"
 done
+blocks docs/3-run/disaster-recovery.md "Disk full or quota exceeded" sh "$scratch/space"
 
 ctl() { quorate ctl --endpoints "$net$1:2379" "${@:2}" 2>&1; }
 on_all() { for machine in "${machines[@]}"; do on "$machine" "$scratch/$1"; done; }
@@ -52,7 +54,7 @@ is_well() {
     for machine in "${machines[@]}"; do await "$written" ctl "$machine" get key --print-value-only; done
 }
 
-# restore_from WORDS BLOCK MACHINE...: restores that backup, by that block of the page on these machines.
+# restore_from WORDS BLOCK MACHINE...: restores that backup, by that block of the runbook on these machines.
 restore_from() {
     sed "s#snapshot restore backup.db#$1#" "$scratch/restore/1" >"$scratch/restore/named"
     on_all restore/named

@@ -5,6 +5,9 @@ import textwrap
 
 from isolated_machine import REPOSITORY
 
+# The recovery procedures of earlier releases. An absolute path can be used in place of a guide's name.
+RELEASED_RUNBOOK = str(REPOSITORY / "tests/e2e/released-runbook.md")
+
 # Code blocks are matched as a whole, so that a shell comment is not mistaken for a heading.
 HEADING_OR_BLOCK = re.compile(
     r"^(?P<level>#+) (?P<title>[^\n]+)|^ *```(?P<language>\w*)\n(?P<code>.*?)^ *```$", re.MULTILINE | re.DOTALL

@@ -11,6 +11,7 @@ from pathlib import Path
 import chart_backups as backups
 import pytest
 from chart_cluster import ROOT_PASSWORD, ChartCluster
+from guides import RELEASED_RUNBOOK
 from isolated_machine import KUBECONFIG, PKI, wait_for
 from launcher import encode
 from load import Load
@@ -50,7 +51,7 @@ def test_release_without_backup_waits_for_snapshot_restore(release: Release, sta
         for _ in range(2):
             release.destroy(0, 1, 2)
             backups.assert_bootstrap_blocked(release, "--initial-cluster-state existing")
-            release.follow_guide("disaster-recovery.md", "Restoring a file", file)
+            release.follow_guide(RELEASED_RUNBOOK, "Restoring a file", file)
             release.voters(3)
     load.start()
     load.check(3)
@@ -117,7 +118,7 @@ def test_control_plane_survives_repeated_point_in_time_recovery(release: Release
             backups.wait_for_revision(release, before)
             release.destroy(0, 1, 2)
             backups.assert_bootstrap_blocked(release, "because a backup exists")
-            release.follow_guide("disaster-recovery.md", "Point-in-time recovery with Helm", f"TIME={moment}")
+            release.follow_guide(RELEASED_RUNBOOK, "Point-in-time recovery with Helm", f"TIME={moment}")
             release.ready(3)
             assert revision() > before + 10**8
             deploy(f"after{number}")

@@ -8,6 +8,7 @@ from datetime import datetime
 import chart_backups as backups
 from chart_cluster import ChartCluster
 from chart_steps import CTL, replace_volume
+from guides import RELEASED_RUNBOOK
 from isolated_machine import wait_for
 from launcher import encode
 from load import Load
@@ -36,7 +37,7 @@ def test_point_in_time_recovery_from_backup_volume(release: Release, start_load:
     backups.wait_for_revision(release, int(mistake["header"]["revision"]))
     release.destroy(0, 1, 2)
     backups.assert_bootstrap_blocked(release, "because a backup exists")
-    release.follow_guide("disaster-recovery.md", "Point-in-time recovery with Helm", f"TIME={moment}")
+    release.follow_guide(RELEASED_RUNBOOK, "Point-in-time recovery with Helm", f"TIME={moment}")
     backups.assert_resumes(release, load, span)
     load.stop()
     release.uninstall()
@@ -53,7 +54,7 @@ def test_snapshot_file_is_restored_and_backup_enabled_later(release: Release, st
         release.follow_guide("helm.md", "Saving a snapshot", file, "PASSWORD=unused")
         release.destroy(0, 1, 2)
         backups.assert_bootstrap_blocked(release, "--initial-cluster-state existing")
-        release.follow_guide("disaster-recovery.md", "Restoring a file", file)
+        release.follow_guide(RELEASED_RUNBOOK, "Restoring a file", file)
     release.voters(3)
     load.start()
     release.upgrade("backup.url=s3://backups/later", "backup.secret=bucket")

@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from guides import code_blocks, first_match, read_guide
+from guides import RELEASED_RUNBOOK, code_blocks, first_match, read_guide
 from image import image
 from isolated_machine import KUBECONFIG, Machine, require_programs
 
@@ -123,13 +123,19 @@ def test_offline_migration_restore_and_migration_back(node: ControlPlane, etcd_v
     node.follow(save)
     node.machine.retry("kubectl", "create", "secret", "generic", "later")
     recovery = [
-        code_blocks(RECOVERY_GUIDE, "Before you begin")[0],
+        code_blocks(RELEASED_RUNBOOK, "Before you begin")[0],
         variables,
-        code_blocks(RECOVERY_GUIDE, "Kubernetes control plane")[0],
-        *(step for step in code_blocks(RECOVERY_GUIDE, "Restoring a backup") if not step.startswith("# In a managed cluster")),
+        code_blocks(RELEASED_RUNBOOK, "Kubernetes control plane")[0],
+        *(step for step in code_blocks(RELEASED_RUNBOOK, "Restoring a backup") if not step.startswith("# In a managed cluster")),
     ]
     node.follow(stop_api, "".join(recovery), start_api)
     node.assert_serves("restored", node.quorate_version)
+
+    node.follow(save)
+    node.machine.retry("kubectl", "create", "secret", "generic", "discarded")
+    [recover] = code_blocks(RECOVERY_GUIDE, "Kubernetes control plane")
+    node.follow(stop_api, f"{recover.strip()} --yes", start_api)
+    node.assert_serves("recovered", node.quorate_version)
 
     node.follow(stop_api, save, *code_blocks(GUIDE, "Migrating back to etcd"), start_api)
     node.assert_serves("etcd-again", etcd_version)
