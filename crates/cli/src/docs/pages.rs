@@ -74,6 +74,7 @@ pub(super) static PAGES: &[Page] = &[
     page!("helm-values", "docs/", "6-reference/helm-values.md"),
     page!("limits", "docs/", "6-reference/limits.md"),
     page!("status", "docs/", "6-reference/status.md"),
+    page!("command-recover", "docs/", "6-reference/recover.md"),
     page!("health", "docs/", "6-reference/health.md"),
     page!("metrics", "docs/", "6-reference/metrics.md"),
     page!("log-messages", "docs/", "6-reference/log-messages.md"),

@@ -17,8 +17,8 @@ spec:
           annotations:
             summary: No member of Quorate cluster {{ $cluster }} reports a leader.
             description: >-
-              The cluster has no leader, or Prometheus cannot scrape the members. Check the pod logs for the cause
-              and the recovery steps.
+              The cluster has no leader, or Prometheus cannot scrape the members. Run `quorate status` in a member's
+              pod for the cause and the next step.
         - alert: QuorateMemberMissing
           expr: count by (namespace, job) (etcd_server_is_learner{ {{- $ours }}} == 0) < {{ int .Values.size }}
           for: 10m
@@ -35,7 +35,7 @@ spec:
           annotations:
             summary: Writes to member "{{ "{{ $labels.pod }}" }}" of Quorate cluster {{ $cluster }} are failing.
             description: >-
-              The member's health status is "failing". Check the member's log for the cause.
+              The member's health status is "failing". Run `quorate status` in its pod for the cause.
         - alert: QuorateAlarm
           expr: max by (namespace, job, alarm_type) (etcd_debugging_server_alarms{ {{- $ours }}}) > 0
           for: 1m
@@ -73,7 +73,7 @@ spec:
           annotations:
             summary: Quorate cluster {{ $cluster }} reports health finding {{ `{{ $labels.cause }}{{ with $labels.member }} on member "{{ . }}"{{ end }}` }}.
             description: >-
-              Run `quorate ctl endpoint health` for details. For a description of each health finding,
+              Run `quorate status` in a member's pod for details. For a description of each health finding,
               see `quorate docs health`.
         - alert: QuorateLeaderChangesOften
           expr: max by (namespace, job) (increase(etcd_server_leader_changes_seen_total{ {{- $ours }}}[15m])) > 5
