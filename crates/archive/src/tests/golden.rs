@@ -34,6 +34,17 @@ fn encrypted_version_1_backup_with_segments_is_restored() {
     );
 }
 
+#[test]
+fn backup_of_recovered_cluster_names_its_ancestor() {
+    let bucket = MemoryBucket::load(&golden_path("ancestry-v1"));
+    let sources = Archive::new(Arc::new(bucket), Keys::default()).sources().unwrap();
+
+    let data = &sources[0].data;
+    assert_eq!(data.cluster().unwrap().to_string(), "2eb0d005bd743c18");
+    assert_eq!(data.last().unwrap().to_string(), "5@3");
+    assert!(data.ancestry.format().contains("ancestor f9e46e64b3817351 4@1\n"));
+}
+
 /// Verifies and restores a backup, and compares the results with its text file.
 fn check(name: &str, segments: Option<Options>, keys: &Keys, with_another_key: ArchiveError) {
     let root = golden_path(name);

@@ -184,7 +184,9 @@ impl Recovery<'_> {
             &format!("\nRestoring {source} to a temporary directory..."),
         );
         let restored = Prepared::restore(&self.sources, rebuild, target, &self.member, self.nonce).await;
-        self.prepared = Some(restored.with_context(|| format!("cannot restore {source}"))?);
+        self.prepared = Some(
+            restored.with_context(|| format!("cannot restore from {}", show::label(&rebuild.source.id)))?,
+        );
         Ok(())
     }
 

@@ -120,9 +120,11 @@ pub(super) fn flag(name: &str, value: &str) -> String {
 
 const HELP: &str = "\
 Run this command on the machine of any member, as root or as the member's user.
-First start all the members that you can, even those with empty disks. The
-command compares their data and the continuous backup, prints a plan, and asks
+It compares the members' data and the continuous backup, prints a plan, and asks
 for confirmation. It keeps the old data, and can be rerun after an interruption.
+
+First start all the members that you can. Start those with empty disks with
+--initial-cluster-state existing, so that they cannot form an empty cluster.
 
 Without flags, it recovers from a lost member, quorum loss, the loss of all
 data, or members restored from volume snapshots. On a standby whose primary site

@@ -119,7 +119,7 @@ pub(super) fn plan(plan: &Plan, survey: &Survey, target: Option<&str>) -> String
     let numbered = String::from_iter(steps.map(|(step, number)| format!("\n  {number}. {step}")));
     let mut losses = losses(plan, survey, target);
     if losses.is_empty() {
-        losses.push("No write that any of the sources above has.".to_owned());
+        losses.push("Nothing that any of the sources above contains.".to_owned());
     }
     format!(
         "\nPlan:{numbered}{}{}",
@@ -203,6 +203,17 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
         )];
     }
 
+    if !seeks_newest(plan) {
+        lines.insert(
+            0,
+            format!(
+                "ALL writes that are not in {} are discarded.",
+                source(&rebuild.source)
+            ),
+        );
+        return lines;
+    }
+
     let has_data = |name: &String| {
         survey
             .reports
@@ -211,11 +222,7 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
             .is_some_and(|data| data.log.is_some())
     };
     let unknown = BTreeSet::from_iter(survey.peers.keys().filter(|name| !has_data(name)).cloned());
-    if unknown.is_empty() {
-        lines.push(
-            "Any later writes, if the members were restored from older copies of their data.".to_owned(),
-        );
-    } else {
+    if !unknown.is_empty() {
         lines.push(format!("Any later writes that only {} had.", members(&unknown)));
     }
     lines

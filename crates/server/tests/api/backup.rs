@@ -367,6 +367,29 @@ async fn files_of_every_release_are_summed_up_and_restored() {
     }
 }
 
+#[test]
+fn position_is_read_only_from_files_that_record_one() {
+    let position_in = |name: &str| {
+        let file = format!("{}/tests/golden/{name}.db", env!("CARGO_MANIFEST_DIR"));
+        Backup::open(Path::new(&file), HashCheck::Required)
+            .unwrap()
+            .position()
+    };
+    for (name, ..) in GOLDEN {
+        assert_eq!(position_in(name), None, "{name}");
+    }
+
+    let position = position_in("position-v1").unwrap();
+    assert_eq!(position.cluster.to_string(), "2eb0d005bd743c18");
+    assert_eq!(position.last.to_string(), "5@3");
+    assert!(
+        position
+            .ancestry
+            .format()
+            .contains("ancestor f9e46e64b3817351 4@1\n")
+    );
+}
+
 /// The alarm is about the disk of an old member. None of the new ones could lift it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_a_full_member_gives_a_cluster_that_takes_writes() {

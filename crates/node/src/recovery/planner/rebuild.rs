@@ -3,6 +3,7 @@
 use quorate_raft::MemberKind;
 
 use super::{histories, sites};
+use crate::codec::frame::ClusterId;
 use crate::recovery::{Action, Intent, Plan, PlanError, Rebuild, Source, SourceId, Survey};
 use crate::storage::ancestry::Ancestry;
 
@@ -55,7 +56,7 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
             .map(|source| source.data.known_revision())
             .max()
             .unwrap_or(0),
-        predecessor: latest_backup(survey).unwrap_or(source).data.cluster(),
+        predecessor: predecessor(survey, source),
         site,
         is_failover: site != active_site,
     };
@@ -69,6 +70,20 @@ pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, Plan
             .filter_map(|other| histories::loss(source, other))
             .collect(),
     })
+}
+
+/// Only the successor of the cluster that wrote the newest lineage can continue the backup.
+fn predecessor(survey: &Survey, chosen: &Source) -> Option<ClusterId> {
+    let is_lineage = |source: &&Source| matches!(source.id, SourceId::Backup(_));
+    let newest = survey
+        .external
+        .iter()
+        .filter(is_lineage)
+        .max_by_key(|source| &source.id);
+    // A lineage without a full backup names no cluster. A restore from the backup has then recorded its writer, and any
+    // other source is assumed to belong to that writer.
+    let assumed = chosen.data.cluster().filter(|_| !is_lineage(&chosen));
+    newest.and_then(|lineage| lineage.data.cluster()).or(assumed)
 }
 
 /// Returns the newest restorable lineage of the continuous backup.
