@@ -35,7 +35,7 @@ pub struct Plan {
     pub action: Action,
     /// The members that set their data aside, and join with new member IDs.
     pub rejoining: BTreeSet<String>,
-    /// The members that an interrupted recovery has fenced, and that continue with their data.
+    /// The members that continue with their data, after an interrupted recovery has left them fenced or waiting.
     pub resuming: BTreeSet<String>,
     /// The visible writes that the cluster will not have. Unreachable members and sources may have others.
     pub losses: Vec<Loss>,

@@ -163,10 +163,16 @@ fn serving_history<'a>(survey: &Survey, histories: &'a [History]) -> Result<&'a 
 fn continue_with(survey: &Survey, history: &History, mut rejoining: BTreeSet<String>) -> Option<Plan> {
     let mut resuming = BTreeSet::new();
     let mut losses = Vec::new();
+    let has_reached_all = survey.peers.keys().all(|name| survey.reports.contains_key(name));
     for (name, report) in &survey.reports {
+        // The process may be waiting to join a successor that has since been lost. A fence makes it forget that, which
+        // is safe only if the successor cannot be on an unreachable member.
+        let is_stranded = has_reached_all
+            && report.activity == Activity::Waiting
+            && report.usable_in(history.cluster).is_some();
         if needs_to_rejoin(report, history) {
             rejoining.insert(name.clone());
-        } else if report.fence.is_some() && !rejoining.contains(name) {
+        } else if (report.fence.is_some() || is_stranded) && !rejoining.contains(name) {
             resuming.insert(name.clone());
         }
     }

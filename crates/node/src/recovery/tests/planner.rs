@@ -74,6 +74,10 @@ fn repair_continues_a_cluster_that_can_run() {
             ("a 12| new serving, b 111|", "continue, rejoin b"),
             ("a 12| new serving, b 111| retired aside", "continue, rejoin b"),
             ("a 1| fenced, b 1| fenced, c 1|", "continue, resume a b"),
+            (
+                "a 1|, b 1| leaderless, c 1| leaderless, d, e",
+                "continue, resume a",
+            ),
         ],
     );
 }
