@@ -134,6 +134,7 @@ fn scenario(area: Area) -> Scenario {
         Area::Space => Scenario::Filling,
         Area::Healing => Scenario::Healing,
         Area::Backup => Scenario::Backup,
+        Area::Recovery => Scenario::Recovery,
         Area::Vote
         | Area::Append
         | Area::Snapshot
@@ -149,7 +150,7 @@ fn options(mutant: Mutant, seed: u64) -> Options {
     let kind = match mutant.area() {
         Area::Forgetting => Kind::Forgetting,
         Area::Keyspace => Kind::Keyspace,
-        Area::Limping | Area::Space | Area::Healing | Area::Backup => Kind::default(),
+        Area::Limping | Area::Space | Area::Healing | Area::Backup | Area::Recovery => Kind::default(),
         Area::Vote | Area::Append | Area::Snapshot | Area::Membership | Area::Client => Kind::of_seed(seed),
     };
     Options {

@@ -44,6 +44,8 @@ pub enum Area {
     Healing,
     /// The continuous backup.
     Backup,
+    /// Disaster recovery.
+    Recovery,
 }
 
 macro_rules! mutants {
@@ -248,6 +250,12 @@ mutants! {
     M193 Snapshot "A node starts on a restore that was interrupted before it wrote the identity.";
     M194 Space "An idle log keeps its compacted files.";
     M195 Limping "Each short term restarts the time that a member has been without a leader.";
+    M196 Recovery "A recovery prefers a member's data to a newer backup.";
+    M197 Recovery "A recovery treats all copies of a history as equally new.";
+    M198 Recovery "A recovery passes over readable data whose member ID is retired.";
+    M199 Recovery "A returning member rejoins although it has writes that the recovery missed.";
+    M200 Recovery "A recovery does not plan again after the members have stopped.";
+    M201 Recovery "A rebuild leaves the members that have a leader running.";
 }
 
 impl fmt::Display for Mutant {
