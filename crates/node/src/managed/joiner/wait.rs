@@ -107,7 +107,8 @@ impl fmt::Display for Wait {
             Self::ForPermission => write!(
                 f,
                 "no member has data; refusing to bootstrap an empty cluster because a backup exists. To \
-                 restore it, {RUN_RECOVERY}. To start an empty cluster, configure a different backup location"
+                 restore it, {RUN_RECOVERY}, or set `--backup-auto-restore` or \
+                 `ArchiveConfig::auto_restore`. To start an empty cluster, configure a different backup location"
             ),
             Self::ForRestore(first) => write!(
                 f,
