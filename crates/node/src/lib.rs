@@ -104,6 +104,7 @@ pub mod tuning;
 
 mod compat;
 mod pending_requests;
+mod source;
 
 #[doc(inline)]
 pub use application::sessions;

@@ -9,6 +9,7 @@ mod fetch;
 pub mod frame;
 mod members;
 mod origin;
+pub(crate) mod standby;
 mod start;
 pub mod stored;
 mod wire;

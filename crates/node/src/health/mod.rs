@@ -26,7 +26,6 @@
 //!
 //! All times are durations since any one moment, by a clock that nobody sets.
 
-mod diagnosis;
 mod disk_space;
 mod disk_waits;
 mod finding;
@@ -46,7 +45,6 @@ mod verdict;
 
 use std::time::Duration;
 
-pub use diagnosis::{RUN_RECOVERY, diagnose};
 pub use disk_space::{DiskSpace, Size, SpaceGauge, SpaceNeeds};
 pub use disk_waits::{DiskFigures, DiskWaits, Operation, Started};
 pub use finding::{Cause, Effect, Finding, Span};
@@ -58,3 +56,6 @@ pub use verdict::{MemberHealth, State, Verdict};
 
 /// The interval between two verdicts, and between two reports.
 pub const TICK: Duration = Duration::from_millis(250);
+
+/// How to start a recovery, for messages that both the server and library applications log.
+pub const RUN_RECOVERY: &str = "run `quorate recover` (in a library application, use `quorate::recovery`)";

@@ -16,7 +16,7 @@ use quorate_raft::{Configuration, NodeId};
 
 use super::finding::{Cause, Effect, Finding};
 use super::verdict::Verdict;
-use crate::managed::is_standby;
+use crate::codec::standby::is_standby;
 
 /// What a member should do with its own space alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use quorate_raft::{Configuration, Index, NodeId};
 use super::disk_space::DiskSpace;
 use super::finding::{Effect, Finding};
 use super::report::{BackupReport, Report};
-use crate::managed::is_standby;
+use crate::codec::standby::is_standby;
 
 /// The health status of a cluster from the perspective of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@
 //! | `recovery` | Stops the old cluster's members when a survivor may have replaced it. |
 //! | `old_data` | Decides when the data of earlier member IDs is deleted. |
 //! | `directory` | Inspects, moves and deletes files in a crash-safe way. |
+//! | `inspect` | Describes the copies of the data in a directory. |
 //! | `members_file`, `process_status` | Parse the inputs. |
 //!
 //! # Invariants
@@ -39,6 +40,7 @@
 //! since an arbitrary origin. See `docs/internals/design/membership.md` for the design.
 
 mod directory;
+pub mod inspect;
 mod joiner;
 mod lifecycle;
 mod manual_change;
@@ -48,7 +50,7 @@ mod planner;
 mod process_status;
 mod reconciler;
 mod recovery;
-pub(crate) mod site;
+mod site;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +60,7 @@ use quorate_raft::{Configuration, NodeId, Status};
 
 use crate::codec::MemberContext;
 
+pub use crate::codec::standby::is_standby;
 pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
 pub use lifecycle::{Actions, BackupCheck, BackupReader, Blocker, Conflict, Inputs, Lifecycle, Next, Stop};
@@ -66,7 +69,7 @@ pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_intact};
 pub use process_status::{Answers, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
-pub use site::{Site, is_standby};
+pub use site::Site;
 
 /// True for this node itself and, on a leader, for each member that it has had contact with within an election timeout.
 /// A new leader presumes that all members are active. `progress` is the leader's replication state for its peers.

@@ -10,11 +10,11 @@
 //!   needs no edit, and moving the keyword from one whole site to the other changes nothing.
 //! - No file promotes a standby or demotes a voter. A file that would do so has no active site, and is not applied.
 
-use prost::Message as _;
-use quorate_raft::{Configuration, MemberInfo, NodeId, Target};
+use quorate_raft::{Configuration, NodeId, Target};
 
 use super::{Wanted, WantedMember};
 use crate::codec::MemberContext;
+use crate::codec::standby::is_marked;
 
 /// One of the two groups in a members file. The members of the *active* site vote, and the others only replicate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
@@ -78,13 +78,6 @@ impl Wanted {
     }
 }
 
-/// Returns true if `node` is a standby: a member of the inactive site, which replicates but does not vote. After a
-/// failover or switchover, these are the members without the `standby` keyword.
-#[must_use]
-pub fn is_standby(members: &Configuration, node: NodeId) -> bool {
-    members.learners().contains(&node) && is_marked(&members.info(node))
-}
-
 /// True if `node` is a standby once the membership has reached `target`.
 pub(super) fn is_planned_standby(target: &Target, node: NodeId) -> bool {
     target.learners().contains(&node) && target.info().get(&node).is_some_and(is_marked)
@@ -94,25 +87,4 @@ pub(super) fn is_planned_standby(target: &Target, node: NodeId) -> bool {
 pub(super) fn managed_members(target: &Target) -> impl Iterator<Item = NodeId> {
     let is_managed = |node: &NodeId| target.voters().contains(node) || is_planned_standby(target, *node);
     target.info().keys().copied().filter(is_managed)
-}
-
-/// Adds the mark of a standby. It has no meaning on a voter, so a promotion leaves it in place.
-pub(crate) fn marked(info: MemberInfo) -> MemberInfo {
-    if is_marked(&info) {
-        return info;
-    }
-    let mark = Mark { is_set: true }.encode_to_vec();
-    let context = [&info.context[..], &mark].concat().into();
-    MemberInfo { context, ..info }
-}
-
-fn is_marked(info: &MemberInfo) -> bool {
-    Mark::decode(&info.context[..]).is_ok_and(|mark| mark.is_set)
-}
-
-/// A field that is appended to the encoded [`MemberContext`]. Older releases ignore it, and see an ordinary learner.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Mark {
-    #[prost(bool, tag = "3")]
-    is_set: bool,
 }

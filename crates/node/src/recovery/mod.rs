@@ -22,8 +22,8 @@
 
 mod contacts;
 mod coordinator;
+mod diagnosis;
 mod fence;
-pub mod inspect;
 mod instruction;
 mod participant;
 mod plan;
@@ -34,14 +34,14 @@ mod survey;
 mod tests;
 pub mod wire;
 
-pub use crate::managed::Site;
+pub use crate::managed::{Site, inspect};
+pub use crate::source::{Condition, Data, LogSummary, Slot, Source, SourceId};
 pub use coordinator::{Aborted, Coordinator, Stage, Step};
+pub use diagnosis::diagnose;
 pub use fence::{Fence, Rejoin};
 pub use instruction::{Build, BuildInput, Instruction};
 pub use participant::{Duty, InstructionError, Participant};
 pub use plan::{Action, Intent, Loss, Plan, PlanError, Rebuild};
 pub use planner::plan;
 pub use readmission::{Applicant, NotAdmitted, Readmission};
-pub use survey::{
-    Activity, Condition, Data, LogSummary, MemberReport, Peer, Slot, Source, SourceId, Survey, Unreachable,
-};
+pub use survey::{Activity, MemberReport, Peer, Survey, Unreachable};

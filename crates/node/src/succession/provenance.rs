@@ -1,7 +1,9 @@
 //! The description of a member's data that is part of its answers to status requests and inquiries.
 
+use prost::Message as _;
 use quorate_raft::{EntryId, Index, Term};
 
+use crate::codec::Introduction;
 use crate::codec::frame::ClusterId;
 use crate::storage::ancestry::Ancestry;
 
@@ -16,6 +18,22 @@ pub struct Provenance {
     pub is_active: bool,
     /// How the cluster was created.
     pub ancestry: Ancestry,
+}
+
+impl Provenance {
+    /// Encodes the provenance for an [`Introduction`].
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        WireProvenance::from(self).encode_to_vec()
+    }
+
+    /// Returns the provenance in `answer`, unless it is missing or malformed.
+    #[must_use]
+    pub fn of(answer: &Introduction) -> Option<Self> {
+        WireProvenance::decode(answer.provenance.as_deref()?)
+            .ok()
+            .map(Self::from)
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -40,7 +40,9 @@ mod watcher;
 
 pub use quorate_node::health::{Cause, DiskSpace, Effect, Finding, MemberHealth, State, Verdict};
 #[doc(hidden)]
-pub use quorate_node::health::{Size, SpaceGauge, Span, diagnose, space_alarm};
+pub use quorate_node::health::{Size, SpaceGauge, Span, space_alarm};
+#[doc(hidden)]
+pub use quorate_node::recovery::diagnose;
 
 pub(crate) use board::Board;
 pub(crate) use files::FileWatcher;

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::succession::{FirstStart, PeerData, RestoreConflict};
+use quorate_node::succession::{FirstStart, PeerData, Provenance, RestoreConflict};
 use quorate_node::timeouts::HANDSHAKE;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 use tokio::task::JoinSet;
@@ -168,7 +168,7 @@ impl PeerCredentials {
             let Some((_, answer)) = answers.iter().find(|(member, _)| member == address) else {
                 return PeerData::Unreachable;
             };
-            if answer.provenance.as_ref().is_some_and(|data| data.is_active) {
+            if Provenance::of(answer).is_some_and(|data| data.is_active) {
                 PeerData::Serving(answer.cluster)
             } else {
                 PeerData::Leaderless(answer.cluster)
@@ -351,7 +351,7 @@ impl TransportContext {
             node,
             members: members.as_ref().clone(),
             was_here: node.is_some_and(|node| admission.known.has_seen(node)),
-            provenance: Some(Box::new(admission.relatives.provenance().clone())),
+            provenance: Some(admission.relatives.provenance().encode()),
             start: self
                 .start_checks
                 .own_start()

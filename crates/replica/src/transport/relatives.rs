@@ -92,13 +92,13 @@ async fn ask(shared: Arc<TransportContext>, address: String) -> Option<(String, 
         // The next round repeats the report.
         let _ = inquiry::send(&mut connection, report).await;
     }
-    Some((address, provenance_of(answer)))
+    Some((address, provenance_of(&answer)))
 }
 
 /// Releases up to 0.2.1 report only their cluster ID, so they may have any number of writes.
-fn provenance_of(answer: Introduction) -> Provenance {
-    match answer.provenance {
-        Some(provenance) => *provenance,
+fn provenance_of(answer: &Introduction) -> Provenance {
+    match Provenance::of(answer) {
+        Some(provenance) => provenance,
         None => Provenance {
             cluster: answer.cluster,
             last: EntryId::new(Index(u64::MAX), Term(u64::MAX)),

@@ -7,7 +7,6 @@ use crate::codec::DecodeError;
 use crate::codec::members::WireConfiguration;
 use crate::codec::origin::{Origin, WireOrigin};
 use crate::codec::start::{StartRecord, WireStart};
-use crate::succession::{Provenance, WireProvenance};
 
 /// The random name of a data directory, drawn when the directory is first used. It reveals that a node has lost
 /// its directory and has a new one.
@@ -130,8 +129,8 @@ pub struct Introduction {
     /// The answering node, and the name of its present start. `None` from releases that do not report them. A node that
     /// calls a dialer back compares them with the `Hello`, to detect a process on a copy of a member's data.
     pub start: Option<(NodeId, u64)>,
-    /// The answering node's data. Releases up to 0.2.1 do not report it.
-    pub provenance: Option<Box<Provenance>>,
+    /// The encoded `Provenance` of the answering node's data. Releases up to 0.2.1 do not report it.
+    pub provenance: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -183,8 +182,8 @@ pub(super) struct WireIntroduction {
     start: Option<u64>,
     #[prost(uint64, optional, tag = "6")]
     answering: Option<u64>,
-    #[prost(message, optional, tag = "7")]
-    provenance: Option<WireProvenance>,
+    #[prost(bytes = "vec", optional, tag = "7")]
+    provenance: Option<Vec<u8>>,
 }
 
 impl From<&Introduction> for WireIntroduction {
@@ -196,7 +195,7 @@ impl From<&Introduction> for WireIntroduction {
             was_here: introduction.was_here,
             start: introduction.start.map(|(_, name)| name),
             answering: introduction.start.map(|(node, _)| node.0),
-            provenance: introduction.provenance.as_deref().map(WireProvenance::from),
+            provenance: introduction.provenance.clone(),
         }
     }
 }
@@ -211,7 +210,7 @@ impl TryFrom<WireIntroduction> for Introduction {
             members: wire.members.unwrap_or_default().try_into()?,
             was_here: wire.was_here,
             start: wire.answering.map(NodeId).zip(wire.start),
-            provenance: wire.provenance.map(|wire| Box::new(wire.into())),
+            provenance: wire.provenance,
         })
     }
 }

@@ -17,9 +17,9 @@ use quorate_raft::NodeId;
 
 use super::Lifecycle;
 use crate::health::{Cause, Effect, Finding};
-use crate::managed::Directory;
 use crate::managed::directory::Note;
-use crate::recovery::{Data, inspect};
+use crate::managed::{Directory, inspect};
+use crate::source::Data;
 use crate::storage::StorageError;
 use crate::storage::ancestry::Ancestry;
 

@@ -48,7 +48,7 @@ use self::waiting::Joining;
 use super::recovery::RecoveryWatch;
 use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
-use crate::recovery::{Data, SourceId};
+use crate::source::{Data, SourceId};
 use crate::storage::{Damage, Remedy, StorageError};
 
 /// Decides when a process in a managed cluster starts, stops and replaces its node.

@@ -14,7 +14,7 @@ use quorate_raft::{EntryId, Index, MemberKind};
 use super::Lifecycle;
 use crate::codec::frame::ClusterId;
 use crate::managed::{Answers, Recovery, State, Wanted};
-use crate::recovery::{Slot, Source, SourceId};
+use crate::source::{Slot, Source, SourceId};
 use crate::storage::ancestry::Ancestry;
 
 /// A function that returns the latest state of each lineage in the continuous backup. It may block for a bounded time.

@@ -17,8 +17,8 @@ use quorate_raft::NodeId;
 use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::managed::recovery::RecoveryWatch;
-use crate::managed::{Answers, PriorData};
-use crate::recovery::{Condition, Data, inspect};
+use crate::managed::{Answers, PriorData, inspect};
+use crate::source::{Condition, Data};
 use crate::succession::Provenance;
 
 /// The cluster that a process must join, and the member ID that it has given up.

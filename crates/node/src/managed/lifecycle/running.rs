@@ -26,7 +26,7 @@ use crate::health::{Cause, Effect, Finding};
 use crate::managed::old_data::OldData;
 use crate::managed::recovery::{RecoveryStage, Refusal};
 use crate::managed::{Action, Answers, Examination, GiveUpReason, Reconciler, Recovery, Site, Wanted};
-use crate::recovery::SourceId;
+use crate::source::SourceId;
 use crate::storage::{ProgressFile, StorageError};
 
 /// The state that belongs to one run of a node.

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_raft::{Configuration, MemberInfo, NodeId, PeerMode, Target};
 
 use super::Planner;
-use crate::managed::site::{is_planned_standby, marked};
+use crate::codec::standby::marked;
+use crate::managed::site::is_planned_standby;
 use crate::managed::{Site, WantedMember, is_standby};
 
 impl Planner<'_> {

@@ -4,7 +4,7 @@ use quorate_raft::{PeerMode, PeerStatus, RoleKind, Target};
 
 use super::*;
 use crate::codec::MemberContext;
-use crate::managed::site::marked;
+use crate::codec::standby::marked;
 
 const CLUSTER: ClusterId = ClusterId(8);
 const NEW_ID: NodeId = NodeId(99);

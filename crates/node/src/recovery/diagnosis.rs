@@ -3,11 +3,8 @@
 //! The diagnosis is derived from the recovery plan, so it never advises a recovery that the planner considers
 //! unnecessary.
 
-use super::{Cause, Effect, Finding};
-use crate::recovery::{Activity, Condition, Intent, MemberReport, PlanError, SourceId, Survey, plan};
-
-/// How to start a recovery, for messages that both the server and library applications log.
-pub const RUN_RECOVERY: &str = "run `quorate recover` (in a library application, use `quorate::recovery`)";
+use super::{Activity, Condition, Intent, MemberReport, PlanError, SourceId, Survey, plan};
+use crate::health::{Cause, Effect, Finding};
 
 /// Returns the finding that determines the operator's next step, or `None` if the survey shows no need for one.
 #[must_use]

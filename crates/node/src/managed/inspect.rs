@@ -13,9 +13,9 @@ use std::sync::Arc;
 use quorate_raft::{Configuration, GroupId, Status};
 use quorate_wal::Disk;
 
-use super::{Condition, Data, LogSummary, Slot};
+use super::Directory;
 use crate::codec::frame::ClusterId;
-use crate::managed::Directory;
+use crate::source::{Condition, Data, LogSummary, Slot};
 use crate::storage::ancestry::Ancestry;
 use crate::storage::layout::{self, Contents};
 use crate::storage::outline::Outline;
