@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_raft::{Configuration, EntryId, Index, MemberKind, NodeId, Term};
 
@@ -36,6 +37,8 @@ pub struct Data {
     pub revision: Option<u64>,
     /// An estimate of the free space that a member needs to build a cluster from this copy.
     pub required_bytes: u64,
+    /// For a continuous backup, the time that its last upload records, since the Unix epoch.
+    pub current_at: Option<Duration>,
 }
 
 /// What a copy can be used for.

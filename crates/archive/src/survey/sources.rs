@@ -9,6 +9,8 @@
 //! - An intact source ends at the last entry that can be reached from a base, which may be before the tip.
 //! - A lineage that needs another key is an error, and not a missing source. It may have the newest writes.
 
+use std::time::UNIX_EPOCH;
+
 use quorate_node::codec::frame::ClusterId;
 use quorate_node::recovery::{Condition, Data, LogSummary, Source, SourceId};
 use quorate_node::storage::ancestry::Ancestry;
@@ -122,6 +124,10 @@ impl Archive {
         });
         data.ancestry = end.ancestry;
         data.revision = Some(reach.point.revision);
+        // The tip shows that the cluster is running even if a lost chunk makes it unreachable.
+        data.current_at = tip
+            .and_then(Tip::object)
+            .and_then(|chunk| chunk.as_of.duration_since(UNIX_EPOCH).ok());
         // A restore replays into a scratch directory, and then copies the result.
         let bytes = base.bytes().saturating_add(bytes_of(inventory.log.values()));
         data.required_bytes = bytes.saturating_mul(2);

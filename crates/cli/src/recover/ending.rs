@@ -1,8 +1,9 @@
 //! The ways in which `quorate recover` ends, each with its exit code and the commands that the operator can run next.
 
 use super::intent::keep_flags;
+use super::options::flag;
 use super::{Options, show};
-use quorate::recovery::{Aborted, PlanError, RecoveryError, Source, SourceId, Stage, Survey};
+use quorate::recovery::{PlanError, RecoveryError, Source, SourceId, Survey};
 use std::fmt;
 
 /// The last message of the command.
@@ -63,14 +64,32 @@ impl Ending {
             PlanError::SplitBrain(sides)
             | PlanError::DifferentClusters(sides)
             | PlanError::Incomparable(sides) => ending(Kind::NeedsChoice).with_choices(sides, options),
-            PlanError::BuilderUnreachable(name) => {
-                let mut sources = survey.sources();
-                sources.retain(|source| source.data.is_restorable());
-                let purpose =
-                    format!("Start member {name:?} and run this. Use --keep only if it is permanently down");
+            PlanError::AlreadyDone => ending(Kind::NotNeeded)
+                .suggest("To check whether it needs a repair", options.command_with(""))
+                .suggest(
+                    "To recover again, and discard those writes",
+                    options.repeated_with("--start-over"),
+                ),
+            PlanError::OtherRecovery => ending(Kind::NeedsChoice)
+                .suggest("To complete that recovery first", options.command_with(""))
+                .suggest("To run this one instead", options.repeated_with("--start-over")),
+            PlanError::BuilderUnreachable(name) => ending(Kind::NeedsChoice)
+                .suggest(format!("Start member {name:?}, and run"), again)
+                .suggest(
+                    "If it is permanently down",
+                    options.repeated_with(&flag("--abandon", name)),
+                ),
+            PlanError::BackupAdvancing(names) => {
+                let flags = Vec::from_iter(names.iter().map(|name| flag("--abandon", name)));
                 ending(Kind::NeedsChoice)
-                    .suggest(purpose, again)
-                    .with_choices(&sources, options)
+                    .suggest(
+                        format!("Repair the network, or stop {} and run", show::members(names)),
+                        again,
+                    )
+                    .suggest(
+                        "To create a second cluster anyway",
+                        options.repeated_with(&flags.join(" ")),
+                    )
             }
             PlanError::NoSource | PlanError::Unavailable(SourceId::Backup(_)) => {
                 let named = failed.suggest(
@@ -103,26 +122,17 @@ impl Ending {
             )
     }
 
-    /// Explains the state of the cluster after the execution has failed at `stage`.
-    pub(super) fn aborted(error: RecoveryError, stage: Option<Stage>, options: &Options) -> Self {
-        let Some(stage) = stage else {
-            return anyhow::Error::from(error).into();
-        };
-        let is_canceled =
-            stage == Stage::Fencing || matches!(error, RecoveryError::Aborted(Aborted::BuildFailed(..)));
-        let state = if is_canceled {
-            "No data was changed, and the members that this command had stopped were told to resume."
-        } else if matches!(stage, Stage::Switching(..)) {
-            "The votes move only once a quorum and all members of the new site have the same members file, have \
-             caught up, and have no corrupt data."
+    /// Explains an execution that has failed before it stopped any member.
+    pub(super) fn not_started(error: RecoveryError, options: &Options) -> Self {
+        let purpose = if matches!(error, RecoveryError::Refused(_)) {
+            "Fix this, or stop those members to recover without their data. Then run"
         } else {
-            "The recovery is unfinished, and members may be unavailable until you complete it."
+            "Fix this, and run"
         };
-        Self::new(Kind::Unfinished, format!("{error}. {state}"))
-            .suggest("To complete the recovery", options.repeated_with(""))
+        Self::from(anyhow::Error::from(error)).suggest(purpose, options.repeated_with(""))
     }
 
-    fn with_choices(self, sources: &[Source], options: &Options) -> Self {
+    pub(super) fn with_choices(self, sources: &[Source], options: &Options) -> Self {
         sources.iter().fold(self, |ending, source| {
             let purpose = format!(
                 "To continue with {}, and discard the writes that it lacks",
@@ -165,9 +175,17 @@ impl Ending {
 
 impl From<anyhow::Error> for Ending {
     fn from(error: anyhow::Error) -> Self {
-        Self::new(
+        let ending = Self::new(
             Kind::Failed,
             format!("{}. Nothing was changed.", crate::describe(&error)),
+        );
+        let Some(RecoveryError::OtherDirectory(copy)) = error.downcast_ref() else {
+            return ending;
+        };
+        let source = flag("--source", &copy.to_string_lossy());
+        ending.suggest(
+            "If it was replaced, restart the member. To use a copy, run this with the member's own directory",
+            format!("quorate recover --data-dir DIR {source}"),
         )
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn of(options: &Options, survey: &Survey, data_dir: &Path) -> anyhow:
         return Ok(Intent::Switchover(name.clone()));
     }
     if options.goal().moment != Moment::Latest {
-        return Ok(Intent::PointInTime);
+        return Ok(point_in_time(options));
     }
     if options.lineage.is_some() {
         ensure!(
@@ -29,13 +29,17 @@ pub(super) fn of(options: &Options, survey: &Survey, data_dir: &Path) -> anyhow:
         return Ok(if is_current {
             Intent::Keep(id)
         } else {
-            Intent::PointInTime
+            point_in_time(options)
         });
     }
     match &options.keep {
         Some(name) => source_named(name, survey, data_dir).map(Intent::Keep),
         None => Ok(Intent::Repair),
     }
+}
+
+fn point_in_time(options: &Options) -> Intent {
+    Intent::PointInTime(options.intent_flags().join(" "))
 }
 
 /// Returns the flags that select a source.

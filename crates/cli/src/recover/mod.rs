@@ -9,6 +9,7 @@
 
 mod ending;
 mod intent;
+mod interruption;
 mod json;
 mod options;
 mod prepare;
@@ -23,6 +24,7 @@ use anyhow::{Context, anyhow};
 use ending::{Ending, Kind};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use interruption::Interruption;
 use json::Record;
 use prepare::Prepared;
 use quorate::recovery::{
@@ -79,9 +81,16 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
         survey = sources.survey().await?;
     }
 
-    let planned = recovery::plan(&survey, &intent);
+    let planned = if options.start_over {
+        recovery::start_over(&survey, &intent)
+    } else {
+        recovery::plan(&survey, &intent)
+    };
     record.set_survey(&survey);
     say(options, &show::survey(&survey, planned.as_ref().ok()));
+    if planned.as_ref().is_ok_and(|plan| plan.intent != intent) {
+        say(options, REPEATED);
+    }
     let recovery = Recovery {
         plan: planned.map_err(|error| Ending::without_plan(&error, &survey, options))?,
         options,
@@ -114,7 +123,7 @@ impl Recovery<'_> {
     async fn run(mut self) -> Result<Ending, Ending> {
         let planned_at = Instant::now();
         let mut target = None;
-        if self.plan.intent == Intent::PointInTime {
+        if self.plan.intent.is_point_in_time() {
             self.prepare().await?;
             let point = self.prepared.as_ref().and_then(|prepared| prepared.point);
             target = Some(point.map_or_else(|| self.options.goal().to_string(), |point| point.to_string()));
@@ -132,7 +141,7 @@ impl Recovery<'_> {
 
         self.confirm().await?;
         self.prepare().await?;
-        if !self.options.yes || planned_at.elapsed() > MAX_SURVEY_AGE {
+        if !self.options.yes || self.must_watch_backup() || planned_at.elapsed() > MAX_SURVEY_AGE {
             self.plan_again().await?;
         }
         self.execute().await
@@ -177,7 +186,7 @@ impl Recovery<'_> {
         if self.prepared.is_some() || matches!(rebuild.source.id, SourceId::Member(..)) {
             return Ok(());
         }
-        let target = (self.plan.intent == Intent::PointInTime).then(|| self.options.goal());
+        let target = (self.plan.intent.is_point_in_time()).then(|| self.options.goal());
         let source = target.map_or_else(|| show::label(&rebuild.source.id), |goal| goal.to_string());
         say(
             self.options,
@@ -190,26 +199,35 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    fn must_watch_backup(&self) -> bool {
+        self.plan.rebuild().is_some() && self.survey.must_watch_backup()
+    }
+
     /// The execution contacts only the members that were reachable for its plan. Others may have returned since.
     async fn plan_again(&mut self) -> Result<(), Ending> {
-        // A running cluster keeps extending its backup, which does not affect a state that the operator has selected.
-        if show::seeks_newest(&self.plan) {
+        // A running cluster keeps extending its backup. That is irrelevant if the operator has selected one state, or
+        // has abandoned that cluster.
+        let is_watching = self.must_watch_backup();
+        if is_watching {
+            self.sources.watch_backup();
+        } else if show::seeks_newest(&self.plan) && self.survey.abandoned.is_empty() {
             self.sources.refresh_backup();
         }
-        self.survey = tokio::select! {
+        let survey = tokio::select! {
             survey = self.sources.survey() => survey?,
             _ = self.interrupted.clone() => return Err(anyhow!("the recovery was canceled").into()),
         };
 
-        // The restored data already occupies the space that the plan asked for.
-        if self.prepared.is_some()
-            && let Some(local) = self.survey.reports.get_mut(&self.survey.local)
-        {
-            local.free_bytes = None;
+        if is_watching && let Err(error) = survey.check_backup_since(&self.survey) {
+            return Err(Ending::without_plan(&error, &survey, self.options));
         }
+        self.survey = survey;
+
         // This only avoids stopping members in vain. Once they have stopped, the coordinator compares their data with
         // the confirmed plan.
-        let current = recovery::plan(&self.survey, &self.plan.intent)
+        let current = self
+            .plan
+            .revise(&self.survey)
             .map_err(|error| anyhow!(Aborted::NoPlan(error)))?;
         let has_same_action = discriminant(&current.action) == discriminant(&self.plan.action);
         if !has_same_action || current.participants() != self.plan.participants() {
@@ -226,9 +244,9 @@ impl Recovery<'_> {
 
         say(options, "");
         let mut lines = ProgressLines::new();
-        let mut last_stage = None;
+        let mut last_progress = None;
         let on_progress = |progress: Progress<'_>| {
-            last_stage = Some(progress.stage);
+            last_progress = Some((progress.stage, progress.plan.clone()));
             // This call precedes the stage's first instruction.
             if progress.stage != Stage::Fencing
                 && let Some(prepared) = &mut self.prepared
@@ -248,7 +266,19 @@ impl Recovery<'_> {
             .client
             .execute(&self.survey, coordinator, execution, on_progress)
             .await;
-        let outcome = result.map_err(|error| Ending::aborted(error, last_stage, options))?;
+        let outcome = match (result, last_progress) {
+            (Ok(outcome), _) => outcome,
+            (Err(error), None) => return Err(Ending::not_started(error, options)),
+            (Err(error), Some((stage, plan))) => {
+                let interruption = Interruption {
+                    error,
+                    stage,
+                    plan,
+                    survey: self.survey,
+                };
+                return Err(interruption.explain(&self.sources.client, options).await);
+            }
+        };
 
         self.record.set_outcome(&outcome, &self.survey);
         Ok(Ending::new(
@@ -268,3 +298,6 @@ fn say(options: &Options, text: &str) {
 
 /// A survey takes about this long if a member is unreachable, so repeating it sooner would gain nothing.
 const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
+const REPEATED: &str = "
+The cluster has already been recovered to this state, so the plan only completes that recovery.
+To discard the writes since then, add --start-over.";

@@ -39,6 +39,14 @@ pub(crate) struct Options {
     /// Make this member's site the active one, without losing any write. The other site becomes the standby
     #[arg(long, value_name = "NAME", group = "intent")]
     pub(super) switchover: Option<String>,
+    /// Continue without this unreachable member, even though it may be running a cluster. This can cause split brain.
+    /// Can be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(super) abandon: Vec<String>,
+    /// Recover even if the same command has already done so, or another recovery is unfinished. This can discard the
+    /// writes since that recovery
+    #[arg(long)]
+    pub(super) start_over: bool,
     /// Path to the key file of an encrypted backup [default: the member's --backup-key-file, for its own backup]
     #[arg(long, value_name = "FILE")]
     pub(super) key_file: Option<PathBuf>,
@@ -89,6 +97,7 @@ impl Options {
             words.extend(path.as_ref().map(|path| flag(name, &path.to_string_lossy())));
         }
         words.extend(self.source.iter().map(|source| flag("--source", source)));
+        words.extend(self.abandon.iter().map(|name| flag("--abandon", name)));
         if self.ignore_backup {
             words.push("--ignore-backup".to_owned());
         }
@@ -98,6 +107,16 @@ impl Options {
 
     /// Returns this command with additional `flags`. A relative time is made absolute, so that the target stays the same.
     pub(super) fn repeated_with(&self, flags: &str) -> String {
+        let mut words = self.intent_flags();
+        if self.start_over {
+            words.push("--start-over".to_owned());
+        }
+        words.push(flags.to_owned());
+        self.command_with(&words.join(" "))
+    }
+
+    /// Returns the flags that say what the recovery should achieve.
+    pub(super) fn intent_flags(&self) -> Vec<String> {
         let values = [
             ("--keep", self.keep.clone()),
             ("--time", self.time.map(rfc3339)),
@@ -106,10 +125,10 @@ impl Options {
             ("--replace", self.replace.clone()),
             ("--switchover", self.switchover.clone()),
         ];
-        let given = values
+        values
             .into_iter()
-            .filter_map(|(name, value)| Some(flag(name, &value?)));
-        self.command_with(&Vec::from_iter(given.chain([flags.to_owned()])).join(" "))
+            .filter_map(|(name, value)| Some(flag(name, &value?)))
+            .collect()
     }
 }
 
@@ -153,4 +172,4 @@ Exit codes:
   2  the command line is invalid
   3  no recovery is needed
   4  a choice or a confirmation is needed, and nothing was changed
-  5  the recovery was started but not completed; run the command again";
+  5  the recovery was started but not completed; run the command that it prints";

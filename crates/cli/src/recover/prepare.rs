@@ -25,6 +25,8 @@ pub(super) struct Prepared {
     /// The point that was restored from a continuous backup, if its time is known.
     pub(super) point: Option<Point>,
     owned_directory: Option<PathBuf>,
+    /// `set-aside`, if this command has created it. It would make an empty data directory look used.
+    created_parent: Option<PathBuf>,
     _lock: File,
 }
 
@@ -67,6 +69,7 @@ impl Prepared {
 
     fn create(data_dir: &Path, nonce: u64) -> std::io::Result<Self> {
         let parent = data_dir.join(SET_ASIDE);
+        let created_parent = (!parent.try_exists()?).then(|| parent.clone());
         create_private(&parent)?;
         let lock = File::open(parent)?;
         // If the file system has no locks, `remove_abandoned` cannot take one either.
@@ -77,6 +80,7 @@ impl Prepared {
         Ok(Self {
             point: None,
             owned_directory: Some(directory),
+            created_parent,
             _lock: lock,
         })
     }
@@ -87,6 +91,10 @@ impl Drop for Prepared {
         if let Some(directory) = &self.owned_directory {
             // The next command removes whatever remains.
             let _ = fs::remove_dir_all(directory);
+            if let Some(parent) = &self.created_parent {
+                // This fails unless it is empty.
+                let _ = fs::remove_dir(parent);
+            }
         }
     }
 }
@@ -111,7 +119,7 @@ pub(super) fn remove_abandoned(data_dir: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     for entry in entries {
-        if entry.file_name().to_string_lossy().starts_with("build-") {
+        if entry.file_name().to_string_lossy().starts_with(Build::PREFIX) {
             fs::remove_dir_all(entry.path())?;
         }
     }

@@ -8,6 +8,7 @@ use quorate::recovery::{
 };
 use quorate_ctl::output::size;
 use std::collections::BTreeSet;
+use std::time::UNIX_EPOCH;
 
 /// Describes the situation, the sources, and what was not reached.
 pub(super) fn survey(survey: &Survey, plan: Option<&Plan>) -> String {
@@ -77,6 +78,10 @@ fn situation(survey: &Survey) -> String {
 
 fn state(source: &Source, survey: &Survey) -> String {
     let condition = condition(&source.data);
+    if let Some(time) = source.data.current_at {
+        let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(time);
+        return format!("{condition}, written {}s ago", age.as_secs());
+    }
     match &source.id {
         SourceId::Member(name, Slot::Current) => format!("{}, {condition}", activity(&survey.reports[name])),
         SourceId::Member(..) | SourceId::Backup(_) | SourceId::Path(_) | _ => condition.to_owned(),
@@ -194,7 +199,7 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
     let Some(rebuild) = plan.rebuild() else {
         return lines;
     };
-    if plan.intent == Intent::PointInTime {
+    if plan.intent.is_point_in_time() {
         return vec![format!(
             "ALL writes after {} are discarded, including changes to leases and users. The cluster has reached \
              revision {}.",

@@ -8,7 +8,7 @@ use quorate::recovery::{self, Activity, Data, LogSummary, Source, SourceId, Surv
 use quorate::storage::{Disk, OfflineDirectory, OfflineError, OsDisk};
 use quorate_ctl::output;
 use quorate_server::{Backup, HashCheck};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::os::fd::AsRawFd;
@@ -24,6 +24,11 @@ pub(super) struct Sources {
     backup_timeout: Duration,
     /// The backup's lineages or the reason why it is unreachable, once it has been examined.
     lineages: Option<Result<Vec<Source>, String>>,
+    /// The time at which the backup was last examined.
+    examined_at: Instant,
+    /// The wait before it is examined again.
+    backup_pause: Duration,
+    abandoned: BTreeSet<String>,
     /// By the name on the command line.
     pub(super) paths: BTreeMap<String, (LocalCopy, Data)>,
 }
@@ -47,6 +52,9 @@ impl Sources {
             backup: select_backup(member, options, &locations)?,
             backup_timeout: options.backup_timeout,
             lineages: None,
+            examined_at: Instant::now(),
+            backup_pause: Duration::ZERO,
+            abandoned: options.abandon.iter().cloned().collect(),
             paths: BTreeMap::new(),
         };
         for name in paths {
@@ -75,8 +83,18 @@ impl Sources {
         self.lineages.take_if(|lineages| lineages.is_ok());
     }
 
+    /// Like [`Self::refresh_backup`], but first gives a running cluster the time to extend the backup.
+    pub(super) fn watch_backup(&mut self) {
+        self.backup_pause = WATCH_TIME.saturating_sub(self.examined_at.elapsed());
+        self.refresh_backup();
+    }
+
     pub(super) async fn survey(&mut self) -> anyhow::Result<Survey> {
+        if self.lineages.is_none() {
+            self.examined_at = Instant::now();
+        }
         let (mut survey, lineages) = tokio::try_join!(self.survey_members(), self.survey_backup())?;
+        survey.abandoned.clone_from(&self.abandoned);
         match self.lineages.insert(lineages).clone() {
             Ok(lineages) => survey.external = lineages,
             Err(reason) => survey.unreachable.push(Unreachable {
@@ -112,6 +130,7 @@ impl Sources {
         let Some(backup) = self.backup.clone() else {
             return Ok(Ok(Vec::new()));
         };
+        tokio::time::sleep(self.backup_pause).await;
         let url = backup.url();
         let timeout = self.backup_timeout;
         match spawn_blocking(move || backup.sources(timeout)).await? {
@@ -257,4 +276,6 @@ fn describe_file(path: &Path) -> anyhow::Result<Data> {
 pub(super) const STDIN: &str = "-";
 /// Several default election timeouts. A leader that outlasts it has a quorum that this machine cannot reach.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
+/// Several uploads of a busy cluster. Waiting for the heartbeat of an idle one would delay a failover too much.
+const WATCH_TIME: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

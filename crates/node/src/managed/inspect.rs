@@ -94,6 +94,7 @@ pub fn running(disk: &Arc<dyn Disk>, cluster: ClusterId, status: &Status) -> Res
             || (status.leader.is_none() && ProgressFile::is_disputed_in(disk.as_ref())),
         revision: None,
         required_bytes: required_bytes(disk, &contents(disk)?),
+        current_at: None,
     })
 }
 
@@ -141,6 +142,7 @@ pub fn copy(disk: &Arc<dyn Disk>) -> Result<Option<Data>, StorageError> {
         is_disputed: ProgressFile::is_disputed_in(disk.as_ref()),
         revision: None,
         required_bytes: required_bytes(disk, &contents) + outline.tail_bytes,
+        current_at: None,
     }))
 }
 

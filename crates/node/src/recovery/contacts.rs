@@ -69,6 +69,14 @@ impl MemberReport {
         replaced.chain(rejoin.flat_map(|rejoin| &rejoin.peers)).collect()
     }
 
+    /// Returns the address from which this member fetches an instruction of `sender`, who claims to be at `claimed`.
+    /// Only current members qualify, so that a removed machine has no authority.
+    #[must_use]
+    pub fn address_of_sender(&self, sender: &str, claimed: &str) -> Option<&String> {
+        let at_claimed = self.peers.values().find(|peer| peer.address == claimed);
+        at_claimed.or(self.peers.get(sender)).map(|peer| &peer.address)
+    }
+
     /// True if this member, whose settings list `configured`, knows `address` as that of a current or former member.
     #[must_use]
     pub fn knows_address(&self, configured: &BTreeMap<String, Peer>, address: &str) -> bool {

@@ -19,7 +19,7 @@ use quorate_raft::Configuration;
 
 use super::{
     Action, Activity, Build, BuildInput, Instruction, MemberReport, Plan, PlanError, Rebuild, Site, SourceId,
-    Survey, plan,
+    Survey,
 };
 use crate::codec::frame::ClusterId;
 use crate::storage::ancestry::Attempt;
@@ -159,16 +159,7 @@ impl Coordinator {
             return Ok(step);
         }
 
-        // Prepared data already occupies the space that the plan asked for.
-        let mut survey = survey.clone();
-        let is_prepared = self
-            .plan
-            .rebuild()
-            .is_some_and(|rebuild| input_of(rebuild) == BuildInput::Prepared);
-        if is_prepared && let Some(local) = survey.reports.get_mut(&survey.local) {
-            local.free_bytes = None;
-        }
-        let mut revised = match plan(&survey, &self.plan.intent) {
+        let mut revised = match self.plan.revise(survey) {
             Ok(revised) => revised,
             Err(PlanError::Busy(name)) => return Ok(Step::wait_for(name)),
             // A replaced member may have been the leader. The others are then holding an election.
@@ -181,7 +172,7 @@ impl Coordinator {
             }
             Err(error) => return Err(Aborted::NoPlan(error)),
         };
-        if !is_covered_by(&revised, &self.plan, &survey) {
+        if !is_covered_by(&revised, &self.plan, survey) {
             return Err(Aborted::Changed);
         }
         // Only a running node reports its revision.
@@ -191,7 +182,7 @@ impl Coordinator {
         self.plan = revised;
 
         // The revised plan may have another builder, or a member that has just come back.
-        let step = self.missing_fences(&survey);
+        let step = self.missing_fences(survey);
         if step.waiting_for.is_empty() {
             self.stage = match self.plan.action {
                 Action::Rebuild(_) => Stage::Building,

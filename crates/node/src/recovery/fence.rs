@@ -6,6 +6,7 @@
 //! quorate fence
 //! format 1
 //! attempt 2 5f0c1d2e3a4b5c6d
+//! inherited                         (optional)
 //! builder 2 5f0c1d2e3a4b5c6d a      (any number)
 //! rejoin 88969dbf9c292978           (optional)
 //! retired 00000000000000a1          (optional, after `rejoin`)
@@ -27,6 +28,8 @@ use crate::storage::whole_file;
 pub struct Fence {
     /// The only attempt whose instructions the member follows.
     pub attempt: Attempt,
+    /// True if that attempt has taken the fence over from an earlier one.
+    pub is_inherited: bool,
     /// The members that may have built a new cluster, in this attempt or in an earlier unfinished one.
     pub builders: BTreeSet<(Attempt, String)>,
     /// Set once the member has been told which cluster to join.
@@ -52,6 +55,7 @@ impl Fence {
     pub(super) fn new(attempt: Attempt) -> Self {
         Self {
             attempt,
+            is_inherited: false,
             builders: BTreeSet::new(),
             rejoin: None,
         }
@@ -64,6 +68,9 @@ impl Fence {
     /// The text of the file, which is also the encoding in peer messages.
     pub(super) fn format(&self) -> String {
         let mut lines = vec![format!("attempt {}\n", self.attempt)];
+        if self.is_inherited {
+            lines.push("inherited\n".to_owned());
+        }
         for (attempt, name) in &self.builders {
             lines.push(format!("builder {attempt} {name}\n"));
         }
@@ -82,6 +89,7 @@ impl Fence {
         let mut fence = Self::new(Attempt::parse(number, nonce)?);
         for line in lines {
             match Vec::from_iter(line.splitn(4, ' '))[..] {
+                ["inherited"] => fence.is_inherited = true,
                 ["builder", number, nonce, name] => {
                     fence
                         .builders

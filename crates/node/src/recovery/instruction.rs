@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 
 use super::{Site, Slot};
 use crate::codec::frame::ClusterId;
+use crate::managed::Directory;
+use crate::storage::SET_ASIDE;
 use crate::storage::ancestry::{Ancestry, Attempt};
 
 /// One step of a recovery on one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Instruction {
+    /// Check that a fence could be stored, and change nothing.
+    Probe,
     /// Stop the node, and start none until another instruction of this attempt allows it.
     Fence {
         /// The recovery.
@@ -29,7 +33,7 @@ pub enum Instruction {
     },
     /// Continue with the current data.
     Resume(Attempt),
-    /// Undo the fence of this attempt, which has built nothing. The member stays fenced if an earlier attempt may have.
+    /// Undo the fence of this attempt, which has built nothing. A member that was already fenced stays fenced.
     Cancel(Attempt),
     /// Move the votes of this running cluster to this site. Only its leader acts on this, and no fence is needed.
     Switchover(ClusterId, Site),
@@ -60,10 +64,13 @@ pub enum BuildInput {
 }
 
 impl Build {
+    /// The prefix of the name of each [`Self::directory`].
+    pub const PREFIX: &str = Directory::BUILD_PREFIX;
+
     /// Returns the path in the builder's data directory to which the new data of `attempt` is written. Each attempt has
     /// its own, so that a superseded one cannot overwrite the data of its successor.
     #[must_use]
     pub fn directory(attempt: Attempt) -> String {
-        format!("set-aside/build-{:016x}", attempt.nonce)
+        format!("{SET_ASIDE}/{}{:016x}", Self::PREFIX, attempt.nonce)
     }
 }

@@ -61,18 +61,7 @@ impl Participant {
     /// # Errors
     /// Fails if the disk fails.
     pub fn open(directory: Arc<Directory>) -> Result<Self, StorageError> {
-        let bytes = whole_file::read(directory.disk().as_ref(), Fence::FILE, MAX_FENCE_BYTES)?;
-        // A corrupt file still fences the member, and any attempt can take it over.
-        let lowest = Fence::new(Attempt { number: 0, nonce: 0 });
-        let fence = bytes.map(|bytes| Fence::parse(&String::from_utf8_lossy(&bytes)).unwrap_or(lowest));
-        let mut participant = Self {
-            directory,
-            fence,
-            build: None,
-            failure: None,
-            finished: VecDeque::new(),
-        };
-
+        let mut participant = Self::read(directory)?;
         if let Some(fence) = &participant.fence {
             participant.directory.finish_interrupted_moves()?;
             let is_installed =
@@ -82,6 +71,24 @@ impl Participant {
             }
         }
         Ok(participant)
+    }
+
+    /// Reads the fence, and changes nothing. Use the result only to [describe](Self::describe) a stopped member.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub fn read(directory: Arc<Directory>) -> Result<Self, StorageError> {
+        let bytes = whole_file::read(directory.disk().as_ref(), Fence::FILE, MAX_FENCE_BYTES)?;
+        // A corrupt file still fences the member, and any attempt can take it over.
+        let lowest = Fence::new(Attempt { number: 0, nonce: 0 });
+        let fence = bytes.map(|bytes| Fence::parse(&String::from_utf8_lossy(&bytes)).unwrap_or(lowest));
+        Ok(Self {
+            directory,
+            fence,
+            build: None,
+            failure: None,
+            finished: VecDeque::new(),
+        })
     }
 
     /// Returns what the process must do now.
@@ -119,6 +126,7 @@ impl Participant {
     /// See [`InstructionError`].
     pub fn on_instruction(&mut self, instruction: Instruction) -> Result<(), InstructionError> {
         match instruction {
+            Instruction::Probe => whole_file::check_writable(self.directory.disk().as_ref(), Fence::FILE)?,
             Instruction::Fence { attempt, builder } => self.on_fence(attempt, builder)?,
             Instruction::Build(build) => self.on_build(build)?,
             Instruction::Rejoin {
@@ -213,6 +221,7 @@ impl Participant {
         let previous = fence.attempt;
         if attempt > previous {
             fence.attempt = attempt;
+            fence.is_inherited = true;
             fence.rejoin = None;
         }
         fence.builders.extend(builder.map(|name| (attempt, name)));
@@ -249,10 +258,11 @@ impl Participant {
         self.build = None;
         self.discard_build(attempt);
         fence.builders.retain(|(other, _)| *other != attempt);
-        if fence.builders.is_empty() {
-            self.release()
-        } else {
+        // The earlier attempt may have built a cluster, or discarded this member's side of a split brain.
+        if fence.is_inherited {
             self.store(fence)
+        } else {
+            self.release()
         }
     }
 

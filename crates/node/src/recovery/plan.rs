@@ -17,8 +17,9 @@ pub enum Intent {
     /// Continue with this source, and give up any history that conflicts with it. A member stands for the newest copy
     /// of its history. Any other source is used as it is, even if it is not the newest.
     Keep(SourceId),
-    /// Return to an earlier state in the continuous backup. The caller selects and restores that state.
-    PointInTime,
+    /// Return to an earlier state in the continuous backup. The caller selects and restores that state. The text
+    /// identifies it, so that a repeated request can be recognized.
+    PointInTime(String),
     /// Give this member a new copy of the data from the running cluster.
     Replace(String),
     /// Make the site of this member the active one, without losing any write.
@@ -101,6 +102,17 @@ pub enum PlanError {
          network between them"
     )]
     QuorumIntact,
+    /// Fulfilling the request again would discard the writes since then. See [`start_over`](super::start_over).
+    #[error("the cluster has already been recovered to this state, and may have accepted writes since")]
+    AlreadyDone,
+    /// The operator must complete the other recovery, or [`start_over`](super::start_over).
+    #[error("a different recovery has created a new cluster, and is unfinished")]
+    OtherRecovery,
+    /// Some of these members are running behind a network partition.
+    #[error(
+        "unreachable members are still writing to the continuous backup, so a new cluster would cause split brain"
+    )]
+    BackupAdvancing(BTreeSet<String>),
     /// This member's report is incomplete. Survey the cluster again shortly.
     #[error("member {0:?} is starting, stopping or reading its data; try again shortly")]
     Busy(String),
@@ -150,6 +162,14 @@ pub enum PlanError {
         /// The free space in bytes.
         free: u64,
     },
+}
+
+impl Intent {
+    /// True for [`Self::PointInTime`].
+    #[must_use]
+    pub fn is_point_in_time(&self) -> bool {
+        matches!(self, Self::PointInTime(_))
+    }
 }
 
 impl Plan {

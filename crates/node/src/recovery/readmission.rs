@@ -11,7 +11,7 @@
 
 use quorate_raft::{Configuration, ConfigurationError, MemberInfo, MemberKind, NodeId, Status, Target};
 
-use super::{Data, Rejoin};
+use super::{Data, MemberReport, Rejoin};
 use crate::codec::MemberContext;
 use crate::codec::frame::ClusterId;
 use crate::managed::{Assignment, Directory};
@@ -28,6 +28,8 @@ pub struct Applicant {
     pub node: NodeId,
     /// The kind of member that it was, as far as it knows.
     pub kind: MemberKind,
+    /// True if it was a learner, as far as it knows.
+    pub is_learner: bool,
 }
 
 /// What a running member does about an applicant.
@@ -83,6 +85,18 @@ impl Rejoin {
     pub fn started_id(&self, directory: &Directory) -> Option<NodeId> {
         let owner = directory.owner()?;
         self.allows(owner.cluster, owner.node).then_some(owner.node)
+    }
+}
+
+impl MemberReport {
+    /// True if the member is a permanent learner in the latest of its configurations that includes it.
+    #[must_use]
+    pub fn was_learner(&self) -> bool {
+        let newest_first = self.current().into_iter().chain(self.data.values().rev());
+        newest_first
+            .filter_map(|data| data.membership.as_ref())
+            .find(|(node, members)| members.is_member(*node))
+            .is_some_and(|(node, members)| Target::of(members).learners().contains(node))
     }
 }
 
@@ -161,7 +175,8 @@ impl Applicant {
             kind: replaced.map_or(self.kind, |node| members.kind(node)),
             ..MemberContext::at(&self.name, address).into_info()
         };
-        let target = if replaced.is_some_and(|node| target.learners().contains(&node)) {
+        let is_learner = replaced.map_or(self.is_learner, |node| target.learners().contains(&node));
+        let target = if is_learner {
             target.with_learner(self.node, info)?
         } else {
             target.with_voter(self.node, info)?
@@ -197,8 +212,17 @@ mod tests {
             cluster: ClusterId(7),
             node: NodeId(node),
             kind: MemberKind::Full,
+            is_learner: name == "learner",
         };
         applicant.target(address, members, [NodeId(1); 2])
+    }
+
+    #[test]
+    fn learner_stays_one_unless_it_replaces_a_voter() {
+        for (address, expected) in [("new", true), ("b", false)] {
+            let target = apply("learner", address, 9, &cluster()).unwrap();
+            assert_eq!(target.learners().contains(&NodeId(9)), expected);
+        }
     }
 
     #[test]

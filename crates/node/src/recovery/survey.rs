@@ -1,6 +1,6 @@
 //! The evidence from which a recovery is planned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::MemberKind;
 
@@ -23,6 +23,8 @@ pub struct Survey {
     pub external: Vec<Source>,
     /// The members and sources that could not be examined.
     pub unreachable: Vec<Unreachable>,
+    /// The unreachable members that the operator has decided to continue without, even if they may be running a cluster.
+    pub abandoned: BTreeSet<String>,
 }
 
 /// A member that the cluster should have.

@@ -8,6 +8,7 @@
 //! format 1
 //! start 1@1 1000000042               (the first entry and its revision)
 //! recovery 2 5f0c1d2e3a4b5c6d        (optional)
+//! intent 9c41d07e                    (optional)
 //! import                             (optional)
 //! ancestor 88969dbf9c292978 1042@3   (any number)
 //! peer 10.0.0.2:2380                 (any number)
@@ -34,6 +35,8 @@ pub struct Ancestry {
     pub first_revision: u64,
     /// The recovery that created the cluster. `None` after a restore, which does not stop the original cluster.
     pub recovery: Option<Attempt>,
+    /// A digest of the state that the operator selected for that recovery. It identifies a repeated command.
+    pub intent: Option<u32>,
     /// True if a managed cluster was created from an application's database, whose age is unknown.
     pub is_import: bool,
     /// The replaced clusters and their own ancestors, each with the last entry that is *accounted for*: this cluster
@@ -112,6 +115,7 @@ impl Ancestry {
     pub fn format(&self) -> String {
         let mut lines = vec![format!("start {} {}\n", self.first_entry, self.first_revision)];
         lines.extend(self.recovery.map(|attempt| format!("recovery {attempt}\n")));
+        lines.extend(self.intent.map(|digest| format!("intent {digest:08x}\n")));
         if self.is_import {
             lines.push("import\n".to_owned());
         }
@@ -133,6 +137,7 @@ impl Ancestry {
                     ancestry.first_revision = revision.parse().ok()?;
                 }
                 ["recovery", number, nonce] => ancestry.recovery = Some(Attempt::parse(number, nonce)?),
+                ["intent", digest] => ancestry.intent = Some(u32::from_str_radix(digest, 16).ok()?),
                 ["import"] => ancestry.is_import = true,
                 ["ancestor", cluster, last] => {
                     let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);

@@ -46,6 +46,20 @@ pub(crate) fn replace(disk: &dyn Disk, name: &str, text: &str) -> Result<(), Sto
     disk.sync_dir(Path::new("")).map_err(at)
 }
 
+/// Checks that [`replace`] can write its temporary file. The file `name` is not changed.
+pub(crate) fn check_writable(disk: &dyn Disk, name: &str) -> Result<(), StorageError> {
+    let unfinished = format!("{name}.tmp");
+    remove(disk, &unfinished)?;
+    let written = disk
+        .open(Path::new(&unfinished), OpenMode::CreateNew)
+        .and_then(|file| {
+            file.write_at(0, b"\n")?;
+            file.sync_data()
+        });
+    remove(disk, &unfinished)?;
+    written.map_err(|error| StorageError::io(name, error))
+}
+
 /// Removes a file durably, if it exists.
 pub(crate) fn remove(disk: &dyn Disk, name: &str) -> Result<(), StorageError> {
     let at = |error| StorageError::io(name, error);

@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep};
 use super::surveying::{fetch_report, record};
 use super::voucher::{INSTRUCTION, Voucher};
 use super::{
-    Activity, BuildJob, CALLBACK_TIMEOUT, Coordinator, Gate, Instruction, LocalMember, Plan, RETRY_PAUSE,
-    RecoveryError, Slot, SourceId, Stage, Survey,
+    Activity, Attempt, BuildJob, CALLBACK_TIMEOUT, Coordinator, Gate, Instruction, LocalMember, Plan,
+    RETRY_PAUSE, RecoveryError, Slot, SourceId, Stage, Survey,
 };
 use crate::config::ClusterId;
 use crate::storage::StorageError;
@@ -107,6 +107,7 @@ impl LocalMember {
         };
 
         let coordinate = async {
+            execution.probe(coordinator.plan(), options.timeout).await?;
             let result = execution.run(&mut coordinator, options.timeout, progress).await;
             if result.is_err() {
                 execution.cancel(coordinator).await;
@@ -135,6 +136,27 @@ struct Execution<'a> {
 }
 
 impl Execution<'_> {
+    /// Checks that every participant accepts instructions and can store a fence, so that no member is stopped in vain.
+    async fn probe(&mut self, plan: &Plan, timeout: Duration) -> Result<(), RecoveryError> {
+        let deadline = Instant::now() + timeout.min(INSTRUCTION_TIMEOUT);
+        let mut pending = Vec::from_iter(
+            plan.participants()
+                .into_iter()
+                .map(|name| (name, Instruction::Probe)),
+        );
+        loop {
+            self.send(pending.clone()).await?;
+            pending.retain(|(name, _)| self.errors.contains_key(name));
+            if pending.is_empty() {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(RecoveryError::Refused(self.errors.clone()));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
     async fn run(
         &mut self,
         coordinator: &mut Coordinator,
@@ -174,10 +196,18 @@ impl Execution<'_> {
                     .is_some_and(|it| it.activity == Activity::Busy)
             };
             let is_building = stage == Stage::Building && waiting_for.iter().any(is_busy);
+            // The other members are stopped while one fails to follow its fence.
+            let is_fence_failing =
+                stage == Stage::Fencing && step.send.iter().any(|(name, _)| self.errors.contains_key(name));
+            let limit = if is_fence_failing {
+                timeout.min(INSTRUCTION_TIMEOUT)
+            } else {
+                timeout
+            };
             if is_building || position != last_position {
                 last_position = position;
                 last_progress = Instant::now();
-            } else if last_progress.elapsed() >= timeout {
+            } else if last_progress.elapsed() >= limit {
                 let members = waiting_for
                     .iter()
                     .map(|name| (name.clone(), self.state_of(name, &survey)));
@@ -195,8 +225,13 @@ impl Execution<'_> {
     /// Releases the members that can safely resume. Any that cannot be reached log that they need another recovery.
     async fn cancel(&mut self, coordinator: Coordinator) {
         let attempt = coordinator.attempt();
-        let mut pending = coordinator.cancel();
-        let deadline = Instant::now() + CANCEL_TIMEOUT;
+        for group in self.remote_then_local(coordinator.cancel()) {
+            self.send_cancellations(attempt, group).await;
+        }
+    }
+
+    async fn send_cancellations(&mut self, attempt: Attempt, mut pending: Vec<(String, Instruction)>) {
+        let deadline = Instant::now() + INSTRUCTION_TIMEOUT;
         while !pending.is_empty() && Instant::now() < deadline {
             if self.send(pending.clone()).await.is_err() {
                 return;
@@ -235,12 +270,18 @@ impl Execution<'_> {
     }
 
     async fn send(&mut self, instructions: Vec<(String, Instruction)>) -> Result<(), StartError> {
-        // The local member is last, because an instruction makes it close the port from which the others fetch theirs.
+        for group in self.remote_then_local(instructions) {
+            self.send_in_parallel(group).await?;
+        }
+        Ok(())
+    }
+
+    /// The local member is last, because an instruction makes it close the port from which the others fetch theirs.
+    fn remote_then_local(&self, instructions: Vec<(String, Instruction)>) -> [Vec<(String, Instruction)>; 2] {
         let (local, remote) = instructions
             .into_iter()
             .partition(|(name, _)| *name == self.member.name);
-        self.send_in_parallel(remote).await?;
-        self.send_in_parallel(local).await
+        [remote, local]
     }
 
     async fn send_in_parallel(&mut self, instructions: Vec<(String, Instruction)>) -> Result<(), StartError> {
@@ -351,4 +392,5 @@ impl StandIn {
     }
 }
 
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a failing probe, fence or cancellation is repeated.
+const INSTRUCTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -45,7 +45,7 @@ use quorate_node::recovery::wire::{Request, Response};
 pub use quorate_node::recovery::{
     Aborted, Action, Activity, Build, BuildInput, Condition, Coordinator, Data, Fence, Instruction, Intent,
     LogSummary, Loss, MemberReport, Peer, Plan, PlanError, Rebuild, Rejoin, Site, Slot, Source, SourceId,
-    Stage, Step, Survey, Unreachable, plan,
+    Stage, Step, Survey, Unreachable, plan, start_over,
 };
 #[doc(hidden)]
 pub use quorate_node::recovery::{inspect, wire};
@@ -89,6 +89,12 @@ pub enum RecoveryError {
     /// The progress callback has canceled the recovery at this stage.
     #[error("the recovery was canceled")]
     Canceled(Stage),
+    /// These members cannot follow instructions, for these reasons. No member was stopped.
+    #[error("cannot instruct {}", list(.0))]
+    Refused(BTreeMap<String, String>),
+    /// The local member is running on another directory than this one.
+    #[error("the running member is not using {}, which is a copy, or was replaced after the member started", .0.display())]
+    OtherDirectory(PathBuf),
     /// Some members have stopped making progress.
     #[error(
         "timed out waiting for {}; check their logs, then run the recovery again",

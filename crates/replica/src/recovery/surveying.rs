@@ -46,7 +46,8 @@ impl LocalMember {
     /// directory is read instead. Use [`Self::survey_for_plan`] to prepare a recovery.
     ///
     /// # Errors
-    /// Fails if the certificates cannot be loaded, or the local member is not among [`Self::peers`].
+    /// Fails if the certificates cannot be loaded, or the local member is not among [`Self::peers`] or is running on
+    /// another directory.
     pub async fn survey(&self) -> Result<Survey, RecoveryError> {
         self.assemble(&self.collect().await?)
     }
@@ -78,7 +79,7 @@ impl LocalMember {
         let own_address = self.own_peer()?.address.clone();
         let mut asked = BTreeSet::from([own_address.clone()]);
         let mut pending = JoinSet::new();
-        pending.spawn(self.clone().own_report(own_address, security.clone()));
+        pending.spawn(self.clone().own_report(own_address.clone(), security.clone()));
 
         let mut answers = Answers::new();
         let mut learned = Vec::from_iter(self.peers.values().map(|peer| peer.address.clone()));
@@ -93,6 +94,8 @@ impl LocalMember {
                 }
             }
             let Some(finished) = pending.join_next().await else {
+                self.check_directory(&answers[&own_address], security.as_deref())
+                    .await?;
                 return Ok(answers);
             };
             let (address, answer) = finished.expect("the task is not aborted and does not panic");
@@ -102,6 +105,27 @@ impl LocalMember {
             }
             answers.insert(address, answer);
         }
+    }
+
+    /// A copy of a data directory has the settings of the original, so the original's process answers for it.
+    async fn check_directory(
+        &self,
+        answer: &Result<MemberReport, NoReport>,
+        security: Option<&Security>,
+    ) -> Result<(), RecoveryError> {
+        let is_unlocked = || {
+            let data_dir = self.data_dir.clone();
+            blocking(move || storage::is_unlocked(&data_dir))
+        };
+        if !runs_node(answer) || !is_unlocked().await {
+            return Ok(());
+        }
+        // The node may have stopped or restarted since it answered.
+        let answer = fetch_report(&self.own_peer()?.address, security).await;
+        if runs_node(&answer) && is_unlocked().await {
+            return Err(RecoveryError::OtherDirectory(self.data_dir.clone()));
+        }
+        Ok(())
     }
 
     async fn own_report(
@@ -126,7 +150,7 @@ impl LocalMember {
         if blocking(move || storage::is_locked(&data_dir)).await {
             return Err(NoReport::Locked(unreached));
         }
-        gate.report()
+        blocking(move || gate.read_report())
             .await
             .map_err(|error| NoReport::Unreadable(error.to_string()))
     }
@@ -225,6 +249,12 @@ fn are_related(one: &MemberReport, other: &MemberReport) -> bool {
     };
     let clusters = one.cluster().zip(other.cluster());
     clusters.is_none_or(|(own, foreign)| one.ancestry.is_related(own, foreign, &other.ancestry))
+}
+
+fn runs_node(answer: &Result<MemberReport, NoReport>) -> bool {
+    answer
+        .as_ref()
+        .is_ok_and(|report| matches!(report.activity, Activity::Serving | Activity::Leaderless))
 }
 
 fn is_in_transition(answer: &Result<MemberReport, NoReport>) -> bool {

@@ -288,6 +288,11 @@ pub(crate) fn is_locked(path: &Path) -> bool {
     matches!(lock(path), Err(OfflineError::InUse(_)))
 }
 
+/// True if no node is using the directory. False if that cannot be determined.
+pub(crate) fn is_unlocked(path: &Path) -> bool {
+    lock(path).is_ok()
+}
+
 /// A running node also locks its directory, which reveals it even if the file `LOCK` was deleted.
 fn lock_directory(path: &Path) -> Result<Option<File>, OfflineError> {
     let directory = File::open(path).map_err(|source| failed(path, source))?;

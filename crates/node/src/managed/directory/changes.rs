@@ -33,6 +33,9 @@ use super::{Directory, ROOT, number_of};
 use crate::storage::{SET_ASIDE, StorageError, identity, layout};
 
 impl Directory {
+    /// The prefix of the directories in `set-aside` in which recoveries build new clusters.
+    pub(crate) const BUILD_PREFIX: &str = "build-";
+
     /// Completes any operation that a crash interrupted. Call this before inspecting or opening the data.
     pub(crate) fn finish_interrupted_moves(&self) -> Result<(), StorageError> {
         for marker in [LEAVING, ABANDONING, DELETING, RECOVERED, ARRIVING] {
@@ -120,7 +123,7 @@ impl Directory {
             self.create_durably(SET_ASIDE)?;
             for name in self.disk.list(Path::new(SET_ASIDE))? {
                 let path = format!("{SET_ASIDE}/{name}");
-                if name.starts_with("build-") && path != keep {
+                if name.starts_with(Self::BUILD_PREFIX) && path != keep {
                     self.delete_atomically(path)?;
                 }
             }

@@ -187,15 +187,25 @@ impl History {
             return true;
         }
         // A backup was restored next to the original cluster, which has everything that the backup has.
-        let is_recovery = self
-            .sources
-            .iter()
-            .any(|source| source.data.ancestry.recovery.is_some());
-        let is_stray_restore = self.is_unused() && !is_recovery && self.is_related_to(other);
+        let is_stray_restore = self.is_unused() && !self.is_recovery() && self.is_related_to(other);
         if is_stray_restore && other.is_serving(survey) {
             return true;
         }
+        // A restore that no member has may be a drill, or may have been rolled back.
+        let is_external = other
+            .sources
+            .iter()
+            .all(|source| !matches!(source.id, SourceId::Member(..)));
+        if is_external && !other.is_recovery() && self.members().next().is_some() {
+            return false;
+        }
         other.accounts_for(self)
+    }
+
+    fn is_recovery(&self) -> bool {
+        self.sources
+            .iter()
+            .any(|source| source.data.ancestry.recovery.is_some())
     }
 
     /// True if this history replaced `earlier`, and `earlier` has no entry that was unknown at the time.

@@ -5,6 +5,7 @@
 
 mod histories;
 mod rebuild;
+mod repetition;
 mod sites;
 
 use std::collections::BTreeSet;
@@ -16,9 +17,32 @@ use super::{Action, Activity, Data, Intent, MemberReport, Plan, PlanError, Slot,
 
 /// Plans the recovery that fulfills `intent`. This is a pure function, so calling it changes nothing.
 ///
+/// If the same request has already created the cluster, the plan only completes that recovery.
+///
 /// # Errors
 /// Fails if no recovery is needed or possible, or if the operator has to choose between sources.
 pub fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
+    let is_repeated = repetition::is_repeated(survey, intent);
+    let is_unfinished = repetition::has_unfinished_rebuild(survey);
+    // Once a member has joined the new cluster, its name stands for that cluster and all its writes.
+    let names_member = matches!(intent, Intent::Keep(SourceId::Member(_, Slot::Current)));
+    let would_discard_writes = is_repeated && !names_member;
+
+    match start_over(survey, &Intent::Repair) {
+        repair if *intent == Intent::Repair => repair,
+        Ok(repair) if would_discard_writes || (is_repeated && is_unfinished) => Ok(repair),
+        Ok(_) if is_unfinished => Err(PlanError::OtherRecovery),
+        Err(busy @ PlanError::Busy(_)) => Err(busy),
+        Err(_) if would_discard_writes => Err(PlanError::AlreadyDone),
+        Ok(_) | Err(_) => start_over(survey, intent),
+    }
+}
+
+/// Like [`plan`], but also if the same request has already created the cluster, or another recovery is unfinished.
+///
+/// # Errors
+/// See [`plan`].
+pub fn start_over(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
     // A busy member may have the newest data without reporting it.
     if let Some((name, _)) = survey
         .reports
@@ -29,35 +53,36 @@ pub fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
     }
     let histories = histories::group(survey);
 
-    // Repeating an interrupted command must not build a second cluster, which would lack the first one's writes.
-    if has_unfinished_rebuild(survey)
-        && let Ok(plan) = repair(survey, &histories)
-    {
-        return Ok(plan);
-    }
-
-    let plan = match intent {
+    let mut plan = match intent {
         Intent::Repair => repair(survey, &histories),
         Intent::Keep(id) => keep(survey, &histories, id),
-        Intent::PointInTime => point_in_time(survey, &histories),
+        Intent::PointInTime(_) => point_in_time(survey, &histories),
         Intent::Replace(name) => replace(survey, serving_history(survey, &histories)?, name),
         Intent::Switchover(name) => sites::switchover(survey, serving_history(survey, &histories)?, name),
     }?;
-    Ok(Plan {
-        intent: intent.clone(),
-        ..plan
-    })
+    plan.intent = intent.clone();
+    if let Action::Rebuild(rebuild) = &mut plan.action {
+        rebuild.ancestry.intent = repetition::digest(survey, intent);
+    }
+    Ok(plan)
 }
 
-/// True if a recovery has built its cluster, but a member that it fenced has not joined that cluster yet.
-fn has_unfinished_rebuild(survey: &Survey) -> bool {
-    let reports = || survey.reports.values();
-    let mut completed = reports().filter_map(|report| report.current()?.ancestry.recovery);
-    completed.any(|attempt| {
-        reports()
-            .filter_map(|report| report.fence.as_ref())
-            .any(|fence| fence.expects_build_of(attempt))
-    })
+impl Plan {
+    /// Plans the same request from a later survey. A source that no member holds must have been restored by then.
+    ///
+    /// # Errors
+    /// See [`plan`].
+    pub fn revise(&self, survey: &Survey) -> Result<Self, PlanError> {
+        // The restored data already occupies the space that the plan asked for.
+        let mut survey = survey.clone();
+        let is_restored = self
+            .rebuild()
+            .is_some_and(|rebuild| !matches!(rebuild.source.id, SourceId::Member(..)));
+        if is_restored && let Some(local) = survey.reports.get_mut(&survey.local) {
+            local.free_bytes = None;
+        }
+        start_over(&survey, &self.intent)
+    }
 }
 
 fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
@@ -69,9 +94,7 @@ fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
     }
 
     // Both resuming the old cluster and building a new one could leave two clusters running.
-    if let Some(builder) = unreachable_builder(survey) {
-        return Err(PlanError::BuilderUnreachable(builder.clone()));
-    }
+    check_earlier_builders(survey)?;
     if let Some(history) = history
         && can_elect_leader(survey, history)
     {
@@ -242,8 +265,12 @@ fn can_elect_leader(survey: &Survey, history: &History) -> bool {
     })
 }
 
-fn unreachable_builder(survey: &Survey) -> Option<&String> {
+/// Fails if an unreachable member may be running a cluster that an interrupted recovery has built.
+fn check_earlier_builders(survey: &Survey) -> Result<(), PlanError> {
     let fences = survey.reports.values().filter_map(|report| report.fence.as_ref());
     let mut builders = fences.flat_map(|fence| &fence.builders).map(|(_, name)| name);
-    builders.find(|name| !survey.reports.contains_key(*name))
+    match builders.find(|name| survey.is_missing(name)) {
+        Some(name) => Err(PlanError::BuilderUnreachable(name.clone())),
+        None => Ok(()),
+    }
 }

@@ -9,6 +9,7 @@ use crate::storage::ancestry::Ancestry;
 
 /// Plans a cluster that is built from one of `candidates`, which all have the same contents.
 pub(super) fn plan(survey: &Survey, candidates: &[&Source]) -> Result<Plan, PlanError> {
+    super::check_earlier_builders(survey)?;
     // Such a member would keep running in the old cluster, and may have newer data.
     if let Some(member) = survey.unreachable.iter().find(|member| member.is_older_release) {
         return Err(PlanError::OlderRelease(member.id.clone()));

@@ -117,6 +117,11 @@ fn crash_during_installation_leaves_a_fenced_old_member_or_the_new_cluster() {
 
 /// Returns true if the member restarts in the new cluster.
 fn check_restart(disk: &MemDisk) -> bool {
+    let changes = || [DiskOp::Rename, DiskOp::Remove].map(|operation| disk.count(operation));
+    let before = changes();
+    Participant::read(directory(disk)).unwrap();
+    assert_eq!(changes(), before);
+
     let duty = participant(disk).duty();
     let data = inspect::stopped(&shared(disk)).unwrap();
     let has_new_cluster = data[&Slot::Current].cluster() == Some(NEW);
@@ -148,8 +153,18 @@ fn superseded_or_incomplete_build_is_not_installed() {
 fn late_or_concurrent_instructions_neither_release_nor_stop_a_member() {
     let cancel = |number| Instruction::Cancel(attempt(number));
     let resume = |number| Instruction::Resume(attempt(number));
+    let hold = |number| Instruction::Fence {
+        attempt: attempt(number),
+        builder: None,
+    };
+    let rejoin = Instruction::Rejoin {
+        attempt: attempt(1),
+        cluster: NEW,
+        peers: [].into(),
+    };
     for (instructions, expected) in [
         (vec![fence(1, "a"), cancel(1)], Duty::Run),
+        (vec![hold(1), rejoin, hold(2), cancel(2)], Duty::Hold),
         (vec![cancel(1), fence(1, "a")], Duty::Run),
         (vec![fence(1, "a"), resume(1), fence(1, "a")], Duty::Run),
         (vec![fence(1, "a"), fence(2, "b"), resume(2)], Duty::Run),
@@ -174,6 +189,19 @@ fn corrupt_fence_holds_the_member_until_a_recovery_takes_over() {
     let mut member = participant(&disk);
     assert_eq!(member.duty(), Duty::Hold);
     member.on_instruction(fence(1, "a")).unwrap();
+    member.on_instruction(Instruction::Cancel(attempt(1))).unwrap();
+    assert_eq!(member.duty(), Duty::Hold);
+}
+
+#[test]
+fn probe_detects_a_failing_disk_and_leaves_no_file() {
+    let disk = old_member();
+    let files = disk.list(Path::new("")).unwrap();
+    let mut member = participant(&disk);
+    member.on_instruction(Instruction::Probe).unwrap();
+    disk.fail_nth(DiskOp::Write, 1);
+    assert!(member.on_instruction(Instruction::Probe).is_err());
+    assert_eq!(disk.list(Path::new("")).unwrap(), files);
 }
 
 /// Returns a participant whose new data is ready to be installed.
@@ -195,8 +223,15 @@ fn building(disk: &MemDisk) -> (Participant, Build) {
 }
 
 fn participant(disk: &MemDisk) -> Participant {
-    let directory = Directory::new(shared(disk), "data".into(), Box::new(|| Ok(Box::new(()))));
-    Participant::open(Arc::new(directory)).unwrap()
+    Participant::open(directory(disk)).unwrap()
+}
+
+fn directory(disk: &MemDisk) -> Arc<Directory> {
+    Arc::new(Directory::new(
+        shared(disk),
+        "data".into(),
+        Box::new(|| Ok(Box::new(()))),
+    ))
 }
 
 fn old_member() -> MemDisk {

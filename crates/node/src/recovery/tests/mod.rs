@@ -17,6 +17,7 @@ fn ancestry_format_is_stable_and_detects_corruption() {
         first_entry: entry(1, 1),
         first_revision: 1_000_000_042,
         recovery: Some(attempt(2)),
+        intent: Some(0x9c41_d07e),
         is_import: true,
         ancestors: [(OLD, entry(1042, 3)), (NEW, entry(7, 2))].into(),
         peers: ["10.0.0.2:2380".to_owned(), "[::1]:2380".to_owned()].into(),
@@ -33,6 +34,7 @@ fn ancestry_format_is_stable_and_detects_corruption() {
 fn fence_format_is_stable_and_detects_corruption() {
     let fence = Fence {
         attempt: attempt(2),
+        is_inherited: true,
         builders: [(attempt(1), "a".to_owned()), (attempt(2), "two words".to_owned())].into(),
         rejoin: Some(Rejoin {
             cluster: NEW,
@@ -46,6 +48,46 @@ fn fence_format_is_stable_and_detects_corruption() {
         Fence::format,
         Fence::parse,
     );
+}
+
+#[test]
+fn former_member_may_rejoin_but_not_instruct() {
+    let mut survey = survey("a 1| new unmanaged");
+    let mut report = survey.reports.remove("a").unwrap();
+    report.peers = survey.peers.clone();
+    report.peers.remove("e");
+    report
+        .data
+        .get_mut(&Slot::Current)
+        .unwrap()
+        .ancestry
+        .peers
+        .insert("e:1".to_owned());
+    assert!(report.knows_address(&survey.peers, "e:1"));
+    assert_eq!(report.address_of_sender("e", "e:1"), None);
+    assert_eq!(report.address_of_sender("b", "e:1").unwrap(), "b:1");
+}
+
+#[test]
+fn backup_that_advances_without_a_reachable_writer_reveals_a_partition() {
+    let before = survey("a 11|, backup 1|");
+    for (reports, is_partition) in [
+        ("a 11|, backup 1|", false),
+        ("a 11|, backup 11|", false),
+        ("a 11|, backup 111|", true),
+        ("a 11|, backup 1| heartbeat", true),
+        ("a 11| serving, backup 111|", false),
+        ("a 11|, b, c, d, e, backup 111|", false),
+    ] {
+        let mut now = survey(reports);
+        assert_eq!(
+            now.check_backup_since(&before).is_err(),
+            is_partition,
+            "{reports}"
+        );
+        now.abandoned = NAMES.map(str::to_owned).into();
+        assert_eq!(now.check_backup_since(&before), Ok(()));
+    }
 }
 
 fn check_format<T: PartialEq + std::fmt::Debug>(
@@ -127,6 +169,8 @@ fn apply_word(report: &mut MemberReport, word: &str) {
         "retired" => data(report).condition = Condition::Retired,
         "corrupt" => data(report).condition = Condition::Corrupt,
         "disputed" => data(report).is_disputed = true,
+        "restored" => data(report).ancestry.recovery = None,
+        "heartbeat" => data(report).current_at = Some(std::time::Duration::from_secs(1)),
         "nameless" => data(report).log = None,
         "compacted" => data(report).log.as_mut().unwrap().term_starts.clear(),
         "foreign" => data(report).log.as_mut().unwrap().cluster = ClusterId(99),

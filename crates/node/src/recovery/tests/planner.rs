@@ -11,6 +11,7 @@ fn repair_uses_the_source_that_loses_the_fewest_writes() {
             ("a 11|1, b 111|", "build a, rejoin b"),
             ("a 11|, backup 111|", "build backup"),
             ("a 11|11, backup 111|", "build a"),
+            ("a 111|, backup 12| new", "build backup"),
             ("a 111|, backup 111|", "build a"),
             ("a, b, c, backup 1|", "build backup, rejoin b c"),
             ("a 1|, b 11| retired aside", "build b, rejoin a"),
@@ -55,6 +56,7 @@ fn repair_refuses_when_it_is_unnecessary_or_ambiguous() {
             ("a 1|, backup 1| foreign", "DifferentClusters"),
             ("a 1|, b 11| retired nameless", "Incomparable"),
             ("a 11|, b 12|", "SplitBrain"),
+            ("a 111|, b 111|, c 111|, backup 12| new restored", "SplitBrain"),
             ("a 111| compacted, b 12| compacted", "SplitBrain"),
             ("a 1| serving, b 11| disputed", "SplitBrain"),
             ("a 12| new serving, b 111| serving", "SplitBrain"),
@@ -103,17 +105,14 @@ fn keep_rebuilds_unless_the_chosen_side_has_the_higher_revisions() {
 }
 
 #[test]
-fn point_in_time_recovery_replaces_only_its_own_cluster_and_only_once() {
+fn point_in_time_recovery_replaces_only_its_own_cluster() {
     check(
-        &Intent::PointInTime,
+        &Intent::PointInTime("noon".to_owned()),
         &[
             ("a 111| serving, backup 11|", "build backup, 1 newer in a"),
             ("a 1| serving", "Unavailable"),
             ("a 1| serving, backup 1| foreign", "DifferentClusters"),
-            (
-                "a 12| new serving, b 111| fenced, backup 11|",
-                "continue, rejoin b",
-            ),
+            ("a 12| new serving, b 111| fenced, backup 11|", "OtherRecovery"),
         ],
     );
 }
@@ -130,6 +129,59 @@ fn replace_needs_a_quorum_of_other_members() {
             ("a 1| serving, b 1| serving, c 1| serving", "NoQuorum"),
         ],
     );
+}
+
+#[test]
+fn repeated_request_only_completes_its_recovery() {
+    let other = Intent::PointInTime("midnight".to_owned());
+    for (intent, when_complete) in [
+        (Intent::PointInTime("noon".to_owned()), PlanError::AlreadyDone),
+        (Intent::Keep(SourceId::Backup(Some(1))), PlanError::AlreadyDone),
+        (
+            Intent::Keep(SourceId::Member("b".to_owned(), Slot::Current)),
+            PlanError::Healthy,
+        ),
+    ] {
+        let first = plan(&survey("a 111|, b 111|, backup 11|"), &intent).unwrap();
+        let after_build = |reports| {
+            let mut survey = survey(reports);
+            let builder = survey.reports.get_mut("a").unwrap();
+            builder.data.get_mut(&Slot::Current).unwrap().ancestry.intent =
+                first.rebuild().unwrap().ancestry.intent;
+            survey
+        };
+
+        let unfinished = after_build("a 12| new serving, b 111| fenced, backup 11|");
+        assert_eq!(
+            describe(&plan(&unfinished, &intent).unwrap()),
+            "continue, rejoin b"
+        );
+        assert_eq!(plan(&unfinished, &other), Err(PlanError::OtherRecovery));
+        let forced = start_over(&unfinished, &other).unwrap();
+        assert!(forced.revise(&unfinished).unwrap().rebuild().is_some());
+
+        let complete = after_build("a 12| new serving, b 12| new serving, backup 11|");
+        assert_eq!(plan(&complete, &intent), Err(when_complete));
+        assert!(plan(&complete, &other).unwrap().rebuild().is_some());
+    }
+}
+
+#[test]
+fn unreachable_builder_blocks_every_rebuild_until_it_is_abandoned() {
+    for intent in [
+        Intent::Repair,
+        Intent::PointInTime("noon".to_owned()),
+        Intent::Keep(SourceId::Member("b".to_owned(), Slot::Current)),
+    ] {
+        let mut survey = survey("b 1| fenced, backup 1|");
+        survey.local = "b".to_owned();
+        assert_eq!(
+            plan(&survey, &intent),
+            Err(PlanError::BuilderUnreachable("a".to_owned()))
+        );
+        survey.abandoned.insert("a".to_owned());
+        assert!(plan(&survey, &intent).is_ok());
+    }
 }
 
 fn check(intent: &Intent, rows: &[(&str, &str)]) {

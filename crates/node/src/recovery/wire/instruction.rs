@@ -14,13 +14,14 @@ pub(super) struct WireOrder {
     attempt_number: u64,
     #[prost(fixed64, tag = "3")]
     attempt_nonce: u64,
-    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Kind", tags = "4, 5, 6, 7, 8, 9, 10")]
     kind: Option<Kind>,
 }
 
 impl WireOrder {
     pub(super) fn of(recipient: &str, instruction: &Instruction) -> Self {
         let (attempt, kind) = match instruction.clone() {
+            Instruction::Probe => (NO_ATTEMPT, Kind::Probe(())),
             Instruction::Fence { attempt, builder } => (attempt, Kind::Fence(WireFence { builder })),
             Instruction::Build(build) => (build.attempt, Kind::Build(WireBuild::of(&build))),
             Instruction::Rejoin {
@@ -41,7 +42,7 @@ impl WireOrder {
                     cluster: cluster.0,
                     site: code_of(&SITES, &site),
                 };
-                (Attempt { number: 0, nonce: 0 }, Kind::Switchover(switchover))
+                (NO_ATTEMPT, Kind::Switchover(switchover))
             }
         };
         Self {
@@ -68,6 +69,7 @@ impl WireOrder {
                 cluster: ClusterId(wire.cluster),
                 peers: wire.peers.into_iter().map(address).collect::<Result<_, _>>()?,
             },
+            Kind::Probe(()) => Instruction::Probe,
             Kind::Resume(()) => Instruction::Resume(attempt),
             Kind::Cancel(()) => Instruction::Cancel(attempt),
             Kind::Switchover(wire) => {
@@ -92,6 +94,8 @@ enum Kind {
     Switchover(WireSwitchover),
     #[prost(message, tag = "9")]
     Cancel(()),
+    #[prost(message, tag = "10")]
+    Probe(()),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -159,3 +163,5 @@ struct WireSwitchover {
     #[prost(uint32, tag = "2")]
     site: u32,
 }
+
+const NO_ATTEMPT: Attempt = Attempt { number: 0, nonce: 0 };

@@ -146,6 +146,7 @@ impl Response {
                 cluster: applicant.cluster.0,
                 node: applicant.node.0,
                 is_witness: applicant.kind == MemberKind::Witness,
+                is_learner: applicant.is_learner,
             }),
             Self::Admitted(members) => ResponseKind::Admitted(Box::new(members.as_ref().into())),
         };
@@ -168,6 +169,7 @@ impl Response {
                 name: name(wire.name)?,
                 cluster: ClusterId(wire.cluster),
                 node: NodeId(wire.node),
+                is_learner: wire.is_learner,
                 kind: if wire.is_witness {
                     MemberKind::Witness
                 } else {
@@ -321,6 +323,8 @@ struct WireApplicant {
     node: u64,
     #[prost(bool, tag = "4")]
     is_witness: bool,
+    #[prost(bool, tag = "5")]
+    is_learner: bool,
 }
 
 const VERSION: u8 = 1;

@@ -169,6 +169,7 @@ impl WireData {
             is_disputed: self.is_disputed,
             revision: self.revision,
             required_bytes: self.required_bytes,
+            current_at: None,
         };
         Ok((self.set_aside.map_or(Slot::Current, Slot::SetAside), data))
     }

@@ -27,6 +27,7 @@ fn report() -> MemberReport {
         is_disputed: true,
         revision: Some(12),
         required_bytes: 4096,
+        current_at: None,
     };
     let peer = Peer {
         address: "b:2380".into(),
@@ -120,8 +121,10 @@ fn responses_keep_their_encoding() {
             cluster: CLUSTER,
             node: NodeId(2),
             kind: MemberKind::Witness,
+            is_learner: true,
         }),
         Response::Admitted(Box::new(members())),
+        Response::Order("a".into(), Instruction::Probe),
     ];
     check_golden(
         "recovery_responses.hex",

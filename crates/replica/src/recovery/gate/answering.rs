@@ -35,6 +35,13 @@ enum Refused {
     NoVoucher,
     #[error("{0} is not the peer address of any member that this member knows")]
     UnknownAddress(String),
+    #[error(
+        "{0} is not a member of its cluster; run the recovery on its machine, or first add that address to its \
+         members file or as a learner"
+    )]
+    NotMember(String),
+    #[error("the member is starting, stopping or reading its data")]
+    Busy,
     #[error("failed to verify the request with the member at {0}: {1}")]
     Callback(String, CallError),
     #[error("the instruction is meant for another member")]
@@ -144,16 +151,12 @@ impl Gate {
             return self.redeem_order(token).await;
         }
         let report = self.prompt_report().await?;
-        let address = if report.knows_address(&self.configured_peers(), &claimed) {
-            claimed
-        } else {
-            report
-                .peers
-                .get(sender)
-                .ok_or(Refused::UnknownAddress(claimed))?
-                .address
-                .clone()
-        };
+        // Such a report lists the initial members, which may have been removed.
+        if !report.is_managed && report.activity == Activity::Busy {
+            return Err(Refused::Busy);
+        }
+        let address = report.address_of_sender(sender, &claimed).cloned();
+        let address = address.ok_or(Refused::NotMember(claimed))?;
         let order = call(&address, security, &Request::Redeem(token), CALL_TIMEOUT).await;
         order.map_err(|error| Refused::Callback(address, error))
     }

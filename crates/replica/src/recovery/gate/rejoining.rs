@@ -122,6 +122,7 @@ impl Gate {
             name: self.0.name.clone(),
             cluster,
             node: started_id.map_or_else(random_member_id, Ok)?,
+            is_learner: report.was_learner(),
             kind: if latest.is_some_and(Data::is_witness) {
                 MemberKind::Witness
             } else {

@@ -66,7 +66,12 @@ impl Gate {
             .await
     }
 
-    pub(in crate::recovery) async fn report(&self) -> Result<MemberReport, InspectError> {
+    /// Describes a stopped member without changing its directory. Blocks.
+    pub(in crate::recovery) fn read_report(&self) -> Result<MemberReport, InspectError> {
+        State::load(&self.data_dir(), Participant::read)?.report(self)
+    }
+
+    pub(super) async fn report(&self) -> Result<MemberReport, InspectError> {
         let gate = self.clone();
         self.with_state(move |state| state.report(&gate)).await?
     }
@@ -74,9 +79,16 @@ impl Gate {
 
 impl State {
     pub(super) fn open(path: &Path) -> Result<Self, StorageError> {
+        Self::load(path, Participant::open)
+    }
+
+    fn load(
+        path: &Path,
+        open: fn(Arc<Directory>) -> Result<Participant, StorageError>,
+    ) -> Result<Self, StorageError> {
         let (directory, directory_id) = open_directory(path)?;
         let directory = Arc::new(directory);
-        let participant = Participant::open(Arc::clone(&directory)).map_err(|error| {
+        let participant = open(Arc::clone(&directory)).map_err(|error| {
             crate::storage::examine(path)
                 .err()
                 .unwrap_or_else(|| error.within(&path.display().to_string()))

@@ -120,7 +120,7 @@ impl Ledger {
         }
 
         for (id, source) in sources {
-            if plan.intent == Intent::PointInTime {
+            if plan.intent.is_point_in_time() {
                 self.give_up(source, &BTreeSet::new());
             } else if listed_loss(plan, id).is_some() {
                 self.give_up(source, &kept);

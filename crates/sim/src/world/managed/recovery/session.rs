@@ -43,6 +43,10 @@ impl Session {
         let mut survey = Survey::default();
         letter(host).clone_into(&mut survey.local);
         survey.peers = peers_of(&hosts.host(host).list);
+        // Operators who choose a side also give up any builder that they cannot reach.
+        if matches!(intent, Intent::Keep(_)) {
+            survey.abandoned = survey.peers.keys().cloned().collect();
+        }
         survey
             .external
             .extend(backup.last().map(|latest| latest.source.clone()));

@@ -169,7 +169,9 @@ impl World {
                 self.isolate_host(hosts[0], rng.span(SHORT_OUTAGE, LONG_OUTAGE));
                 self.recoveries.favorite = Some(hosts[0]);
             }
-            Disaster::BadWrite => self.recoveries.intent = Intent::PointInTime,
+            Disaster::BadWrite => {
+                self.recoveries.intent = Intent::PointInTime(format!("{:?}", self.env.now()))
+            }
             Disaster::SuspectMember => self.recoveries.intent = Intent::Replace(name),
             Disaster::Maintenance => self.recoveries.intent = Intent::Switchover(name),
         }

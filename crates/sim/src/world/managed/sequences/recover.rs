@@ -84,7 +84,7 @@ impl World {
             .rebuild()
             .is_some_and(|rebuild| matches!(rebuild.source.id, SourceId::Backup(_)))
         {
-            let state = if plan.intent == Intent::PointInTime {
+            let state = if plan.intent.is_point_in_time() {
                 self.env.managed_rng().pick(&session.backup)
             } else {
                 session.backup.last().expect("the plan uses the backup")
@@ -181,7 +181,7 @@ impl World {
 fn mark_of(plan: &Plan) -> HealingMark {
     match (&plan.intent, &plan.action) {
         (Intent::Keep(_), _) => HealingMark::SideKept,
-        (Intent::PointInTime, _) => HealingMark::RolledBack,
+        (Intent::PointInTime(_), _) => HealingMark::RolledBack,
         (Intent::Replace(_), _) => HealingMark::ReplacedOnRequest,
         (_, Action::Switchover(..)) => HealingMark::SwitchedOver,
         (_, Action::Rebuild(rebuild)) if rebuild.is_failover => HealingMark::FailedOver,
