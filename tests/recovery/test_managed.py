@@ -191,6 +191,68 @@ def test_interrupted_recovery_is_completed_by_rerun(deployment: Deployment, stag
     assert not list(c.data.glob("set-aside/build-*"))
 
 
+def test_repeated_command_keeps_the_writes_of_the_recovered_cluster(deployment: Deployment) -> None:
+    a, b, _ = deployment.bootstrap(backup=True)
+    target = deployment.write(a)
+    deployment.wait_for_backup(delete_everything(deployment, a))
+    flags = ("--revision", str(target), "--yes", "-w", "json")
+
+    deployment.expect_new_cluster()
+    with recovery_until(deployment, a, "Waiting for", *flags) as process:
+        process.send_signal(signal.SIGINT)
+        assert process.wait(TIMEOUT_SECONDS) in (0, UNFINISHED)
+    assert "--revision" not in (a.folder / "recover.log").read_text()
+    deployment.write(a)
+    assert deployment.recover(a, *flags, code=None).code in (0, NOT_NEEDED)
+    deployment.verify()
+
+    with unchanged(deployment):
+        refusal = deployment.recover(b, *flags, code=NOT_NEEDED)
+    deployment.expect_new_cluster(kept_until=0)
+    assert follow_advice(deployment, refusal, "--start-over").json["plan"]["action"] == "rebuild"
+    deployment.verify()
+
+
+@pytest.mark.parametrize("majority", ["busy", "idle"])
+def test_minority_is_not_recovered_while_the_backup_advances(deployment: Deployment, majority: str) -> None:
+    if majority == "idle":
+        # This shortens the heartbeat interval to two seconds.
+        deployment.flags += ["--backup-retention", "20s"]
+    a, b, c = deployment.bootstrap(backup=True)
+    c.stop()
+    deployment.wait_for_backup(deployment.write(a))
+    # For c, the addresses of members that never start have the effect of a partition.
+    members = deployment.text
+    for node in (a, b):
+        members = members.replace(f"{node.host}:", f"{deployment.add(f'unused-{node.name}').host}:")
+    c.write_file(members)
+    if majority == "busy":
+        deployment.writer.follow(a)
+
+    with unchanged(deployment):
+        refusal = deployment.recover(c, "--yes", "-w", "json", code=NEEDS_DECISION)
+    assert "still writing to the continuous backup" in refusal.text
+    assert not (c.data / "set-aside").exists()
+    assert follow_advice(deployment, refusal, "--abandon a --abandon b").json["result"] == "recovered"
+
+
+def test_member_that_cannot_be_fenced_stops_no_other(deployment: Deployment) -> None:
+    a, _, c = deployment.bootstrap()
+    file = save_snapshot(deployment, a, "state.db")
+    (c.data / "FENCE.tmp").mkdir()
+    with unchanged(deployment):
+        assert 'cannot instruct member "c"' in deployment.recover(a, "--keep", file, "--yes", code=FAILED).text
+    assert not any("has started a recovery" in node.log() for node in deployment.listed)
+
+
+def test_copy_is_not_mistaken_for_the_running_member(deployment: Deployment) -> None:
+    [a] = deployment.bootstrap("a")
+    copy = copy_directory(a)
+    deployment.start(a)
+    deployment.write(a)
+    assert f"--source {copy}" in deployment.run("recover", "--data-dir", copy, "--yes", code=FAILED).text
+
+
 def test_confirmation_applies_only_to_the_plan_that_was_shown(deployment: Deployment) -> None:
     a, b, c = deployment.bootstrap()
 

@@ -70,11 +70,22 @@ impl MemberReport {
     }
 
     /// Returns the address from which this member fetches an instruction of `sender`, who claims to be at `claimed`.
-    /// Only current members qualify, so that a removed machine has no authority.
+    ///
+    /// A removed machine must have no authority, so only current members qualify. The exception is a member that is
+    /// alone: a recovery or a lost disk may have separated it from the others, who must be able to bring it back.
     #[must_use]
-    pub fn address_of_sender(&self, sender: &str, claimed: &str) -> Option<&String> {
-        let at_claimed = self.peers.values().find(|peer| peer.address == claimed);
-        at_claimed.or(self.peers.get(sender)).map(|peer| &peer.address)
+    pub fn address_of_sender<'a>(
+        &'a self,
+        configured: &BTreeMap<String, Peer>,
+        sender: &str,
+        claimed: &'a str,
+    ) -> Option<&'a str> {
+        let is_member = self.peers.values().any(|peer| peer.address == claimed);
+        let is_alone = self.peers.len() == 1;
+        if is_member || (is_alone && self.knows_address(configured, claimed)) {
+            return Some(claimed);
+        }
+        self.peers.get(sender).map(|peer| peer.address.as_str())
     }
 
     /// True if this member, whose settings list `configured`, knows `address` as that of a current or former member.

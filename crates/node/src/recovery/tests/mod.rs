@@ -51,7 +51,7 @@ fn fence_format_is_stable_and_detects_corruption() {
 }
 
 #[test]
-fn former_member_may_rejoin_but_not_instruct() {
+fn former_member_may_instruct_only_a_member_that_is_alone() {
     let mut survey = survey("a 1| new unmanaged");
     let mut report = survey.reports.remove("a").unwrap();
     report.peers = survey.peers.clone();
@@ -64,8 +64,10 @@ fn former_member_may_rejoin_but_not_instruct() {
         .peers
         .insert("e:1".to_owned());
     assert!(report.knows_address(&survey.peers, "e:1"));
-    assert_eq!(report.address_of_sender("e", "e:1"), None);
-    assert_eq!(report.address_of_sender("b", "e:1").unwrap(), "b:1");
+    assert_eq!(report.address_of_sender(&survey.peers, "e", "e:1"), None);
+    assert_eq!(report.address_of_sender(&survey.peers, "b", "e:1"), Some("b:1"));
+    report.peers.retain(|name, _| name == "a");
+    assert_eq!(report.address_of_sender(&[].into(), "e", "e:1"), Some("e:1"));
 }
 
 #[test]

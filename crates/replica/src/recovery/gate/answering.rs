@@ -155,7 +155,9 @@ impl Gate {
         if !report.is_managed && report.activity == Activity::Busy {
             return Err(Refused::Busy);
         }
-        let address = report.address_of_sender(sender, &claimed).cloned();
+        let address = report
+            .address_of_sender(&self.configured_peers(), sender, &claimed)
+            .map(str::to_owned);
         let address = address.ok_or(Refused::NotMember(claimed))?;
         let order = call(&address, security, &Request::Redeem(token), CALL_TIMEOUT).await;
         order.map_err(|error| Refused::Callback(address, error))
