@@ -44,7 +44,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 #[test]
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [5, 7, 12, 21, 54, 200, 201, 202, 264] {
+    for seed in [5, 7, 12, 21, 54, 200, 201, 202, 264, 3198] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_recovery().partition(|(_, count)| *count > 0);

@@ -134,7 +134,12 @@ fn check_builder(survey: &Survey, source: &Source) -> Result<(), PlanError> {
 fn ancestry(survey: &Survey, sources: &[Source]) -> Ancestry {
     let mut ancestry = Ancestry::default();
     for source in sources {
-        if let Some(log) = &source.data.log {
+        let Some(log) = &source.data.log else { continue };
+        // A joining member stores the ancestry before it receives any data. No loss is listed for its empty log, so it
+        // must not vouch for the entries that its cluster has inherited.
+        if source.data.is_empty() {
+            ancestry.add(log.cluster, log.last, &Ancestry::default());
+        } else {
             ancestry.add(log.cluster, log.last, &source.data.ancestry);
         }
     }

@@ -197,7 +197,7 @@ fn apply_word(report: &mut MemberReport, word: &str) {
 fn data_with_log(name: &str, terms: &str) -> Data {
     let digits = terms.chars().filter_map(|term| term.to_digit(10));
     let mut entries = Vec::from_iter((1..).zip(digits).map(|(index, term)| entry(index, term.into())));
-    let last = *entries.last().unwrap();
+    let last = entries.last().copied().unwrap_or_default();
     entries.dedup_by_key(|entry| entry.term);
     let node = (1..).zip(NAMES).find(|(_, other)| *other == name);
     let members = Configuration::new((1..=5).map(NodeId), []).unwrap();

@@ -184,6 +184,12 @@ fn unreachable_builder_blocks_every_rebuild_until_it_is_abandoned() {
     }
 }
 
+#[test]
+fn empty_member_of_a_lost_cluster_accounts_for_no_entries() {
+    let plan = plan(&survey("a 1|, b | new"), &Intent::Repair).unwrap();
+    assert_eq!(plan.rebuild().unwrap().ancestry.ancestors[&OLD], entry(1, 1));
+}
+
 fn check(intent: &Intent, rows: &[(&str, &str)]) {
     for (reports, expected) in rows {
         let outcome = match plan(&survey(reports), intent) {

@@ -23,6 +23,8 @@ pub(in crate::world) struct Ledger {
     /// The state that each machine has most recently had at each index.
     applied: BTreeMap<(NodeId, Index), Digest>,
     acknowledged: BTreeMap<Digest, (ClusterId, EntryId)>,
+    /// The state with which each recovered cluster has started.
+    origins: BTreeMap<ClusterId, Digest>,
     /// The writes whose loss an operator has confirmed.
     given_up: BTreeSet<Digest>,
 }
@@ -66,6 +68,10 @@ impl Ledger {
         if let Some(state) = self.applied.get(&(machine, entry.index)) {
             self.acknowledged.insert(*state, (cluster, entry));
         }
+    }
+
+    pub(in crate::world::managed) fn note_origin(&mut self, cluster: ClusterId, state: Digest) {
+        self.origins.insert(cluster, state);
     }
 
     /// Checks a plan that has become final, against the sources that its survey has reached.
@@ -171,9 +177,10 @@ impl Ledger {
         Ok(())
     }
 
-    /// A witness stands for the writes whose entries it has, and another cluster also for those that it has inherited.
+    /// A witness stands for the writes whose entries it has, and for those with which its cluster has started.
     fn give_up(&mut self, source: &Contents, kept: &BTreeSet<Digest>) {
-        let mut writes = self.writes_in(source.state);
+        let origin = self.origins.get(&source.cluster).copied();
+        let mut writes = self.writes_in(source.state.or(origin));
         for (write, (cluster, entry)) in &self.acknowledged {
             if source.state.is_none() && *cluster == source.cluster && *entry <= source.last {
                 writes.extend(self.writes_in(Some(*write)));

@@ -11,6 +11,7 @@ use quorate_node::storage::ancestry::{Ancestry, Attempt};
 use quorate_node::storage::{RESTORED, StorageError};
 use quorate_raft::{MemberKind, NodeId, Status};
 
+use crate::digest::Digest;
 use crate::scenario::Scenario;
 use crate::server::Death;
 use crate::world::World;
@@ -99,7 +100,10 @@ impl World {
                 &mut self.recoveries.ledger,
             );
             result = match copies.remove(&slot).and_then(|(_, replay)| replay) {
-                Some(mut replay) => self.write_build(host, build.attempt, chunks_of(replay.machine_mut())),
+                Some(mut replay) => {
+                    let state = replay.machine().machine().state();
+                    self.write_build(host, build.attempt, state, chunks_of(replay.machine_mut()))
+                }
                 None => Err(format!("{slot:?} has no state")),
             };
         }
@@ -118,6 +122,7 @@ impl World {
         &mut self,
         host: usize,
         attempt: Attempt,
+        state: Digest,
         chunks: Vec<Bytes>,
     ) -> Result<(), String> {
         let cluster = ClusterId(draw_id(&mut self.env));
@@ -135,6 +140,7 @@ impl World {
         self.hosts
             .write_cluster(&self.env, &mut self.cluster, host, new, &mut data)
             .map_err(|error| error.to_string())?;
+        self.recoveries.ledger.note_origin(cluster, state);
         self.oracle.note_second_history();
         self.checker.note_built_cluster(&mut self.hosts, host, data);
         Ok(())

@@ -84,14 +84,18 @@ impl World {
             .rebuild()
             .is_some_and(|rebuild| matches!(rebuild.source.id, SourceId::Backup(_)))
         {
-            let state = if plan.intent.is_point_in_time() {
+            let saved = if plan.intent.is_point_in_time() {
                 self.env.managed_rng().pick(&session.backup)
             } else {
                 session.backup.last().expect("the plan uses the backup")
             };
-            if let Err(error) =
-                self.write_build(session.local.host, coordinator.attempt(), state.chunks.clone())
-            {
+            let state = saved.contents.state.expect("a backup has a state");
+            if let Err(error) = self.write_build(
+                session.local.host,
+                coordinator.attempt(),
+                state,
+                saved.chunks.clone(),
+            ) {
                 return Ok(Flow::Break(format!("failed to restore the backup: {error}")));
             }
         }
