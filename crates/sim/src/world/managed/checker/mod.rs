@@ -58,7 +58,7 @@ pub(in crate::world) struct ManagedChecker {
 pub(super) struct History {
     pub(super) id: ClusterId,
     founders: BTreeSet<NodeId>,
-    committed: BTreeMap<Index, EntryId>,
+    committed: BTreeMap<Index, Entry>,
     /// The ids in all configurations that it has committed, each with the index of the first one.
     pub(super) admitted: BTreeMap<NodeId, Index>,
     /// The index of the last of these.
@@ -307,8 +307,14 @@ impl ManagedChecker {
         let id = entry.id;
         let history = self.of(cluster_id);
         if let Some(known) = history.committed.get(&id.index) {
-            return ServiceRule::WritesAreKept.require(*known == id, || {
-                format!("{node} applied entry {id}, but the committed entry at that index is {known}")
+            // A quorum of old copies can use a term a second time, so equal IDs do not imply equal entries.
+            let is_stripped = known.payload == Payload::Stripped || entry.payload == Payload::Stripped;
+            let is_same = known.id == id && (is_stripped || known.payload == entry.payload);
+            return ServiceRule::WritesAreKept.require(is_same, || {
+                format!(
+                    "{node} applied entry {id}, which differs from the committed entry {}",
+                    known.id
+                )
             });
         }
         if let Some(other) = self
@@ -327,7 +333,7 @@ impl ManagedChecker {
         }
         self.current = Some(cluster_id);
         let history = self.of_mut(cluster_id);
-        history.committed.insert(id.index, id);
+        history.committed.insert(id.index, entry.clone());
         if let Payload::Configuration(members) = &entry.payload {
             for member in members.members() {
                 history.admitted.entry(member).or_insert(id.index);
