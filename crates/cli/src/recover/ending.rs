@@ -154,9 +154,11 @@ impl Ending {
 
     fn with_healthy_choices(mut self, survey: &Survey, options: &Options) -> Self {
         for name in show::unreachable_members(survey) {
-            let purpose =
-                format!("Start member {name:?}, with an empty disk if necessary. If it does not rejoin, run");
-            self = self.suggest(purpose, options.command_with(""));
+            let purpose = format!(
+                "Start member {name:?}, with an empty disk if necessary. If it does not rejoin, run this on its \
+                 machine"
+            );
+            self = self.suggest(purpose, "quorate recover".to_owned());
         }
         let (files, lineages): (Vec<_>, Vec<_>) = survey
             .external

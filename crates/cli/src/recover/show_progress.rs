@@ -114,7 +114,8 @@ pub(super) fn remaining_steps(outcome: &Outcome) -> BTreeMap<&String, &'static s
             "run `quorate recover` on its machine BEFORE you start it. If its disk is empty, just start it.",
         ),
         None => Some(
-            "run `quorate recover` on its machine BEFORE you start it. If its disk is empty, start it first.",
+            "run `quorate recover` on its machine BEFORE you start it. On an empty disk, start it once \
+             beforehand, so that it records its settings and exits.",
         ),
     };
     survey
