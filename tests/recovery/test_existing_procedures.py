@@ -1,6 +1,7 @@
 """The `recover` line, manual and automatic restores, and returning members neither lose writes nor hide split brain."""
 
 import re
+import shutil
 
 import pytest
 from deployment import Deployment
@@ -58,6 +59,13 @@ def unmount(node: Node) -> None:
 def mount(node: Node) -> None:
     node.data.rename(node.folder / "hidden")
     (node.folder / "volume").rename(node.data)
+
+
+def wait_for_mount_conflict(deployment: Deployment, node: Node) -> None:
+    deployment.wait(
+        "the member to wait", lambda: "was mounted while" in node.probe("/readyz")[1]
+    )
+    assert "run `quorate recover`." in node.probe("/readyz")[1]
 
 
 def test_recover_line_does_not_discard_backed_up_writes(deployment: Deployment) -> None:
@@ -159,23 +167,25 @@ def test_late_mount_keeps_the_writes_of_the_restored_cluster(
         )
 
 
-def test_late_mount_reports_writes_that_the_backup_lacked(
+def test_late_mount_waits_if_the_volume_has_writes_that_the_backup_lacked(
     deployment: Deployment,
 ) -> None:
     (node,) = deployment.bootstrap("a", backup=True)
+    original = cluster_id(node)
     away = deployment.backup_directory.rename(deployment.folder / "away")
     deployment.call(node, "kv/put", {"key": "b25seQ=="})
     node.kill()
     away.rename(deployment.backup_directory)
     restore_without_volumes(deployment)
     mount(node)
-    deployment.wait("the finding", lambda: has_finding(node, "unmerged_data"))
-    deployment.verify()
+    wait_for_mount_conflict(deployment, node)
+    assert cluster_id(node) == original
+    assert "set-aside/1" in deployment.recover(node, "--yes", code=4).text
 
-    (node.data / "set-aside/1").rename(node.folder / "kept")
-    deployment.wait(
-        "the finding to end", lambda: not has_finding(node, "unmerged_data")
-    )
+    deployment.expect_new_cluster(kept_until=0)
+    deployment.recover(node, "--keep", "a", "--yes")
+    deployment.verify()
+    assert deployment.call(node, "kv/range", {"key": "b25seQ=="})["count"] == "1"
 
 
 def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(
@@ -188,10 +198,7 @@ def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(
     deployment.wait("the empty cluster", node.is_ready)
     unrelated = cluster_id(node)
     mount(node)
-    deployment.wait(
-        "the member to wait",
-        lambda: "quorate recover --keep" in node.probe("/readyz")[1],
-    )
+    wait_for_mount_conflict(deployment, node)
     assert unrelated in (node.data / "set-aside/1/IDENTITY").read_text()
     node.kill()
     deployment.start(node)
@@ -298,3 +305,49 @@ def test_returning_unmanaged_member_stops(deployment: Deployment) -> None:
     deployment.start(c)
     for node in (b, c):
         wait_for_failed_start(node, "bootstrapped a new cluster")
+
+
+def test_restored_member_sees_the_data_of_a_waiting_peer(
+    deployment: Deployment,
+) -> None:
+    a, b, c = deployment.bootstrap()
+    snapshot = deployment.folder / "snapshot.db"
+    c.kill()
+    deployment.run("snapshot", "save", "--data-dir", c.data, snapshot)
+    deployment.write(a)
+    deployment.kill_all()
+    deployment.write_file(deployment.listed, f"recover b {cluster_id(b)} 1@1")
+    deployment.start(a)
+    deployment.wait(
+        "a to wait for b", lambda: "may have bootstrapped" in a.probe("/readyz")[1]
+    )
+
+    c.destroy()
+    deployment.run("snapshot", "restore", snapshot, *c.restore_flags())
+    deployment.start(c)
+    wait_for_refusal(deployment, c, "that may be newer")
+
+
+def test_rollback_of_all_volumes_is_reported_and_repaired_from_the_backup(
+    deployment: Deployment,
+) -> None:
+    nodes = deployment.bootstrap(backup=True)
+    deployment.kill_all()
+    for node in nodes:
+        shutil.copytree(node.data, node.folder / "volume")
+    deployment.start_all()
+    deployment.wait_for_backup(deployment.write(nodes[0], 50))
+    deployment.kill_all()
+    for node in nodes:
+        mount(node)
+    deployment.start_all()
+    deployment.settle()
+
+    deployment.wait(
+        "the advice",
+        lambda: "quorate recover --keep backup" in deployment.status(nodes[0]).text,
+    )
+    assert "--keep backup" in deployment.recover(nodes[0], "--yes", code=4).text
+    deployment.expect_new_cluster()
+    deployment.recover(nodes[0], "--keep", "backup", "--yes")
+    deployment.verify()

@@ -93,7 +93,7 @@ pub enum ArchiveError {
     #[error(
         "the backup contains writes that this cluster does not have; either a clone of this cluster wrote \
          them, or this cluster is running on an older copy of its data: give this cluster its own backup \
-         location"
+         location, or restore the backup to get those writes back"
     )]
     Diverged,
     /// The backup was written by a different type of state machine. Contains a description of the backup's

@@ -131,6 +131,15 @@ impl Data {
         self.condition != Condition::Corrupt && self.last().is_some_and(|last| last.index == Index::ZERO)
     }
 
+    /// True if the cluster with `ancestry` has all entries of this copy, or an operator has agreed to lose them.
+    pub(crate) fn is_accounted_for_by(&self, ancestry: &Ancestry) -> bool {
+        self.log.as_ref().is_some_and(|log| {
+            // A corrupt log may have lost its end, and a disputed one differs from its cluster's at the same positions.
+            let is_comparable = log.committed <= log.last.index && !self.is_disputed;
+            is_comparable && ancestry.accounts_for(log.cluster, log.last)
+        })
+    }
+
     /// Returns a revision that the copy has reached.
     pub(crate) fn known_revision(&self) -> u64 {
         self.revision.unwrap_or(self.ancestry.first_revision)

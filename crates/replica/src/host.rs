@@ -2,6 +2,8 @@
 //!
 //! The users of a program that embeds the library have none of the server's commands and flags.
 
+use quorate_node::health::RUN_RECOVERY;
+
 use crate::health::Cause;
 use crate::storage::StorageError;
 
@@ -77,6 +79,15 @@ impl Host {
             Self::Library => "`quorate::recovery`",
             Self::Server => "`quorate recover`",
         }
+    }
+
+    /// Reduces the recovery advice in a message of the `node` crate, which covers both hosts, to that for this one.
+    pub(crate) fn specialize(self, message: &str) -> String {
+        let advice = match self {
+            Self::Library => "use `quorate::recovery`",
+            Self::Server => "run `quorate recover`",
+        };
+        message.replace(RUN_RECOVERY, advice)
     }
 
     /// The name of the client port in log messages.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::health::{BackupReport, Finding, Verdict};
-use quorate_node::managed::Backup;
-use quorate_node::recovery::Source;
+use quorate_node::managed::{Backup, BackupReader};
 use quorate_raft::{EntryId, Index, Status};
 use quorate_wal::Disk;
 use tokio::sync::watch;
@@ -40,8 +39,8 @@ impl ArchiveConfig {
         match *self {}
     }
 
-    pub(crate) fn sources(&self, _: Duration) -> Result<Vec<Source>, Infallible> {
-        match *self {}
+    pub(crate) fn into_reader(self) -> BackupReader {
+        match self {}
     }
 
     pub(crate) fn restore_latest<M>(

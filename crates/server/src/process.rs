@@ -2,7 +2,7 @@
 //! decisions.
 //!
 //! While the process runs no server, its client ports are closed, so that clients fail over immediately.
-//! The plain ports of `--listen-metrics-urls` answer probes: it lives, and is not ready.
+//! The plain ports of `--listen-metrics-urls` stay open: liveness probes succeed, and readiness probes fail.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -75,7 +75,7 @@ impl ServerProcess {
         })
     }
 
-    /// The configuration by the present list.
+    /// Returns the configuration, updated from the current members file if there is one.
     pub fn config(&self) -> ServerConfig {
         let mut config = self.config.clone();
         let Some(managed) = &self.managed else {
@@ -143,7 +143,7 @@ impl ServerProcess {
 /// One call of [`ServerProcess::start`].
 struct Launch<'a> {
     server: &'a ServerProcess,
-    /// They are answered during a recovery too, which may take long.
+    /// The tasks that answer health probes. They keep running during a recovery, which can take minutes.
     probes: JoinSet<()>,
 }
 

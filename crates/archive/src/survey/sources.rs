@@ -55,6 +55,20 @@ impl Archive {
         Ok(sources)
     }
 
+    /// Returns the cluster that wrote the tip of the newest lineage, if that is readable. Downloads only that chunk.
+    ///
+    /// # Errors
+    /// Returns an error if the backup location cannot be read.
+    #[doc(hidden)]
+    pub fn newest_writer(&self) -> Result<Option<ClusterId>, ArchiveError> {
+        let newest = self.lineages()?.pop();
+        let tips = self.tips(newest.as_slice())?;
+        Ok(tips
+            .first()
+            .and_then(Tip::object)
+            .map(|chunk| chunk.writer.cluster))
+    }
+
     /// Returns the ancestry that the cluster of a lineage has recorded.
     ///
     /// # Errors

@@ -61,6 +61,12 @@ impl Ending {
         match error {
             PlanError::Healthy => ending(Kind::NotNeeded).with_healthy_choices(survey, options),
             PlanError::QuorumIntact | PlanError::AlreadyActive(_) => ending(Kind::NotNeeded),
+            PlanError::RolledBack(backup) => ending(Kind::NeedsChoice)
+                .with_choices(std::slice::from_ref(backup), options)
+                .suggest(
+                    "To keep the members' data, give them a new backup location. Until then, repair them with",
+                    options.command_with("--ignore-backup"),
+                ),
             PlanError::SplitBrain(sides)
             | PlanError::DifferentClusters(sides)
             | PlanError::Incomparable(sides) => ending(Kind::NeedsChoice).with_choices(sides, options),

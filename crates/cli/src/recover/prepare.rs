@@ -49,7 +49,11 @@ impl Prepared {
     ) -> anyhow::Result<Self> {
         let input = Input::of(sources, rebuild, target).context("the plan's source has not been examined")?;
         let mut prepared = Self::create(&member.data_dir, nonce).with_context(|| {
-            format!("cannot write to {}; run this command as root or as the member's user, and check the free space", member.data_dir.display())
+            format!(
+                "cannot write to {}; run this command as root or as the member's user, and check the \
+                 free space",
+                member.data_dir.display()
+            )
         })?;
         let member = member
             .clone()

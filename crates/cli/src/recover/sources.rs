@@ -90,6 +90,16 @@ impl Sources {
     }
 
     pub(super) async fn survey(&mut self) -> anyhow::Result<Survey> {
+        let mut survey = self.survey_once().await?;
+        if survey.backup_ahead().is_some() {
+            // The members may have written those entries since they reported. The backup is not read again.
+            survey = self.survey_once().await?;
+            survey.was_backup_read_first = true;
+        }
+        Ok(survey)
+    }
+
+    async fn survey_once(&mut self) -> anyhow::Result<Survey> {
         if self.lineages.is_none() {
             self.examined_at = Instant::now();
         }

@@ -8,7 +8,7 @@ use crate::settings_file::Settings;
 use quorate_server::{Server, ServerProcess, StartError, StartOptions};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Records the settings once the member is waiting to join. By then it has checked and locked its directory.
 pub(super) async fn while_waiting(
@@ -16,8 +16,11 @@ pub(super) async fn while_waiting(
     data_dir: &Path,
     member: &ServerProcess,
 ) -> Infallible {
+    let started = Instant::now();
     while member.waiting().is_none() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // A wait usually begins immediately, whereas opening a large directory takes minutes.
+        let pause = (started.elapsed() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        tokio::time::sleep(pause).await;
     }
     settings.record(data_dir);
     std::future::pending().await
@@ -58,4 +61,5 @@ impl Options {
     }
 }
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(10);

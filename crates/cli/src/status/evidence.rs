@@ -6,7 +6,8 @@ use crate::local_member::{LocalMember, UnknownSettings};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
-use quorate::recovery::{self, Activity, MemberReport, Survey};
+use quorate::archive::ArchiveConfig;
+use quorate::recovery::{self, Activity, MemberReport, Source, Survey};
 use quorate_ctl::ClusterFlags;
 use quorate_wal::{Disk, OsDisk};
 use std::path::Path;
@@ -98,23 +99,52 @@ async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Res
     let discovered = reached.filter(|address| client.peers.values().all(|peer| peer.address != **address));
     evidence.views.extend(query(&client, discovered, deadline).await);
 
-    // While there is a leader, it reports on the backup, and no recovery would use it.
     let has_leader = survey
         .reports
         .values()
         .any(|report| report.activity == Activity::Serving);
-    if let Some(backup) = local.options.backup.clone().filter(|_| !has_leader) {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let listing = timeout_at(deadline, spawn_blocking(move || backup.sources(remaining))).await;
-        match listing.context("timed out").and_then(|sources| Ok(sources??)) {
+    match local.options.backup.clone() {
+        None => {}
+        // The leader reports a backup that is inaccessible, so a failure needs no note.
+        Some(backup) if has_leader => {
+            if let Ok(Some(survey)) = find_rollback(&client, survey.clone(), backup, deadline).await {
+                evidence.survey = survey;
+            }
+        }
+        Some(backup) => match read_backup(backup, deadline).await {
             Ok(sources) => evidence.survey.external = sources,
             Err(error) => evidence
                 .notes
                 .push(format!("The continuous backup could not be examined: {error}")),
-        }
+        },
     }
     evidence.local = Some(local);
     Ok(evidence)
+}
+
+async fn read_backup(backup: ArchiveConfig, deadline: Instant) -> anyhow::Result<Vec<Source>> {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let listing = timeout_at(deadline, spawn_blocking(move || backup.sources(remaining)));
+    let sources = listing.await.context("timed out")?;
+    Ok(sources??)
+}
+
+/// Returns a survey that includes the backup, if that has entries which the serving members have lost.
+async fn find_rollback(
+    client: &recovery::LocalMember,
+    mut earlier: Survey,
+    backup: ArchiveConfig,
+    deadline: Instant,
+) -> anyhow::Result<Option<Survey>> {
+    earlier.external = read_backup(backup, deadline).await?;
+    if earlier.backup_ahead().is_none() {
+        return Ok(None);
+    }
+    // The members may have written those entries since they reported.
+    let mut survey = timeout_at(deadline, client.survey()).await??;
+    survey.external = earlier.external;
+    survey.was_backup_read_first = true;
+    Ok(survey.backup_ahead().is_some().then_some(survey))
 }
 
 /// Returns the views of the members that answer. The survey explains why the others do not.

@@ -251,13 +251,12 @@ causes! {
         server: "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
          the clients, and run `quorate recover` on a member's machine to compare the clusters and choose \
          one.";
-    /// A volume that was mounted after an automatic restore has log entries that the backup lacked.
-    UnmergedData = "unmerged_data",
-        "The cluster has kept all writes since the restore. Copy any data that you need, and then move the \
-         reported directory out of the data directory.",
-        server: "The cluster has kept all writes since the restore. Run `quorate recover --dry-run` to compare the \
-         two copies. Copy any values that you need, and then move the reported directory out of the data \
-         directory.";
+    /// The cluster has a leader, but lacks committed entries that its continuous backup has. Only a survey finds this.
+    RolledBack = "rolled_back",
+        "Stop the clients, and restore the backup with `quorate::recovery`. To keep the members' data \
+         instead, configure a new backup location.",
+        server: "Stop the clients, and run `quorate recover --keep backup`, which discards the writes since the \
+         rollback. To keep the members' data instead, configure a new backup location.";
     /// Members have missing, corrupt or outdated data, and cannot repair it automatically. Only a survey finds this.
     NeedsRecovery = "needs_recovery",
         "If a data volume is not mounted, mount it. Otherwise, plan a recovery with `quorate::recovery`.",

@@ -63,7 +63,7 @@ pub enum ListConflict {
     /// The change promotes a member of the inactive site.
     #[error(
         "member {name:?} is a standby and cannot be promoted individually. To move the votes to its site, run \
-         `quorate recover --switchover {name}`"
+         `quorate recover --switchover {name}` (in a library application, use `quorate::recovery`)"
     )]
     Standby {
         /// The name of the standby.

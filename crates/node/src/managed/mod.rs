@@ -63,11 +63,15 @@ use crate::codec::MemberContext;
 pub use crate::codec::standby::is_standby;
 pub use directory::{Directory, Lock};
 pub use joiner::{Assignment, Backup, JoinDecision, Joiner, Wait};
-pub use lifecycle::{Actions, BackupCheck, BackupReader, Blocker, Conflict, Inputs, Lifecycle, Next, Stop};
+pub use lifecycle::{
+    Actions, BackupCheck, BackupFailure, BackupReader, Blocker, Conflict, Inputs, Lifecycle, Next, Stop,
+};
 pub use manual_change::ListConflict;
 pub use members_file::{Recovery, Wanted, WantedError, WantedMember};
 pub use old_data::{Examination, is_intact};
-pub use process_status::{Answers, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined};
+pub use process_status::{
+    Answers, HeldData, Membership, PriorData, ProcessStatus, STATUS_REQUEST, State, Unjoined,
+};
 pub use reconciler::{Action, GiveUpReason, Reconciler};
 pub use site::Site;
 

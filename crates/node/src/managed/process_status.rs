@@ -122,13 +122,64 @@ pub struct Membership {
 }
 
 /// The statuses received in one round, by address. An address that did not answer has no entry.
+/// The second map has the [`HeldData`] of the processes that declined to answer.
 #[derive(Clone, Debug, Default)]
-pub struct Answers(pub BTreeMap<String, ProcessStatus>);
+pub struct Answers(pub BTreeMap<String, ProcessStatus>, BTreeMap<String, HeldData>);
+
+/// The data of a process that reports no status, because it neither runs a node nor wants to be replaced. This only
+/// keeps older data from being chosen. For all other decisions, the process counts as unreachable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HeldData {
+    /// The process is reading or changing its data.
+    Busy,
+    /// Its newest data, which could be recovered.
+    Idle(Provenance),
+}
+
+impl FromIterator<(String, ProcessStatus)> for Answers {
+    fn from_iter<T: IntoIterator<Item = (String, ProcessStatus)>>(statuses: T) -> Self {
+        Self(statuses.into_iter().collect(), BTreeMap::new())
+    }
+}
 
 impl Answers {
+    /// Records the data of the process at `address`, which has declined to report a status.
+    pub fn insert_held(&mut self, address: String, data: HeldData) {
+        self.1.insert(address, data);
+    }
+
+    /// True if a process is running, but cannot describe its data yet.
+    #[must_use]
+    pub fn has_busy_peer(&self) -> bool {
+        self.1.values().any(|data| *data == HeldData::Busy)
+    }
+
+    pub(super) fn provenance_at(&self, address: &str) -> Option<&Provenance> {
+        match self.1.get(address) {
+            Some(HeldData::Idle(data)) => Some(data),
+            Some(HeldData::Busy) => None,
+            None => self.0.get(address)?.provenance.as_ref(),
+        }
+    }
+
+    /// Summarizes the data at `address` for a member that was restored from a backup.
+    pub(super) fn data_at(&self, address: &str) -> PeerData<'_> {
+        let idle = self.provenance_at(address).map(PeerData::Idle);
+        match self.0.get(address).map(|answer| &answer.state) {
+            Some(State::Member(member)) if member.has_leader => PeerData::Serving(member.cluster),
+            Some(State::Member(member)) => PeerData::Leaderless(member.cluster),
+            Some(State::Unjoined(_)) => idle.unwrap_or(PeerData::Empty),
+            None if self.1.contains_key(address) => idle.unwrap_or(PeerData::Busy),
+            None => PeerData::Unreachable,
+        }
+    }
+
     /// True if any process runs a node or has data. A restored backup is then discarded, because it may be older.
     #[must_use]
     pub fn show_data(&self) -> bool {
+        if !self.1.is_empty() {
+            return true;
+        }
         self.0.values().any(|process_status| match &process_status.state {
             State::Unjoined(unjoined) => unjoined.prior_data.exists(),
             State::Member(_) => true,
@@ -203,15 +254,6 @@ impl ProcessStatus {
             provenance.ancestry.clone_from(ancestry);
         }
         self
-    }
-
-    /// Summarizes the process's data for a peer that was restored from a backup.
-    pub(super) fn data(&self) -> PeerData<'_> {
-        match &self.state {
-            State::Member(member) if member.has_leader => PeerData::Serving(member.cluster),
-            State::Member(member) => PeerData::Leaderless(member.cluster),
-            State::Unjoined(_) => self.provenance.as_ref().map_or(PeerData::Empty, PeerData::Idle),
-        }
     }
 
     /// Encodes the status as the answer to a request.

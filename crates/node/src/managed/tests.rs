@@ -7,6 +7,7 @@
 mod late_mount;
 mod listing_errors;
 mod membership;
+mod newer_data;
 mod repairs;
 mod space;
 mod standby;
@@ -98,11 +99,7 @@ fn only_the_process_at_the_listed_address_bootstraps_a_single_member_cluster() {
     let wanted: Wanted = "a=h:1".parse().unwrap();
     let [mut found, mut other] = [1, 2].map(|id| Joiner::new("a", NodeId(id), PriorData::Nothing));
     let asked = other.addresses_to_poll(&wanted).into_iter();
-    let answers = Answers(
-        asked
-            .map(|address| (address, found.process_status(&wanted)))
-            .collect(),
-    );
+    let answers = Answers::from_iter(asked.map(|address| (address, found.process_status(&wanted))));
     assert_eq!(
         other.decide(&wanted, &answers),
         JoinDecision::Wait(Wait::Displaced)

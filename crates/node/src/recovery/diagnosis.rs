@@ -29,6 +29,7 @@ fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
         Err(error @ PlanError::DifferentClusters(_)) => {
             (Cause::OtherCluster, format!("has unrelated data: {error}"))
         }
+        Err(error @ PlanError::RolledBack(_)) => (Cause::RolledBack, format!("was rolled back: {error}")),
         _ if !fenced.is_empty() => (
             Cause::RecoveryUnfinished,
             format!("has an unfinished recovery, which has stopped {fenced}"),

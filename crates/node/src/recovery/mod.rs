@@ -30,6 +30,7 @@ mod partition;
 mod plan;
 mod planner;
 mod readmission;
+mod rollback;
 mod survey;
 #[cfg(test)]
 mod tests;

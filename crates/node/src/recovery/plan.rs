@@ -122,6 +122,13 @@ pub enum PlanError {
     /// The operator must choose between histories with a common origin. Each is represented by its newest source.
     #[error("split brain: {} have diverged, and their writes cannot be merged", list(.0))]
     SplitBrain(Vec<Source>),
+    /// The cluster has a leader, but lacks committed entries of this backup lineage. The operator must choose.
+    #[error(
+        "acknowledged writes that {} has are missing on the members, for example because their volumes were \
+         restored from snapshots",
+        .0.id
+    )]
+    RolledBack(Box<Source>),
     /// These sources have no known common origin.
     #[error("{} belong to different clusters", list(.0))]
     DifferentClusters(Vec<Source>),

@@ -6,8 +6,9 @@ use quorate_raft::MemberKind;
 
 use super::Fence;
 use crate::codec::frame::ClusterId;
-use crate::managed::Site;
+use crate::managed::{HeldData, Site};
 use crate::source::{Condition, Data, Slot, Source, SourceId};
+use crate::succession::Provenance;
 
 /// Everything that could be learned about a cluster's members and backups at one time.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +22,8 @@ pub struct Survey {
     pub reports: BTreeMap<String, MemberReport>,
     /// The sources that no member holds, such as the continuous backup.
     pub external: Vec<Source>,
+    /// True if the continuous backup had been read before any of the reports was requested.
+    pub was_backup_read_first: bool,
     /// The members and sources that could not be examined.
     pub unreachable: Vec<Unreachable>,
     /// The unreachable members that the operator has decided to continue without, even if they may be running a cluster.
@@ -127,6 +130,18 @@ impl MemberReport {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.current()?.cluster()
+    }
+
+    /// Summarizes the report of a managed process that has declined a status request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held_data(&self) -> Option<HeldData> {
+        // If a node has just started, it answers the next status request.
+        if self.activity != Activity::Waiting {
+            return Some(HeldData::Busy);
+        }
+        let newest = self.current().or(self.data.values().next_back())?;
+        Provenance::of_idle(newest).map(HeldData::Idle)
     }
 
     pub(super) fn serves(&self, cluster: ClusterId) -> bool {

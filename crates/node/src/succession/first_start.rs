@@ -18,6 +18,7 @@ use quorate_wal::Disk;
 
 use super::Provenance;
 use crate::codec::frame::ClusterId;
+use crate::health::RUN_RECOVERY;
 use crate::storage::ancestry::Ancestry;
 use crate::storage::predecessor::Predecessor;
 use crate::storage::{StorageError, identity, is_proof_of_node};
@@ -36,6 +37,8 @@ pub struct FirstStart {
 pub enum PeerData<'a> {
     /// The peer did not answer.
     Unreachable,
+    /// It cannot describe its data yet.
+    Busy,
     /// It has no data that could be recovered.
     Empty,
     /// It has this readable data, but runs no node.
@@ -53,14 +56,14 @@ pub enum RestoreConflict {
     /// The peer runs this other cluster.
     #[error(
         "the data directory was restored or imported as a new cluster, but member {0:?} is running cluster \
-         {1}, so serving it would cause split brain. Run `quorate recover` to compare the two and continue \
-         with one. If you have stopped the other cluster permanently, restart this member"
+         {1}, so serving it would cause split brain. To compare the two and continue with one, \
+         {RUN_RECOVERY}. If you have stopped the other cluster permanently, restart this member"
     )]
     Running(String, ClusterId),
     /// The peer has data of this other cluster.
     #[error(
         "the data directory was restored or imported as a new cluster, but member {0:?} has data of cluster \
-         {1} that may be newer. Run `quorate recover` to compare the two and continue with one"
+         {1} that may be newer. To compare the two and continue with one, {RUN_RECOVERY}"
     )]
     NewerData(String, ClusterId),
     /// The peer has not answered.
@@ -69,6 +72,9 @@ pub enum RestoreConflict {
          member {0:?}"
     )]
     Unconfirmed(String),
+    /// The peer cannot describe its data yet.
+    #[error("member {0:?} is still reading or rebuilding its data, which may be newer")]
+    Busy(String),
 }
 
 impl FirstStart {
@@ -119,7 +125,7 @@ impl FirstStart {
                     (!is_covered).then(|| RestoreConflict::NewerData(name.clone(), data.cluster))
                 }
                 PeerData::Empty => None,
-                PeerData::Unreachable => {
+                PeerData::Unreachable | PeerData::Busy => {
                     let unconfirmed = self
                         .ancestry
                         .is_import
@@ -129,6 +135,14 @@ impl FirstStart {
             };
             self.conflicts.extend(conflict.map(|conflict| (name, conflict)));
         }
-        self.conflicts.values().next().cloned().map_or(Ok(()), Err)
+        // This is not remembered, because it is no evidence of other data.
+        let busy = peers.iter().find(|(_, data)| matches!(data, PeerData::Busy));
+        let busy = busy.map(|(name, _)| RestoreConflict::Busy((*name).to_owned()));
+        self.conflicts
+            .values()
+            .next()
+            .cloned()
+            .or(busy)
+            .map_or(Ok(()), Err)
     }
 }

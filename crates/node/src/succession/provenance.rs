@@ -5,6 +5,7 @@ use quorate_raft::{EntryId, Index, Term};
 
 use crate::codec::Introduction;
 use crate::codec::frame::ClusterId;
+use crate::source::{Condition, Data};
 use crate::storage::ancestry::Ancestry;
 
 /// Where a member's data comes from, and how far it extends.
@@ -21,6 +22,18 @@ pub struct Provenance {
 }
 
 impl Provenance {
+    /// Describes data on which no node runs, unless it could not be recovered.
+    pub(crate) fn of_idle(data: &Data) -> Option<Self> {
+        let log = data.log.as_ref()?;
+        let is_recoverable = data.condition != Condition::Corrupt && !data.is_witness();
+        is_recoverable.then(|| Provenance {
+            cluster: log.cluster,
+            last: log.last,
+            is_active: false,
+            ancestry: data.ancestry.clone(),
+        })
+    }
+
     /// Encodes the provenance for an [`Introduction`].
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -168,7 +168,7 @@ impl Relatives {
 
     /// Records that a member of `cluster` has identified this cluster as its rival.
     pub fn on_reported_by(&mut self, cluster: ClusterId) {
-        if self.found_rival().is_none() {
+        if cluster != self.own.cluster && self.found_rival().is_none() {
             self.note_rival(cluster, None);
         }
     }

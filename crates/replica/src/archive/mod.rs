@@ -22,6 +22,7 @@
 //! credentials, retention and backup lineages (timelines).
 
 mod archiving;
+mod comparing;
 mod mounts;
 mod restore;
 
@@ -131,13 +132,21 @@ impl ArchiveConfig {
     /// Returns [`ArchiveError::Bucket`] if the location fails or does not respond in time. Other errors mean that the
     /// key or the settings are wrong, or that the backup is corrupt.
     pub fn sources(&self, timeout: Duration) -> Result<Vec<Source>, ArchiveError> {
+        self.read_within(timeout, Archive::sources)
+    }
+
+    fn read_within(
+        &self,
+        timeout: Duration,
+        read: impl FnOnce(&Archive) -> Result<Vec<Source>, ArchiveError> + Send + 'static,
+    ) -> Result<Vec<Source>, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
         let archive = Archive::new(Arc::clone(&store) as _, self.keys(Keys::parse)?);
         let (sender, receiver) = mpsc::channel();
         // The thread is detached, because a read from a network file system cannot be interrupted.
         std::thread::Builder::new()
             .name("backup".to_owned())
-            .spawn(move || drop(sender.send(archive.sources())))
+            .spawn(move || drop(sender.send(read(&archive))))
             .map_err(|error| ArchiveError::Local(error.to_string()))?;
 
         let answer = receiver.recv_timeout(timeout);
@@ -177,12 +186,16 @@ impl ArchiveConfig {
         let archive = Archive::new(store, self.keys_for_writing()?);
         let may_restore = self.auto_restore;
         let directory = PathBuf::from(self.url());
-        Ok(move || match mounts::missing_mount(&directory) {
-            Some(point) => Backup::Unknown(format!(
-                "{} is listed in /etc/fstab, but is not mounted",
-                point.display()
-            )),
-            None => archive.look(may_restore),
+        Ok(move || {
+            let backup = archive.look(may_restore);
+            // An entry in fstab may be outdated, so it only casts doubt on an empty location.
+            if backup == Backup::Absent
+                && let Some(point) = mounts::missing_mount(&directory)
+            {
+                let point = point.display();
+                return Backup::Unknown(format!("{point} is listed in /etc/fstab, but is not mounted"));
+            }
+            backup
         })
     }
 }

@@ -72,6 +72,6 @@ impl LocalProcess {
             let answering = other.answering.as_ref()?.upgrade()?;
             Some((address, answering()?))
         };
-        Answers(addresses.into_iter().filter_map(answer).collect())
+        addresses.into_iter().filter_map(answer).collect()
     }
 }

@@ -13,12 +13,12 @@ use std::error::Error;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use quorate_node::managed::{Assignment, Directory, Next};
+use quorate_node::managed::{Assignment, Directory, Next, ROUND};
 use quorate_node::recovery::Duty;
 use tokio::task::JoinSet;
 
-use super::restoring::backup_reader;
 use super::{Managed, blocking};
 use crate::PeerCredentials;
 use crate::archive::ArchiveConfig;
@@ -138,7 +138,7 @@ impl Managed {
     ) -> Result<Option<L::Node>, L::Error> {
         let duty = self.pass_gate(data_dir, launcher).await?;
         let wanted = self.wanted();
-        let backup_reader = launcher.archive().map(backup_reader);
+        let backup_reader = launcher.archive().map(ArchiveConfig::into_reader);
         let next = self
             .decide(data_dir, move |lifecycle| {
                 if let Some(reader) = backup_reader {
@@ -234,8 +234,7 @@ impl Managed {
         let is_restore = matches!(origin, Origin::Backup(..));
         let job = launcher.job(origin, &data_dir.join(Directory::NEW_DATA))?;
         let result = blocking(job).await.map_err(|error| error.to_string());
-        let is_fenced = self.gate().duty() != Duty::Run;
-        let outcome = if result.is_ok() && !is_fenced {
+        let outcome = if result.is_ok() {
             JobOutcome::Complete
         } else {
             JobOutcome::Failed
@@ -264,10 +263,20 @@ impl Managed {
     ) -> Result<(), StartError> {
         // The job can take minutes. If a member has returned with its data, or the operator has canceled the recovery
         // in the meantime, acting on the earlier answers would create a second cluster.
-        let wanted = self.shared.list.refreshed().await;
-        let answers = questioner.ask(wanted.others(&self.shared.name)).await;
+        let deadline = Instant::now() + BUSY_PEER_TIMEOUT;
+        let (wanted, answers, is_complete) = loop {
+            let wanted = self.shared.list.refreshed().await;
+            let answers = questioner.ask(wanted.others(&self.shared.name)).await;
+            let is_fenced = self.gate().duty() != Duty::Run;
+            let is_complete = outcome == JobOutcome::Complete && !is_fenced;
+            // A peer that is still reading its log would make the lifecycle discard the result.
+            let must_wait = is_complete && answers.has_busy_peer() && Instant::now() < deadline;
+            if !must_wait {
+                break (wanted, answers, is_complete);
+            }
+            tokio::time::sleep(ROUND).await;
+        };
 
-        let is_complete = outcome == JobOutcome::Complete;
         let decision = self
             .decide(data_dir, move |lifecycle| {
                 lifecycle.end_recovery(is_complete, &wanted, &answers)
@@ -289,4 +298,6 @@ impl Managed {
     }
 }
 
+/// Long enough to read a large log. Two members that both build a cluster wait for each other this long.
+const BUSY_PEER_TIMEOUT: Duration = Duration::from_secs(120);
 const RECOVERS: &str = "recovering from quorum loss: bootstrapping a new cluster from this member's data";

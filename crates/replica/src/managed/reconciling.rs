@@ -25,6 +25,7 @@ use crate::PeerCredentials;
 use crate::codec::MemberContext;
 use crate::error::Stopped;
 use crate::health::Board;
+use crate::host::Host;
 use crate::local::Answering;
 use crate::machine::Machine;
 use crate::replica::Replica;
@@ -35,6 +36,7 @@ use crate::transport::{Listed, Questioner, Requests};
 /// The parts of a node that its rounds need. They do not keep the node running.
 struct ReconcilerTask<M: Machine> {
     shared: Arc<Shared>,
+    host: Host,
     status: watch::Receiver<Arc<Status>>,
     snapshots: Snapshots,
     inbox: Arc<Inbox<M>>,
@@ -82,6 +84,7 @@ impl Managed {
 
         let task = ReconcilerTask {
             shared: Arc::clone(&self.shared),
+            host: node.host,
             status: node.status.clone(),
             snapshots: node.snapshots(),
             inbox: Arc::clone(&node.inbox),
@@ -227,13 +230,17 @@ impl<M: Machine> ReconcilerTask<M> {
             .spawn(work);
     }
 
-    fn carry_out(self: &Arc<Self>, actions: Actions, status: &Status) {
+    fn carry_out(self: &Arc<Self>, mut actions: Actions, status: &Status) {
         if let Some(examination) = actions.examination {
             self.examine(examination);
+        }
+        for finding in &mut actions.findings {
+            finding.detail = self.host.specialize(&finding.detail);
         }
         self.health.set("list", actions.findings);
 
         if let Some(advice) = actions.halted {
+            let advice = self.host.specialize(&advice);
             let line = actions.recover_line.map(|line| format!("`{line}`"));
             // A changed line is logged immediately, because the previous one no longer works.
             if self

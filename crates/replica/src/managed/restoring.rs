@@ -10,12 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Backup, BackupCheck, BackupReader};
+use quorate_node::managed::Backup;
 use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use tokio::sync::watch;
 
 use super::{Progress, Shared};
-use crate::archive::ArchiveConfig;
 use crate::config::Config;
 use crate::error::StartError;
 
@@ -110,24 +109,6 @@ pub(super) fn poll_backup(
     Ok(receiver)
 }
 
-/// Returns the function with which a process that has data checks whether the backup is newer.
-pub(super) fn backup_reader(archive: ArchiveConfig) -> BackupReader {
-    Box::new(move |check| {
-        let (timeout, step) = match check {
-            BackupCheck::Start => (START_CHECK_TIMEOUT, "starting"),
-            BackupCheck::Recovery => (RECOVERY_CHECK_TIMEOUT, "following the `recover` line"),
-        };
-        let sources = archive.sources(timeout).inspect_err(|error| {
-            tracing::warn!(%error, "{step} without checking whether the continuous backup has newer data");
-        });
-        sources.unwrap_or_default()
-    })
-}
-
-/// Enough for a dozen requests to a remote bucket. A backup location that hangs delays every restart by this much.
-const START_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer, because a recovery is rare and can lose writes.
-const RECOVERY_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Short, because the cluster is unavailable until a restore succeeds.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 /// Limits a restore that keeps failing to two downloads of the backup per hour.

@@ -86,6 +86,7 @@ impl Managed {
             {
                 RoundOutcome::Decided(next) => break next,
                 RoundOutcome::Blocked { severity, message } => {
+                    let message = config.host.specialize(&message);
                     log_wait(&log_throttle, severity, &message, begun.elapsed());
                     *shared.waiting.lock() = Some(message.into());
                 }

@@ -158,8 +158,8 @@ fn check_path<M: Machine>(directory: Option<&OsDisk>, node: NodeId, board: &Boar
         if storage::is_used(directory.root()) && DirId::at(directory.root()) == found {
             let why = format!(
                 "{path} now refers to a different data directory, probably because a volume was mounted \
-                 after startup. The mounted data was not modified, and data written since startup is \
-                 hidden beneath the mount point; restart the node"
+                 after startup. Data written since startup is hidden beneath the mount point. A managed \
+                 member now compares the two directories; otherwise, restart the node"
             );
             return signal.seal(Stopped::DirectoryReplaced(why.into()));
         }

@@ -70,6 +70,7 @@ use crate::config::{Config, FIRST_GROUP};
 use crate::driver::Driver;
 use crate::error::{StartError, Stopped};
 use crate::health::{AdmissionFinding, Board, Certificates, DiskActivity, Peers, Sources, WatchedDisk};
+use crate::host::Host;
 use crate::local::{LocalNetwork, LocalProcess};
 use crate::machine::Machine;
 use crate::metrics::Metrics;
@@ -120,6 +121,7 @@ pub(crate) struct Running<M: Machine> {
     /// The free bytes that the node needs for its work. A managed member uses this to decide whether the data that it
     /// has set aside leaves enough room.
     pub(crate) least_free: u64,
+    pub(crate) host: Host,
     /// `None` for a node in memory, or on a disk that the program has given.
     pub(crate) directory: Option<Arc<OsDisk>>,
     disk: DiskWatch,
@@ -347,6 +349,7 @@ pub(crate) fn start<M: Machine>(
         request_timeout: config.request_timeout,
         election_timeout: config.election_timeout(),
         least_free: Allowance::of(config.segment_bytes).scarce_below,
+        host: config.host,
         directory,
         disk: workers.watch_disk(&storage),
         ended,

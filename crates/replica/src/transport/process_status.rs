@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::managed::{Answers, ProcessStatus, STATUS_REQUEST};
-use quorate_node::recovery::wire;
+use quorate_node::managed::{Answers, HeldData, ProcessStatus, STATUS_REQUEST};
+use quorate_node::recovery::wire::{self, Request, Response};
 use quorate_node::timeouts::{LOG_PERIOD, QUESTION_TIMEOUT};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::PeerListener;
 use super::connection::{Connection, ConnectionError};
+use super::recovery::call;
 use crate::PeerCredentials;
 use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
@@ -67,13 +68,14 @@ impl Questioner {
         for address in addresses {
             let security = security.clone();
             asking.spawn(async move {
-                let answer = timeout(QUESTION_TIMEOUT, ask_one(&address, security.as_deref())).await;
+                let answer = timeout(QUESTION_TIMEOUT, ask_process(&address, security.as_deref())).await;
                 (address, answer.unwrap_or(Err(ConnectionError::TimedOut)))
             });
         }
         for (address, answer) in asking.join_all().await {
             match answer {
-                Ok(process_status) => drop(answers.0.insert(address, process_status)),
+                Ok(Answer::Status(process_status)) => drop(answers.0.insert(address, process_status)),
+                Ok(Answer::Held(data)) => answers.insert_held(address, data),
                 // A process that is not there is the usual case, and the caller says what follows from it.
                 Err(ConnectionError::Unreached(_) | ConnectionError::TimedOut | ConnectionError::Closed) => {}
                 // A starting member refuses the question until its reconciler is running.
@@ -97,6 +99,26 @@ impl Questioner {
             }
         }
     }
+}
+
+enum Answer {
+    Status(ProcessStatus),
+    Held(HeldData),
+}
+
+/// A process that waits with usable data closes the connection instead of answering, but still provides a report.
+async fn ask_process(address: &str, security: Option<&Security>) -> Result<Answer, ConnectionError> {
+    match ask_one(address, security).await {
+        Err(ConnectionError::Closed) => {}
+        result => return result.map(Answer::Status),
+    }
+    let Ok(Response::Report(report)) = call(address, security, &Request::Report, QUESTION_TIMEOUT).await
+    else {
+        return Err(ConnectionError::Closed);
+    };
+    // An unmanaged node never answers a status request, and would look busy forever.
+    let data = report.held_data().filter(|_| report.is_managed);
+    data.map(Answer::Held).ok_or(ConnectionError::Closed)
 }
 
 pub(super) async fn ask_one(

@@ -21,7 +21,7 @@ use crate::error::Stopped;
 /// Runs until the node stops.
 pub(super) async fn watch(shared: Arc<TransportContext>) {
     let mut beat = shared.beat(ROUND);
-    for round in (0..FORMER_PEER_ROUNDS).cycle() {
+    for round in 0..u64::MAX {
         beat.tick().await;
         let mut asking = JoinSet::new();
         for address in addresses_to_ask(&shared, round) {
@@ -41,14 +41,14 @@ pub(super) async fn watch(shared: Arc<TransportContext>) {
     }
 }
 
-fn addresses_to_ask(shared: &TransportContext, round: u32) -> BTreeSet<String> {
+fn addresses_to_ask(shared: &TransportContext, round: u64) -> BTreeSet<String> {
     let roster = shared.roster();
     let links = shared.links.all();
     let mut addresses = BTreeSet::from_iter(shared.requests.listed_addresses());
 
     let admission = shared.admission();
     let relatives = &admission.relatives;
-    if round == 0 {
+    if asks_former_peers(round) {
         addresses.extend(relatives.provenance().ancestry.peers.iter().cloned());
     }
     addresses.extend(relatives.found_rival().map(|(_, address)| address.to_owned()));
@@ -73,6 +73,11 @@ fn addresses_to_ask(shared: &TransportContext, round: u32) -> BTreeSet<String> {
         }
     }
     addresses
+}
+
+/// Former members are usually gone permanently, so the interval doubles up to a limit.
+fn asks_former_peers(round: u64) -> bool {
+    round.is_power_of_two() || round.is_multiple_of(MAX_FORMER_PEER_ROUNDS)
 }
 
 async fn ask(shared: Arc<TransportContext>, address: String) -> Option<(String, Provenance)> {
@@ -123,5 +128,5 @@ async fn save(shared: &TransportContext, ancestry: Ancestry) {
 const ROUND: Duration = Duration::from_secs(1);
 /// Keeps an unreachable address from delaying the reports to a rival until its finding expires.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Former members are usually gone permanently, so they are asked only once in this many rounds.
-const FORMER_PEER_ROUNDS: u32 = 30;
+/// Limits the time for which a former member can run a rival cluster unnoticed.
+const MAX_FORMER_PEER_ROUNDS: u64 = 512;

@@ -25,7 +25,6 @@ use std::sync::Arc;
 use quorate_raft::Configuration;
 use quorate_wal::{Disk, Folder, OpenMode};
 
-pub(super) use self::rescue::Note;
 use super::PriorData;
 use crate::codec::frame::ClusterId;
 use crate::storage::layout::{Contents, names_in};

@@ -3,53 +3,34 @@
 //! The copy is made in the scratch directory, whose contents never count as data, so a crash leaves no partial copy.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use quorate_wal::{Disk, OpenMode};
 
 use super::{Directory, ROOT};
 use crate::codec::frame::ClusterId;
-use crate::managed::PriorData;
 use crate::storage::file_copy::{Draft, parent_of};
 use crate::storage::{SET_ASIDE, StorageError, layout};
 
-/// A durable remark about one cluster's data. It is stored as the name of an empty directory in `set-aside`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Note {
-    /// The data must not be started, because clients have seen another cluster in its place.
-    Undecided,
-    /// The data was set aside although it has entries that the current cluster lacks.
-    Unmerged,
-}
-
-impl Note {
-    pub(crate) fn path(self, cluster: ClusterId) -> String {
-        match self {
-            Self::Undecided => format!("{SET_ASIDE}/undecided-{cluster}"),
-            Self::Unmerged => format!("{SET_ASIDE}/unmerged-{cluster}"),
-        }
-    }
-}
-
 impl Directory {
-    pub(crate) fn add_note(&self, note: Note, cluster: ClusterId) -> Result<(), StorageError> {
-        self.change_and_complete(|| self.create_durably(&note.path(cluster)))
+    /// Returns the path of the *note*, an empty directory, which says that the data of `cluster` must not be started,
+    /// because clients have seen another cluster in its place.
+    pub(crate) fn undecided_note(cluster: ClusterId) -> String {
+        format!("{SET_ASIDE}/undecided-{cluster}")
     }
 
-    /// The removal is not synced. If a crash undoes it, the process is merely more cautious than necessary.
-    pub(crate) fn remove_note(&self, note: Note, cluster: ClusterId) -> Result<(), StorageError> {
-        self.discard(&note.path(cluster))
+    pub(crate) fn mark_undecided(&self, cluster: ClusterId) -> Result<(), StorageError> {
+        self.change_and_complete(|| self.create_durably(&Self::undecided_note(cluster)))
+    }
+
+    /// The removal of the note is not synced. If a crash undoes it, the process is merely more cautious than necessary.
+    pub(crate) fn mark_decided(&self, cluster: ClusterId) -> Result<(), StorageError> {
+        self.discard(&Self::undecided_note(cluster))
     }
 
     /// A failed listing counts as a note, because it must not release blocked data.
-    pub(crate) fn has_note(&self, note: Note, cluster: ClusterId) -> bool {
-        self.try_exists(note.path(cluster)).unwrap_or(true)
-    }
-
-    /// Returns the newest numbered directory whose cluster has the note.
-    pub(crate) fn noted_directory(&self, note: Note) -> Option<PathBuf> {
-        let is_noted = |path: &PathBuf| matches!(self.cluster_of(path), PriorData::Cluster(cluster) if self.has_note(note, cluster));
-        self.numbered_directories().ok()?.into_iter().rfind(is_noted)
+    pub(crate) fn is_undecided(&self, cluster: ClusterId) -> bool {
+        self.try_exists(Self::undecided_note(cluster)).unwrap_or(true)
     }
 
     /// Durably copies the node's files in `source` to [`Self::NEW_DATA`].

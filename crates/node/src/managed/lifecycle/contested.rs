@@ -8,13 +8,16 @@
 //! - Nothing here moves or deletes data.
 //! - Data whose cluster has a leader is never contested. Clients see that data already, so waiting would protect nothing.
 
-use super::{Lifecycle, Next, State, UnusableData};
+use std::time::Duration;
+
+use super::newer_data::BACKUP_RECHECK_INTERVAL;
+use super::{Inputs, Lifecycle, Next, State, UnusableData};
 use crate::codec::frame::ClusterId;
-use crate::managed::directory::Note;
+use crate::health::RUN_RECOVERY;
 use crate::managed::recovery::has_survivor_bootstrapped;
-use crate::managed::{Answers, ProcessStatus, Wanted};
+use crate::managed::{Answers, Directory};
 use crate::storage::StorageError;
-use crate::succession::{FirstStart, PeerData, RestoreConflict};
+use crate::succession::{FirstStart, RestoreConflict};
 
 /// The state of a process whose data may be contested.
 pub(super) struct Contested {
@@ -22,6 +25,8 @@ pub(super) struct Contested {
     /// Set if the data is newly restored. Each round then determines the conflict.
     first_start: Option<FirstStart>,
     pub(super) conflict: Option<Conflict>,
+    /// The time of the last read of the backup, or of the first round.
+    checked_at: Option<Duration>,
 }
 
 /// The reason why a member does not serve its intact data.
@@ -33,18 +38,19 @@ pub enum Conflict {
     /// This cluster has taken over the continuous backup.
     #[error(
         "cluster {0} has replaced this member's cluster in the continuous backup, so the local data lacks \
-         the writes since then. Check that the right volume is mounted, and run `quorate recover` to compare \
-         the two and continue with one"
+         the writes since then. Check that the right volume is mounted. To compare the two and continue \
+         with one, {RUN_RECOVERY}. If that cluster was only a test or has been discarded, restart the \
+         members with a new backup location instead"
     )]
     Succeeded(ClusterId),
     /// A volume with the data of this cluster was mounted while the member was serving another cluster.
     #[error(
         "a volume with data of cluster {0} was mounted while this member was serving another cluster, and \
          switching to it would hide acknowledged writes. Those writes are in the newest directory in \
-         `set-aside`, or beneath the mount point if they could not be copied. Run `quorate recover --keep` \
-         with this member's name to continue with the volume's data, or with that directory's path. \
-         Deleting `{note}` in the data directory also starts the volume's data",
-        note = Note::Undecided.path(*.0)
+         `set-aside`, or else still in the directory that was at this path before. To compare the two and \
+         continue with one, {RUN_RECOVERY}. Deleting `{note}` in the data directory also starts the \
+         volume's data",
+        note = Directory::undecided_note(*.0)
     )]
     Mounted(ClusterId),
 }
@@ -56,8 +62,9 @@ impl Lifecycle {
             cluster,
             first_start: None,
             conflict: Some(conflict),
+            checked_at: None,
         };
-        if self.directory.has_note(Note::Undecided, cluster) {
+        if self.directory.is_undecided(cluster) {
             return Ok(Some(waiting_with(Conflict::Mounted(cluster))));
         }
         let first_start = FirstStart::of(self.directory.disk().as_ref())?;
@@ -66,19 +73,20 @@ impl Lifecycle {
                 cluster,
                 first_start,
                 conflict: None,
+                checked_at: None,
             }));
         }
-        Ok(self
-            .successor_in_backup(cluster)
-            .map(Conflict::Succeeded)
-            .map(waiting_with))
+        // An unreadable backup must not cause an outage.
+        let successor = self.successor_in_backup(cluster).unwrap_or(None);
+        Ok(successor.map(Conflict::Succeeded).map(waiting_with))
     }
 
     pub(super) fn decide_contested(
         &mut self,
-        wanted: &Wanted,
+        inputs: &Inputs,
         answers: &Answers,
     ) -> Result<Option<Next>, StorageError> {
+        let wanted = &inputs.wanted;
         let State::Contested(contested) = &mut self.state else {
             unreachable!("the caller has matched the state");
         };
@@ -88,34 +96,39 @@ impl Lifecycle {
             .directory
             .owner()
             .is_none_or(|owner| owner.cluster != cluster);
-        let is_decided = contested.conflict == Some(Conflict::Mounted(cluster))
-            && !self.directory.has_note(Note::Undecided, cluster);
+        let is_decided =
+            contested.conflict == Some(Conflict::Mounted(cluster)) && !self.directory.is_undecided(cluster);
         if is_replaced || is_decided {
             return Ok(Some(Next::Retry));
         }
 
         if let Some(first_start) = &mut contested.first_start {
             let others = wanted.members().iter().filter(|listed| listed.name != self.name);
-            let peers = Vec::from_iter(others.map(|listed| {
-                let answer = answers.0.get(&listed.address);
-                (
-                    listed.name.as_str(),
-                    answer.map_or(PeerData::Unreachable, ProcessStatus::data),
-                )
-            }));
+            let peers =
+                Vec::from_iter(others.map(|listed| (listed.name.as_str(), answers.data_at(&listed.address))));
             contested.conflict = first_start.check(&peers).err().map(Conflict::Restore);
         }
         let has_leader = answers
             .members()
             .any(|peer| peer.cluster == cluster && peer.has_leader);
         if contested.conflict.is_none() || has_leader {
-            self.directory.remove_note(Note::Undecided, cluster)?;
+            self.directory.mark_decided(cluster)?;
             return Ok(Some(Next::Open));
         }
         // A `recover` line authorizes joining the cluster that it has created.
         if has_survivor_bootstrapped(cluster, wanted, answers) {
             self.unusable = Some(UnusableData::Outdated);
             return Ok(Some(Next::Retry));
+        }
+
+        // An operator may have deleted the successor's lineage. A failed read does not show that.
+        let checked_at = contested.checked_at.get_or_insert(inputs.now);
+        let is_recheck_due = inputs.now >= *checked_at + BACKUP_RECHECK_INTERVAL;
+        if is_recheck_due && matches!(contested.conflict, Some(Conflict::Succeeded(_))) {
+            *checked_at = inputs.now;
+            if self.successor_in_backup(cluster) == Ok(None) {
+                return Ok(Some(Next::Retry));
+            }
         }
         Ok(None)
     }

@@ -3,30 +3,40 @@
 //! Members that start before their volumes are mounted look empty, so they restore the backup or bootstrap a cluster.
 //! Its data is then *hidden* beneath the mount point, where only this process can still reach it.
 //!
-//! | The hidden cluster | Result |
+//! | The hidden data | Result |
 //! |---|---|
-//! | Was restored from the volume's cluster | It continues on the volume, whose data moves to `set-aside`. |
-//! | Has any other origin | It is copied to `set-aside`, and the process waits for an operator. |
+//! | Existed before this process | It stays where it is, and the process waits for an operator. |
+//! | Was restored from a backup with all of the volume's entries | It continues on the volume, whose data moves to `set-aside`. |
+//! | Is anything else | It is copied to `set-aside`, and the process waits for an operator. |
 //!
 //! # Invariants
 //!
-//! - No data is deleted.
+//! - No data is deleted, and only an operator takes acknowledged writes out of service.
 //! - A note on the volume blocks its data before the copy begins, so a crash or a full disk causes no silent switch.
 
-use quorate_raft::NodeId;
+use std::sync::Arc;
 
 use super::Lifecycle;
-use crate::health::{Cause, Effect, Finding};
-use crate::managed::directory::Note;
 use crate::managed::{Directory, inspect};
-use crate::source::Data;
 use crate::storage::StorageError;
 use crate::storage::ancestry::Ancestry;
+
+/// The directory of the last node, to which the data path no longer refers.
+#[derive(Clone)]
+pub(super) struct Hidden {
+    pub(super) directory: Arc<Directory>,
+    /// True if this process has created all data in it.
+    pub(super) was_found_empty: bool,
+}
 
 impl Lifecycle {
     /// Copies the data of the last node to the mounted volume, if that has another cluster's data.
     pub(super) fn rescue_hidden_data(&mut self) -> Result<(), StorageError> {
-        let Some(hidden) = self.hidden.clone() else {
+        let Some(Hidden {
+            directory: hidden,
+            was_found_empty,
+        }) = self.hidden.clone()
+        else {
             return Ok(());
         };
         // Within one cluster, the peers detect which of the two directories is outdated.
@@ -37,16 +47,19 @@ impl Lifecycle {
         };
 
         let volume = &self.directory;
-        volume.add_note(Note::Undecided, mounted.cluster)?;
+        volume.mark_undecided(mounted.cluster)?;
+        // An unmount looks like a mount. The hidden directory is then the real volume, and must work when it returns.
+        if !was_found_empty {
+            self.hidden = None;
+            return Ok(());
+        }
+
         let ancestry = Ancestry::read(hidden.disk().as_ref())?;
+        let on_volume = inspect::copy(volume.disk())?;
         volume.copy_to_scratch(&hidden)?;
-        if ancestry.ancestors.contains_key(&mounted.cluster) {
-            let last = inspect::copy(volume.disk())?.as_ref().and_then(Data::last);
-            if !last.is_some_and(|last| ancestry.accounts_for(mounted.cluster, last)) {
-                volume.add_note(Note::Unmerged, mounted.cluster)?;
-            }
+        if on_volume.is_some_and(|data| data.is_accounted_for_by(&ancestry)) {
             volume.install(Directory::NEW_DATA)?;
-            volume.remove_note(Note::Undecided, mounted.cluster)?;
+            volume.mark_decided(mounted.cluster)?;
         } else {
             volume.set_scratch_aside()?;
         }
@@ -55,15 +68,4 @@ impl Lifecycle {
         self.hidden = None;
         hidden.set_aside()
     }
-}
-
-/// Returns a warning while the volume's earlier data is in `set-aside`, and has entries that the cluster lacks.
-pub(super) fn unmerged_data(directory: &Directory, node: NodeId) -> Option<Finding> {
-    let path = directory.noted_directory(Note::Unmerged)?;
-    let detail = format!(
-        "was restored from the backup before its volume was mounted; the volume's data is now in `{}`, and \
-         may have writes that the backup lacked",
-        path.display()
-    );
-    Some(Finding::new(node, Cause::UnmergedData, Effect::Warning, detail))
 }

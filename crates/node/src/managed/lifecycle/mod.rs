@@ -40,7 +40,9 @@ use quorate_raft::{Index, NodeId};
 pub use self::blocker::Blocker;
 pub use self::contested::Conflict;
 use self::contested::Contested;
-pub use self::newer_data::{BackupCheck, BackupReader};
+use self::late_mount::Hidden;
+use self::newer_data::CheckedLine;
+pub use self::newer_data::{BackupCheck, BackupFailure, BackupReader};
 use self::rejoin::Destination;
 use self::running::Running;
 pub use self::running::{Actions, Stop};
@@ -48,7 +50,7 @@ use self::waiting::Joining;
 use super::recovery::RecoveryWatch;
 use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
-use crate::source::{Data, SourceId};
+use crate::source::Data;
 use crate::storage::{Damage, Remedy, StorageError};
 
 /// Decides when a process in a managed cluster starts, stops and replaces its node.
@@ -61,13 +63,15 @@ pub struct Lifecycle {
     destination: Option<Destination>,
     recovery: RecoveryWatch,
     /// The directory of the last node, if a volume was mounted over it and its data has not been examined yet.
-    hidden: Option<Arc<Directory>>,
+    hidden: Option<Hidden>,
+    /// True if this process has seen `directory` without any data.
+    was_found_empty: bool,
     /// The newest local data, once a wait has needed to read it.
     local_data: Option<Data>,
     /// `None` without a continuous backup.
     backup_reader: Option<BackupReader>,
-    /// The last `recover` line that was compared with the backup, and the lineage that is newer.
-    checked_line: Option<(Recovery, Option<SourceId>)>,
+    /// The last `recover` line that was compared with the backup.
+    checked_line: Option<CheckedLine>,
     state: State,
 }
 
@@ -166,6 +170,7 @@ impl Lifecycle {
             destination: None,
             recovery: RecoveryWatch::default(),
             hidden: None,
+            was_found_empty: false,
             local_data: None,
             backup_reader: None,
             checked_line: None,
@@ -179,7 +184,10 @@ impl Lifecycle {
         let previous = std::mem::replace(&mut self.directory, Arc::new(directory));
         // Clients have seen the data of the node that has just stopped, so it must not vanish beneath the mount point.
         if matches!(self.state, State::Running(_)) {
-            self.hidden = Some(previous);
+            self.hidden = Some(Hidden {
+                directory: previous,
+                was_found_empty: self.was_found_empty,
+            });
         }
         // The verdict on the previous volume must not cause this one to be moved or deleted.
         self.unusable = None;
@@ -190,6 +198,7 @@ impl Lifecycle {
         // cancels the step in progress and leads back to `start`, which inspects the new directory.
         let keeps_joining =
             matches!(self.state, State::Joining(_)) && self.directory.prior_data() == PriorData::Nothing;
+        self.was_found_empty = keeps_joining;
         if !keeps_joining {
             self.state = State::Stopped;
         }
@@ -246,7 +255,9 @@ impl Lifecycle {
         // `Open` would fail or revive an ID that was given up. `prior_data` also covers data that is set aside, and
         // tells the peers not to bootstrap an empty cluster.
         if !self.has_usable_data() {
-            self.state = State::NoUsableData(self.directory.prior_data());
+            let found = self.directory.prior_data();
+            self.was_found_empty |= found == PriorData::Nothing;
+            self.state = State::NoUsableData(found);
             return Ok(None);
         }
         if let Some(cluster) = cluster
@@ -345,6 +356,10 @@ impl Lifecycle {
 
     /// Checks the preconditions of a recovery or restore again, because building the data can take minutes.
     fn may_install(&self, source: &RecoverySource, wanted: &Wanted, answers: &Answers) -> bool {
+        // That peer may have newer data, or may be building a cluster itself.
+        if answers.has_busy_peer() {
+            return false;
+        }
         match source {
             // Data that has appeared on any member may be newer than the backup. `show_data` is true if a peer runs a
             // node or has data on disk. A peer that does not answer is no obstacle: it reported no data before the

@@ -7,25 +7,38 @@
 //!
 //! - A line is not acted on while a reachable source has later entries of its cluster, or the backup shows a
 //!   *successor*: a cluster that was restored or recovered from this one.
-//! - An unreachable source blocks nothing, because a disaster may have destroyed it.
+//! - An unreachable source blocks nothing, because a disaster may have destroyed it. A backup that only needs
+//!   another key does.
+
+use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, MemberKind};
 
 use super::Lifecycle;
 use crate::codec::frame::ClusterId;
+use crate::health::RUN_RECOVERY;
 use crate::managed::{Answers, Recovery, State, Wanted};
 use crate::source::{Slot, Source, SourceId};
 use crate::storage::ancestry::Ancestry;
 
 /// A function that returns the latest state of each lineage in the continuous backup. It may block for a bounded time.
-/// If the backup is unreadable, it reports that to the operator and returns nothing.
-pub type BackupReader = Box<dyn Fn(BackupCheck) -> Vec<Source> + Send + Sync>;
+pub type BackupReader = Box<dyn Fn(BackupCheck) -> Result<Vec<Source>, BackupFailure> + Send + Sync>;
+
+/// The reason why the continuous backup was not read. The reader has logged it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupFailure {
+    /// The location is unreachable, or its contents are unusable.
+    Unavailable,
+    /// The backup exists, but needs another key. Contains the error message.
+    Key(String),
+}
 
 /// The occasion on which the continuous backup is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupCheck {
-    /// A node is about to start. This is routine, so the wait must be short.
-    Start,
+    /// A node of this cluster is about to start. This is routine, so the wait must be short. The reader may return
+    /// nothing if that cluster has written the newest lineage.
+    Start(ClusterId),
     /// A `recover` line is about to take effect.
     Recovery,
 }
@@ -33,10 +46,30 @@ pub enum BackupCheck {
 /// Whether a `recover` line that matches this member may take effect.
 pub(super) enum LineVerdict {
     Allowed,
-    /// The check has blocked, so the node's status and the answers are outdated. The next round decides.
+    /// A peer is busy, or the check has blocked, so that its inputs are outdated. A later round decides.
     Postponed,
-    /// This source has newer data.
-    Outdated(SourceId),
+    Refused(Objection),
+}
+
+/// The reason why a `recover` line is ignored, and the operator's alternatives.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Objection {
+    #[error(
+        "{0} has newer data. Delete the line. Then add the line that the newer member logs, if any, or \
+         {RUN_RECOVERY}"
+    )]
+    NewerPeer(SourceId),
+    #[error("{0} has newer data. Delete the line, and {RUN_RECOVERY}. {WITHOUT_BACKUP}")]
+    NewerBackup(SourceId),
+    #[error("the continuous backup may have newer data, but cannot be read: {0}. {WITHOUT_BACKUP}")]
+    Key(String),
+}
+
+/// The result of comparing a `recover` line with the backup.
+pub(super) struct CheckedLine {
+    line: Recovery,
+    at: Duration,
+    objection: Option<Objection>,
 }
 
 impl Lifecycle {
@@ -45,37 +78,65 @@ impl Lifecycle {
         self.backup_reader = Some(reader);
     }
 
-    pub(super) fn check_line(&mut self, line: &Recovery, wanted: &Wanted, answers: &Answers) -> LineVerdict {
+    pub(super) fn check_line(
+        &mut self,
+        line: &Recovery,
+        wanted: &Wanted,
+        answers: &Answers,
+        now: Duration,
+    ) -> LineVerdict {
         if let Some(peer) = newer_peer(line, wanted, answers) {
-            return LineVerdict::Outdated(peer);
+            return LineVerdict::Refused(Objection::NewerPeer(peer));
+        }
+        if answers.has_busy_peer() {
+            return LineVerdict::Postponed;
         }
         let Some(read_backup) = &self.backup_reader else {
             return LineVerdict::Allowed;
         };
-        // Only a leader writes to the backup, so one read per line is enough.
-        if let Some((checked, newer)) = &self.checked_line
-            && checked == line
-        {
-            return newer.clone().map_or(LineVerdict::Allowed, LineVerdict::Outdated);
+        // Only a leader extends the backup, so no objection can arise later. But an operator can remove one.
+        if let Some(checked) = self.checked_line.as_ref().filter(|checked| checked.line == *line) {
+            let Some(objection) = &checked.objection else {
+                return LineVerdict::Allowed;
+            };
+            if now < checked.at + BACKUP_RECHECK_INTERVAL {
+                return LineVerdict::Refused(objection.clone());
+            }
         }
 
-        let lineages = read_backup(BackupCheck::Recovery);
+        let earlier = self.checked_line.take().filter(|checked| checked.line == *line);
+        let objection = match read_backup(BackupCheck::Recovery) {
+            Ok(lineages) => self.newer_lineage(line, &lineages).map(Objection::NewerBackup),
+            Err(BackupFailure::Key(error)) => Some(Objection::Key(error)),
+            // An outage does not refute what an earlier read has shown.
+            Err(BackupFailure::Unavailable) => earlier.and_then(|checked| checked.objection),
+        };
+        self.checked_line = Some(CheckedLine {
+            line: line.clone(),
+            at: now,
+            objection: objection.clone(),
+        });
+        objection.map_or(LineVerdict::Postponed, LineVerdict::Refused)
+    }
+
+    fn newer_lineage(&self, line: &Recovery, lineages: &[Source]) -> Option<SourceId> {
         let longer = lineages.iter().find(|lineage| {
             // The backup has only committed entries.
             let log = lineage.data.log.as_ref();
             log.is_some_and(|log| log.cluster == line.cluster && is_newer(line, log.last, log.last.index))
         });
-        let newer = self.successor_among(&lineages, line.cluster).or(longer);
-        self.checked_line = Some((line.clone(), newer.map(|lineage| lineage.id.clone())));
-        LineVerdict::Postponed
+        let newer = self.successor_among(lineages, line.cluster).or(longer)?;
+        Some(newer.id.clone())
     }
 
     /// Returns the cluster that has taken over the continuous backup from `cluster`, if there is one.
-    pub(super) fn successor_in_backup(&self, cluster: ClusterId) -> Option<ClusterId> {
-        let read_backup = self.backup_reader.as_ref()?;
-        self.successor_among(&read_backup(BackupCheck::Start), cluster)?
-            .data
-            .cluster()
+    pub(super) fn successor_in_backup(&self, cluster: ClusterId) -> Result<Option<ClusterId>, BackupFailure> {
+        let Some(read_backup) = &self.backup_reader else {
+            return Ok(None);
+        };
+        let lineages = read_backup(BackupCheck::Start(cluster))?;
+        let successor = self.successor_among(&lineages, cluster);
+        Ok(successor.and_then(|lineage| lineage.data.cluster()))
     }
 
     fn successor_among<'a>(&self, lineages: &'a [Source], cluster: ClusterId) -> Option<&'a Source> {
@@ -101,17 +162,15 @@ pub(super) fn newer_peer(line: &Recovery, wanted: &Wanted, answers: &Answers) ->
         .iter()
         .filter(|listed| listed.kind == MemberKind::Full);
     let peer = peers.find(|listed| {
-        let Some(answer) = answers.0.get(&listed.address) else {
-            return false;
-        };
-        let data = answer
-            .provenance
-            .as_ref()
+        let data = answers
+            .provenance_at(&listed.address)
             .filter(|data| data.cluster == line.cluster);
         // Releases up to 0.2.1 report only these indexes.
-        let committed = match &answer.state {
-            State::Member(peer) if peer.cluster == line.cluster => peer.commit_index.min(peer.durable_index),
-            State::Member(_) | State::Unjoined(_) => Index::ZERO,
+        let committed = match answers.0.get(&listed.address).map(|answer| &answer.state) {
+            Some(State::Member(peer)) if peer.cluster == line.cluster => {
+                peer.commit_index.min(peer.durable_index)
+            }
+            Some(State::Member(_) | State::Unjoined(_)) | None => Index::ZERO,
         };
         is_newer(line, data.map_or(EntryId::ZERO, |data| data.last), committed)
     })?;
@@ -123,3 +182,8 @@ pub(super) fn newer_peer(line: &Recovery, wanted: &Wanted, answers: &Answers) ->
 fn is_newer(line: &Recovery, last: EntryId, committed: Index) -> bool {
     last > line.last || committed > line.last.index
 }
+
+/// How often a backup that blocks this member is read again. This is longer than a read may take.
+pub(super) const BACKUP_RECHECK_INTERVAL: Duration = Duration::from_secs(20);
+const WITHOUT_BACKUP: &str = "To follow the line and lose the writes that only the backup has, restart this \
+    member with a new backup location, or with none";

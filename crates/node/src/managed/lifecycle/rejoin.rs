@@ -18,8 +18,7 @@ use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::managed::recovery::RecoveryWatch;
 use crate::managed::{Answers, PriorData, inspect};
-use crate::source::{Condition, Data};
-use crate::succession::Provenance;
+use crate::source::Data;
 
 /// The cluster that a process must join, and the member ID that it has given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,12 +65,8 @@ impl Lifecycle {
         };
 
         let data = self.read_local_data();
-        // A corrupt log may have lost its end, and a disputed one differs from its cluster's at the same positions.
-        let is_accounted_for = data.log.as_ref().is_some_and(|log| {
-            let is_comparable =
-                log.cluster == cluster && log.committed <= log.last.index && !data.is_disputed;
-            is_comparable && successor.ancestry.accounts_for(cluster, log.last)
-        });
+        let is_accounted_for =
+            data.cluster() == Some(cluster) && data.is_accounted_for_by(&successor.ancestry);
         if is_accounted_for {
             self.rejoin(successor.cluster, None);
         }
@@ -86,19 +81,6 @@ impl Lifecycle {
             newest
                 .and_then(|disk| inspect::copy(&disk).ok().flatten())
                 .unwrap_or_default()
-        })
-    }
-
-    /// Describes the local data to the peers, if it has been read and could be recovered.
-    pub(super) fn local_provenance(&self) -> Option<Provenance> {
-        let data = self.local_data.as_ref()?;
-        let log = data.log.as_ref()?;
-        let is_recoverable = data.condition != Condition::Corrupt && !data.is_witness();
-        is_recoverable.then(|| Provenance {
-            cluster: log.cluster,
-            last: log.last,
-            is_active: false,
-            ancestry: data.ancestry.clone(),
         })
     }
 

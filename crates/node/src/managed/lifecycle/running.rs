@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use quorate_raft::{Index, Status, Target};
 
-use super::late_mount::unmerged_data;
-use super::newer_data::LineVerdict;
+use super::newer_data::{LineVerdict, Objection};
 use super::{Assigned, Lifecycle, State, UnusableData};
 use crate::codec::frame::ClusterId;
 use crate::health::{Cause, Effect, Finding};
@@ -37,8 +36,6 @@ pub(super) struct Running {
     old_data: OldData,
     /// True if the node was stopped only until the survivor's state is known. It keeps its member ID.
     awaits_survivor: bool,
-    /// False once no data from a volume that was mounted late is left to report.
-    may_have_unmerged_data: bool,
 }
 
 /// The reason why a node has stopped without a shutdown request.
@@ -78,11 +75,8 @@ pub struct Actions {
 }
 
 impl Actions {
-    fn refuse_line(&mut self, status: &Status, newer: SourceId) {
-        let detail = format!(
-            "ignores the `recover` line in its members file, because {newer} has newer data. Delete the \
-             line, and run `quorate recover`, which uses the newest data"
-        );
+    fn refuse_line(&mut self, status: &Status, objection: Objection) {
+        let detail = format!("ignores the `recover` line in its members file, because {objection}");
         self.halted = Some(format!("This member {detail}"));
         // Each cause has at most one finding, and this one explains the outage.
         self.findings
@@ -93,7 +87,10 @@ impl Actions {
             Effect::Warning,
             detail,
         ));
-        self.newer_source = Some(newer);
+        self.newer_source = match objection {
+            Objection::NewerPeer(source) | Objection::NewerBackup(source) => Some(source),
+            Objection::Key(_) => None,
+        };
     }
 }
 
@@ -122,7 +119,6 @@ impl Lifecycle {
             old_data: OldData::new(Arc::clone(&self.directory), cluster, least_free)
                 .with_superseded(assigned.superseded),
             awaits_survivor: false,
-            may_have_unmerged_data: true,
         }));
         // A survivor's refusal concerned the previous data, and must not stop the new node.
         self.recovery.refusal = None;
@@ -184,11 +180,6 @@ impl Lifecycle {
         let action = running.reconciler.decide(status, wanted, answers, now);
         actions.findings = running.reconciler.findings(status, wanted, answers, now);
         running.old_data.end_round(status, answers, &mut actions);
-        if running.may_have_unmerged_data {
-            let finding = unmerged_data(&self.directory, status.id);
-            running.may_have_unmerged_data = finding.is_some();
-            actions.findings.extend(finding);
-        }
 
         match action {
             None => {}
@@ -212,13 +203,13 @@ impl Lifecycle {
             // recovers only if the file still has that line.
             Some(Action::Recover) => {
                 let line = Recovery::new(&self.name, running.cluster, status.last);
-                match self.check_line(&line, wanted, answers) {
+                match self.check_line(&line, wanted, answers, now) {
                     LineVerdict::Allowed => {
                         self.unusable = Some(UnusableData::Survivor(line));
                         actions.stop = Some(SELECTED_AS_SURVIVOR);
                     }
                     LineVerdict::Postponed => {}
-                    LineVerdict::Outdated(newer) => actions.refuse_line(status, newer),
+                    LineVerdict::Refused(objection) => actions.refuse_line(status, objection),
                 }
             }
         }

@@ -30,6 +30,7 @@ use crate::managed::old_data::superseded;
 use crate::managed::recovery::RecoveryStage;
 use crate::managed::{Answers, Assignment, JoinDecision, Joiner, PriorData, ProcessStatus, Wait, Wanted};
 use crate::storage::StorageError;
+use crate::succession::Provenance;
 
 /// An attempt to join or bootstrap a cluster with one new member ID.
 pub(super) struct Joining {
@@ -50,6 +51,8 @@ impl Lifecycle {
         // `start` found no usable data. The ID is drawn on this transition, and not in every round, because a
         // leader needs time to add it.
         if let State::NoUsableData(found) = self.state {
+            // A peer may be about to recover or restore the cluster, so even the first status must describe the data.
+            self.read_local_data();
             self.start_joiner(found, inputs);
         }
         if let State::Joining(joining) = &mut self.state {
@@ -73,7 +76,7 @@ impl Lifecycle {
     #[must_use]
     pub fn process_status(&self, wanted: &Wanted) -> Option<ProcessStatus> {
         Some(ProcessStatus {
-            provenance: self.local_provenance(),
+            provenance: self.local_data.as_ref().and_then(Provenance::of_idle),
             ..self.joining()?.joiner.process_status(wanted)
         })
     }
@@ -98,13 +101,9 @@ impl Lifecycle {
         if may_have_missed_recovery && self.follow_successor(answers) {
             return Ok(Some(Next::Retry));
         }
-        // Without a leader, a peer may be about to recover or restore the cluster, and must learn what this process has.
-        if self.joining().is_some() && !answers.members().any(|peer| peer.has_leader) {
-            self.read_local_data();
-        }
 
         match self.state {
-            State::Contested(_) => self.decide_contested(&inputs.wanted, answers),
+            State::Contested(_) => self.decide_contested(inputs, answers),
             State::AwaitingSpace { ref mut since, .. } => {
                 // The timer starts in the first round, because `start` is not given the time.
                 let since = *since.get_or_insert(inputs.now);

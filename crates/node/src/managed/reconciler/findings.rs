@@ -245,5 +245,6 @@ enum Mismatch {
 }
 
 const SITES_DIFFER: &str = "has a members file that is not applied, because it does not list the voters in one \
-    site and the standbys in the other; undo the edit. To move the votes, run `quorate recover --switchover NAME`. \
-    To move one member to the other site, remove it from the file, and add it again once it has left the cluster";
+    site and the standbys in the other; undo the edit. To move the votes, run `quorate recover --switchover NAME` \
+    (in a library application, use `quorate::recovery`). To move one member to the other site, remove it from the \
+    file, and add it again once it has left the cluster";

@@ -1,4 +1,4 @@
-//! Tests for crashes while a restored cluster moves onto a volume that was mounted late.
+//! Tests for a data directory that is exchanged while a node runs.
 
 use super::*;
 use crate::storage::ancestry::Ancestry;
@@ -7,7 +7,7 @@ use crate::storage::{Options, Storage};
 const ORIGINAL: ClusterId = ClusterId(1);
 const RESTORED: ClusterId = ClusterId(2);
 
-fn open_storage(disk: &MemDisk, cluster: ClusterId) -> Storage {
+pub(super) fn open_storage(disk: &MemDisk, cluster: ClusterId) -> Storage {
     let options = Options {
         directory: "data".to_owned(),
         identity: Identity {
@@ -31,12 +31,13 @@ fn crash_after_a_late_mount_waits_or_continues_the_restored_cluster() {
     let wanted = "a=h:1".parse().unwrap();
     for nth in 1.. {
         let hidden = MemDisk::new();
+        let mut process = Lifecycle::new("a", directory(&hidden));
+        assert_eq!(process.start(&wanted).unwrap(), None);
         let progress = open_storage(&hidden, RESTORED).progress_file();
         Ancestry::default()
             .of_successor(ORIGINAL, EntryId::ZERO)
             .write(&hidden)
             .unwrap();
-        let mut process = Lifecycle::new("a", directory(&hidden));
         process.on_started((RESTORED, &status()), progress, Duration::from_secs(1), 0);
 
         let volume = MemDisk::new();
@@ -64,4 +65,23 @@ fn crash_after_a_late_mount_waits_or_continues_the_restored_cluster() {
             break;
         }
     }
+}
+
+#[test]
+fn unmounted_volume_keeps_its_data_and_starts_when_it_returns() {
+    let wanted = "a=h:1".parse().unwrap();
+    let volume = MemDisk::new();
+    let progress = open_storage(&volume, ORIGINAL).progress_file();
+    let mut process = Lifecycle::new("a", directory(&volume));
+    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+    process.on_started((ORIGINAL, &status()), progress, Duration::from_secs(1), 0);
+
+    let beneath = MemDisk::new();
+    drop(open_storage(&beneath, RESTORED));
+    process.mount(directory(&beneath));
+    assert_eq!(process.start(&wanted).unwrap(), None);
+
+    process.mount(directory(&volume));
+    assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
+    assert_eq!(identity::owner(&volume).unwrap().cluster, ORIGINAL);
 }

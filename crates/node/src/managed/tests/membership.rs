@@ -55,7 +55,7 @@ fn answer_of_second(name: &str, status: &Status, list: &str, is_intact: bool) ->
         ..status.clone()
     };
     let answer = ProcessStatus::of_member(name, CLUSTER, &own, &list.parse().unwrap(), is_intact);
-    Answers([("b:1".to_owned(), answer)].into())
+    Answers::from_iter([("b:1".to_owned(), answer)])
 }
 
 /// The decision after a situation has lasted for a minute.

@@ -320,7 +320,7 @@ fn bootstrap_waits_for_the_standby_but_omits_it() {
     let mut standby = Joiner::new("a", id('a'), PriorData::Nothing);
     let mut primary = Joiner::new("b", id('b'), PriorData::Nothing);
     let answer = |address: &str, joiner: &Joiner| {
-        Answers([(address.to_owned(), joiner.process_status(&wanted))].into())
+        Answers::from_iter([(address.to_owned(), joiner.process_status(&wanted))])
     };
 
     let mut decision = primary.decide(&wanted, &Answers::default());

@@ -86,6 +86,10 @@ impl Plan {
 }
 
 fn repair(survey: &Survey, histories: &[History]) -> Result<Plan, PlanError> {
+    // This comes first, because a lagging follower also fits the backup's history, which looks like split brain.
+    if let Some(backup) = survey.proof_of_rollback() {
+        return Err(PlanError::RolledBack(Box::new(backup.clone())));
+    }
     let history = histories::sole_contender(survey, histories)?;
     if let Some(history) = history
         && history.is_serving(survey)

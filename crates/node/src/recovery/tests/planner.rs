@@ -25,6 +25,23 @@ fn repair_uses_the_source_that_loses_the_fewest_writes() {
 }
 
 #[test]
+fn rollback_is_reported_only_if_a_quorum_lacks_what_the_backup_had_earlier() {
+    for (reports, is_rolled_back) in [
+        ("a 1| serving, b 1| serving, c 1| serving, backup 111|", true),
+        ("a 12| serving, b 12| serving, c 1| serving, backup 111|", true),
+        ("a 1| serving, b 1| serving, c 1|11 serving, backup 111|", false),
+        ("a 1| serving, b 1| serving, backup 111|", false),
+        ("a 1| serving, b 1| serving, c 1| serving, backup 111| new", false),
+    ] {
+        let mut survey = survey(reports);
+        assert_eq!(survey.proof_of_rollback(), None, "{reports}");
+        survey.was_backup_read_first = true;
+        let cause = diagnose(&survey).map(|finding| finding.cause.name());
+        assert_eq!(cause, is_rolled_back.then_some("rolled_back"), "{reports}");
+    }
+}
+
+#[test]
 fn later_term_wins_unless_it_lacks_committed_entries() {
     check(
         &Intent::Repair,

@@ -206,9 +206,11 @@ impl Gate {
 
             let duty = state.participant.duty();
             *gate.0.fence.lock() = state.fence();
-            gate.0
-                .duty
-                .send_if_modified(|current| std::mem::replace(current, duty.clone()) != duty);
+            gate.0.duty.send_if_modified(|current| {
+                let has_changed = *current != duty;
+                *current = duty;
+                has_changed
+            });
             Ok(result)
         });
         finished.await
