@@ -4,7 +4,7 @@
 
 use super::Options;
 use crate::local_member::LocalMember;
-use crate::settings_file::Settings;
+use crate::settings_file::{self, Settings};
 use quorate_server::{Server, ServerProcess, StartError, StartOptions};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,8 @@ pub(super) async fn while_waiting(
 pub(super) fn after_start(settings: &Settings, data_dir: &Path, started: &Result<Server, StartError>) {
     match started {
         Ok(_) => settings.record(data_dir),
+        // A failed start modifies no file in a corrupt directory, which may be the last copy of the data.
+        Err(StartError::Damaged { .. }) if data_dir.join(settings_file::FILE).exists() => {}
         Err(
             StartError::Damaged { .. }
             | StartError::DataLost { .. }
