@@ -88,7 +88,7 @@ async fn full_views(flags: &ClusterFlags, target: &Target, deadline: Instant) ->
     let own = fetch(&Value::Null).await?;
     let members = own["members"].as_array().into_iter().flatten();
     let others = members.map(|member| &member["id"]).filter(|id| **id != own["id"]);
-    let others = join_all(others.map(|id| fetch(id))).await;
+    let others = join_all(others.map(fetch)).await;
     Ok(std::iter::once(own).chain(others.into_iter().flatten()).collect())
 }
 

@@ -59,7 +59,7 @@ pub(crate) enum Work {
 }
 
 enum Job {
-    Upload(Upload),
+    Upload(Box<Upload>),
     Expire(BaseExpiry),
 }
 
@@ -319,7 +319,8 @@ impl BaseManager {
             self.archive.delete_base(base)?;
         }
 
-        self.job = Some(Job::Upload(Upload::new(*head, self.policy.object_bytes, now)));
+        let upload = Upload::new(*head, self.policy.object_bytes, now);
+        self.job = Some(Job::Upload(Box::new(upload)));
         Ok(Work::More)
     }
 

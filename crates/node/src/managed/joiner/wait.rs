@@ -110,19 +110,13 @@ impl fmt::Display for Wait {
                  restore it, {RUN_RECOVERY}, or set `--backup-auto-restore` or \
                  `ArchiveConfig::auto_restore`. To start an empty cluster, configure a different backup location"
             ),
-            Self::ForRestore(first) => write!(
-                f,
-                "no member has data, so member {first:?} is restoring the backup"
-            ),
+            Self::ForRestore(name) => write!(f, "no member has data, so member {name:?} {RESTORING}"),
             Self::OtherList(differing) => write!(
                 f,
                 "the members file differs on {}; use the same file on all members",
                 join_quoted(differing, ", ")
             ),
-            Self::ForAgreement => write!(
-                f,
-                "the initial members are exchanging member IDs to bootstrap the cluster"
-            ),
+            Self::ForAgreement => f.write_str(AGREEING),
         }
     }
 }
@@ -132,6 +126,10 @@ fn join_quoted(names: &[String], separator: &str) -> String {
     let quoted = Vec::from_iter(names.iter().map(|name| format!("{name:?}")));
     quoted.join(separator)
 }
+
+const AGREEING: &str = "the initial members are exchanging member IDs to bootstrap the cluster";
+
+const RESTORING: &str = "is restoring the backup";
 
 const DISPLACED: &str = "another process with the same member name is running at this member's peer \
     address; stop one of the two processes";
