@@ -193,7 +193,11 @@ async fn what_a_crash_left_unfinished_is_left_out_and_what_is_damaged_is_told_of
     let refused = refusal(dir.path());
     check_says(&refused, &["checksum", "--partial"]);
     let state = OfflineState::load(dir.path(), Entries::All, Losses::Accepted).unwrap();
-    let whole = read(data_dir(&cluster)).unwrap();
+    // A salvaged file records no position, so the intact directory must be read in the same mode.
+    assert!(state.position().is_none());
+    let whole = OfflineState::load(data_dir(&cluster), Entries::All, Losses::Accepted).unwrap();
+    assert!(whole.notes().is_empty(), "{:?}", whole.notes());
+    assert_eq!(whole.revision(), revision);
     assert!(saved(&state) == saved(&whole), "{:?}", state.notes());
 
     let dir = copy(data_dir(&cluster));
