@@ -242,7 +242,7 @@ fn loss(loss: &Loss) -> String {
             label(id)
         ),
         Loss::OtherHistory(id) => format!(
-            "ALL writes that only {} has, because its history has diverged.",
+            "ALL writes that {} has received since its history diverged.",
             label(id)
         ),
         Loss::Unknown(id) => format!(
