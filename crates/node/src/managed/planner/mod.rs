@@ -104,8 +104,10 @@ impl Planner<'_> {
     fn has_other_change(&self, target: &Target, list: &[WantedMember]) -> bool {
         let members = &self.status.configuration;
         // A learner at a listed address does not count, or dropping the newcomer would be its own justification.
+        // That includes the old ID of a replaced standby, whose new ID replicates while the change is pending.
+        let all_listed = [list, &self.effective_standbys()].concat();
         let is_removed =
-            |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, list);
+            |node: &NodeId| !target.info().contains_key(node) && !self.has_listed_address(*node, &all_listed);
         target.voters() != members.voters() || members.learners().iter().any(is_removed)
     }
 

@@ -48,10 +48,10 @@ impl Planner<'_> {
 
         let mut voters = BTreeSet::new();
         for listed in self.wanted.members_of(site) {
-            voters.insert(
-                self.members_at(listed)
-                    .find(|node| self.is_ready_to_vote(*node))?,
-            );
+            let ready = self
+                .members_at(listed)
+                .find(|node| self.is_ready_to_vote(*node))?;
+            voters.insert(ready);
         }
         with_voters(members, &voters)
     }
@@ -69,7 +69,7 @@ impl Planner<'_> {
     }
 
     /// Returns the listed members that should be standbys. If the file does not apply, these are the current ones.
-    fn effective_standbys(&self) -> Vec<WantedMember> {
+    pub(super) fn effective_standbys(&self) -> Vec<WantedMember> {
         if let Some(active) = self.agreed_active_site() {
             return self.wanted.members_of(active.other()).cloned().collect();
         }
@@ -112,15 +112,11 @@ pub(in crate::managed) fn is_switchover_pending(members: &Configuration) -> bool
 /// Returns the same members with these voters. Other voters become standbys. `None` if none of `voters` stores data.
 fn with_voters(members: &Configuration, voters: &BTreeSet<NodeId>) -> Option<Target> {
     let as_learner = |node: NodeId| {
-        let info = members.info(node);
-        (
-            node,
-            if members.is_voter(node) {
-                marked(info)
-            } else {
-                info
-            },
-        )
+        let mut info = members.info(node);
+        if members.is_voter(node) {
+            info = marked(info);
+        }
+        (node, info)
     };
     let learners = (&members.members() - voters).into_iter().map(as_learner);
     Target::new(voters.iter().map(|node| (*node, members.info(*node))), learners).ok()

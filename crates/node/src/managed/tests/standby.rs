@@ -208,6 +208,20 @@ fn unreachable_standby_is_kept_and_blocks_no_replacement() {
 }
 
 #[test]
+fn old_id_of_a_standby_is_no_reason_to_drop_an_unreachable_newcomer() {
+    let mut leader = Leader::new("abc", "d", file("abc", "d"));
+    let pending = target("ab", "").with_voter(NEW_ID, info('c')).unwrap();
+    let pending = pending.with_learner(NodeId(98), marked(info('d'))).unwrap();
+    leader.status.configuration = Arc::new(leader.status.configuration.with_learning_voters(&pending));
+    leader.stop('c');
+    leader.stop('d');
+    let progress = &mut leader.status.progress;
+    progress.insert(NEW_ID, progress[&id('c')]);
+    progress.insert(NodeId(98), progress[&id('b')]);
+    assert_eq!(leader.round(MINUTE), None);
+}
+
+#[test]
 fn standby_is_removed_only_by_a_stable_file_on_a_quorum() {
     let mut leader = Leader::new("abc", "d", file("abc", ""));
     assert_eq!(leader.round(ROUND), None);
