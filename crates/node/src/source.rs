@@ -1,5 +1,6 @@
 //! Describes a copy of a cluster's data, so that it can be compared with other copies.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -140,10 +141,24 @@ impl Data {
         })
     }
 
+    /// True if the copy can be restored and has lost its cluster ID, but cannot belong to the cluster with `ancestry`.
+    pub(crate) fn is_unidentified_outsider(&self, ancestry: &Ancestry) -> bool {
+        self.log.is_none() && self.is_restorable() && self.ancestry != *ancestry
+    }
+
     /// Returns a revision that the copy has reached.
     pub(crate) fn known_revision(&self) -> u64 {
         self.revision.unwrap_or(self.ancestry.first_revision)
     }
+}
+
+/// Returns a member's copies of the last cluster from which it has received entries. Its latest writes can be in any of
+/// them, because it sets its data aside before a new member ID has caught up.
+pub(crate) fn latest_copies(all: &BTreeMap<Slot, Data>) -> impl Iterator<Item = (&Slot, &Data)> {
+    let mut newest_first = all.get(&Slot::Current).into_iter().chain(all.values().rev());
+    let cluster = newest_first.find(|data| !data.is_empty()).map(Data::cluster);
+    all.iter()
+        .filter(move |(_, data)| Some(data.cluster()) == cluster)
 }
 
 impl LogSummary {

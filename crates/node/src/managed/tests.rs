@@ -9,6 +9,7 @@ mod listing_errors;
 mod membership;
 mod newer_data;
 mod repairs;
+mod returning;
 mod space;
 mod standby;
 

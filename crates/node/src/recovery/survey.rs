@@ -7,7 +7,7 @@ use quorate_raft::MemberKind;
 use super::Fence;
 use crate::codec::frame::ClusterId;
 use crate::managed::{HeldData, Site};
-use crate::source::{Condition, Data, Slot, Source, SourceId};
+use crate::source::{Condition, Data, Slot, Source, SourceId, latest_copies};
 use crate::succession::Provenance;
 
 /// Everything that could be learned about a cluster's members and backups at one time.
@@ -140,8 +140,23 @@ impl MemberReport {
         if self.activity != Activity::Waiting {
             return Some(HeldData::Busy);
         }
-        let newest = self.current().or(self.data.values().next_back())?;
-        Provenance::of_idle(newest).map(HeldData::Idle)
+        Provenance::of_idle(self.latest()?).map(HeldData::Idle)
+    }
+
+    /// Returns the current data, or else the data that was set aside last.
+    pub(super) fn latest(&self) -> Option<&Data> {
+        self.current().or(self.data.values().next_back())
+    }
+
+    /// Returns the copies that the member would leave behind by moving to `cluster`.
+    pub(super) fn left_behind(&self, cluster: ClusterId) -> impl Iterator<Item = Source> {
+        let has_moved = self.latest().and_then(Data::cluster) == Some(cluster);
+        latest_copies(&self.data)
+            .filter(move |(slot, _)| **slot == Slot::Current || !has_moved)
+            .map(|(slot, data)| Source {
+                id: SourceId::Member(self.name.clone(), *slot),
+                data: data.clone(),
+            })
     }
 
     pub(super) fn serves(&self, cluster: ClusterId) -> bool {

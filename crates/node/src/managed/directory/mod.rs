@@ -113,10 +113,11 @@ impl Directory {
         Some(self.subdirectory(self.set_aside_directories().ok()?.last()?))
     }
 
+    /// Any cluster admits `Unknown` data, so the cluster ID is used even if the rest of the identity file is corrupt.
     fn cluster_of(&self, path: &Path) -> PriorData {
-        match identity::owner(self.subdirectory(path).as_ref()) {
-            Some(owner) => PriorData::Cluster(owner.cluster),
-            None => PriorData::Unknown,
+        match identity::salvage(self.subdirectory(path).as_ref()) {
+            Ok(Some((cluster, _))) => PriorData::Cluster(cluster),
+            Ok(None) | Err(_) => PriorData::Unknown,
         }
     }
 

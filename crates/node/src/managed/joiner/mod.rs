@@ -13,6 +13,7 @@
 //!   forgotten the votes and log entries of that ID.
 //! - A bootstrap requires every listed member to answer, have no data, and have the same members file. They then
 //!   agree on each other's IDs, as described in [`agreement`].
+//! - A joiner for which a disaster recovery has chosen a cluster joins only that cluster.
 //! - A joiner does not agree to an empty cluster while a backup exists or may exist.
 //! - Nothing is persisted. After a crash, the process starts over with a new candidate ID.
 
@@ -23,7 +24,7 @@ use quorate_raft::{Configuration, NodeId};
 
 use self::agreement::Agreement;
 pub use self::wait::Wait;
-use super::{Answers, PriorData, ProcessStatus, State, Unjoined, Wanted, WantedMember};
+use super::{Answers, Membership, PriorData, ProcessStatus, State, Unjoined, Wanted, WantedMember};
 use crate::codec::frame::ClusterId;
 
 /// A process without usable data that waits to become a member with one candidate ID.
@@ -234,9 +235,12 @@ impl Joiner {
     /// recovery. `check_all_are_empty` also blocks on a running listed member, but the caller needs `ForLeader` to keep
     /// this candidate ID instead of retrying its old data.
     fn check_no_leader(&self, wanted: &Wanted, answers: &Answers) -> Result<(), Wait> {
-        match answers.members().find(|peer| peer.has_leader) {
+        let is_admitting = |peer: &Membership| wanted.admits(self.prior_data, peer.cluster);
+        // During split brain, the other side's leader must not hide the one that will add this joiner.
+        let serving = answers.members().filter(|peer| peer.has_leader);
+        match serving.max_by_key(|peer| is_admitting(peer)) {
             None => Ok(()),
-            Some(peer) if wanted.admits(self.prior_data, peer.cluster) => Err(Wait::ForLeader),
+            Some(peer) if is_admitting(peer) => Err(Wait::ForLeader),
             Some(peer) => Err(Wait::Foreign(peer.cluster)),
         }
     }

@@ -17,8 +17,9 @@ use quorate_raft::NodeId;
 use super::{Lifecycle, State};
 use crate::codec::frame::ClusterId;
 use crate::managed::recovery::RecoveryWatch;
-use crate::managed::{Answers, PriorData, inspect};
-use crate::source::Data;
+use crate::managed::{Answers, PriorData, Wanted, inspect};
+use crate::source::{Data, Slot, latest_copies};
+use crate::storage::ancestry::Ancestry;
 
 /// The cluster that a process must join, and the member ID that it has given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,13 +65,48 @@ impl Lifecycle {
             return false;
         };
 
-        let data = self.read_local_data();
-        let is_accounted_for =
-            data.cluster() == Some(cluster) && data.is_accounted_for_by(&successor.ancestry);
+        let is_accounted_for = self.is_accounted_for_by(&successor.ancestry);
         if is_accounted_for {
             self.rejoin(successor.cluster, None);
         }
         is_accounted_for
+    }
+
+    fn is_accounted_for_by(&mut self, ancestry: &Ancestry) -> bool {
+        if !self.read_local_data().is_accounted_for_by(ancestry) {
+            return false;
+        }
+        // If the member was being replaced, the data of its previous ID may have more entries.
+        let Ok(mut copies) = inspect::set_aside(self.directory.disk()) else {
+            return false;
+        };
+        copies.insert(Slot::Current, self.read_local_data().clone());
+        let missed = latest_copies(&copies).find(|(_, data)| !data.is_accounted_for_by(ancestry));
+        if let Some((_, data)) = missed {
+            // Later rounds then return above, without reading the logs again.
+            self.local_data = Some(data.clone());
+        }
+        missed.is_none()
+    }
+
+    /// Returns the peers' cluster if the local data has lost its cluster ID, and its ancestry shows that a recovery
+    /// separates it from that cluster. The leader would admit this process, whose data may have other writes.
+    pub(super) fn cluster_with_other_ancestry(
+        &self,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Option<ClusterId> {
+        let has_operator_chosen = self.destination.is_some() || wanted.recovery().is_some();
+        if has_operator_chosen || self.joining()?.found != PriorData::Unknown {
+            return None;
+        }
+        let peers = answers.0.values().filter_map(|answer| answer.provenance.as_ref());
+        let running = peers.filter(|peer| answers.members().any(|member| member.cluster == peer.cluster));
+        // A member that has just joined may not have stored its cluster's ancestry yet.
+        let peer = running.max_by_key(|peer| (peer.is_active, peer.ancestry.is_recorded()))?;
+        let data = self.local_data.as_ref()?;
+        data.is_unidentified_outsider(&peer.ancestry)
+            .then_some(peer.cluster)
     }
 
     /// Describes the newest local data. This reads the log, so the result is kept until the next start. Unreadable data

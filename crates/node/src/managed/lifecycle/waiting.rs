@@ -75,9 +75,15 @@ impl Lifecycle {
     /// because a leader responds to this status by replacing the member.
     #[must_use]
     pub fn process_status(&self, wanted: &Wanted) -> Option<ProcessStatus> {
+        let joining = self.joining()?;
+        // Without a cluster ID, the status could not tell the leader that the data is foreign.
+        let is_unidentified = joining.found == PriorData::Unknown && self.destination.is_none();
+        if is_unidentified && matches!(joining.wait, Some(Wait::Foreign(_))) {
+            return None;
+        }
         Some(ProcessStatus {
             provenance: self.local_data.as_ref().and_then(Provenance::of_idle),
-            ..self.joining()?.joiner.process_status(wanted)
+            ..joining.joiner.process_status(wanted)
         })
     }
 
@@ -153,6 +159,7 @@ impl Lifecycle {
     }
 
     fn decide_joining(&mut self, inputs: &Inputs, answers: &Answers) -> Result<Option<Next>, StorageError> {
+        let foreign = self.cluster_with_other_ancestry(&inputs.wanted, answers);
         let State::Joining(joining) = &mut self.state else {
             unreachable!("only a joining process has a joiner");
         };
@@ -171,7 +178,11 @@ impl Lifecycle {
             return Ok(Some(self.reconsider_data()));
         }
 
-        match joining.joiner.decide(&inputs.wanted, answers) {
+        let decision = match foreign {
+            Some(cluster) => JoinDecision::Wait(Wait::Foreign(cluster)),
+            None => joining.joiner.decide(&inputs.wanted, answers),
+        };
+        match decision {
             JoinDecision::Wait(wait) => {
                 joining.wait = Some(wait);
                 if let Some(unusable) = &self.unusable

@@ -6,6 +6,7 @@
 
 use crate::codec::frame::ClusterId;
 use crate::recovery::{Condition, Data, LogSummary, Loss, PlanError, Slot, Source, SourceId, Survey};
+use crate::storage::ancestry::Ancestry;
 
 /// The sources of one history. There is at least one, and all have a log summary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,13 +68,20 @@ pub(super) fn sole_contender<'a>(
             .any(|other| other != *history && history.is_obsoleted_by(other, survey))
     };
     let mut contenders = Vec::from_iter(all.iter().filter(is_contender));
-    if contenders.is_empty() {
-        contenders.extend(all);
-    }
+    // The relation is not transitive: a history may be obsolete only because of a successor that is given up too.
+    let is_still_needed = |history: &&History| {
+        !contenders
+            .iter()
+            .any(|contender| contender == history || history.is_obsoleted_by(contender, survey))
+    };
+    let still_needed = Vec::from_iter(all.iter().filter(is_still_needed));
+    contenders.extend(still_needed);
+
     let [first, others @ ..] = &contenders[..] else {
         return Ok(None);
     };
     if others.is_empty() {
+        check_unidentified_data(survey, first)?;
         return Ok(Some(first));
     }
 
@@ -88,7 +96,36 @@ pub(super) fn sole_contender<'a>(
     }
 }
 
+/// Data without a cluster ID is in no history. Fails if a member's latest data is such a copy of another cluster.
+fn check_unidentified_data(survey: &Survey, history: &History) -> Result<(), PlanError> {
+    let ancestry = history.ancestry();
+    for report in survey.reports.values() {
+        // The recovery that created the history has listed the loss of the data of every member that it fenced.
+        let fence_and_recovery = report.fence.as_ref().zip(ancestry.recovery);
+        if fence_and_recovery.is_some_and(|(fence, attempt)| fence.expects_build_of(attempt)) {
+            continue;
+        }
+        let mut copies = report.left_behind(history.cluster);
+        if let Some(outsider) = copies.find(|source| source.data.is_unidentified_outsider(ancestry)) {
+            return Err(PlanError::DifferentClusters(vec![
+                history.representative().clone(),
+                outsider,
+            ]));
+        }
+    }
+    Ok(())
+}
+
 impl History {
+    /// Returns how the cluster was created. A member that has just joined may not have stored that yet.
+    pub(super) fn ancestry(&self) -> &Ancestry {
+        self.sources
+            .iter()
+            .map(|source| &source.data.ancestry)
+            .max_by_key(|ancestry| ancestry.is_recorded())
+            .expect("a history has a source")
+    }
+
     pub(super) fn contains(&self, id: &SourceId) -> bool {
         self.sources.iter().any(|source| source.id == *id)
     }
@@ -172,8 +209,13 @@ impl History {
         if self.is_serving(survey) || other.newest().is_empty() {
             return false;
         }
+        let is_in_use = survey
+            .reports
+            .values()
+            .flat_map(|report| report.left_behind(other.cluster))
+            .any(|source| self.contains(&source.id));
         // No member uses this history, so leaving the running cluster alone discards nothing.
-        if self.members().next().is_none() && other.is_serving(survey) {
+        if !is_in_use && other.is_serving(survey) {
             return true;
         }
         // Members set data aside when they move to another history, and keep it until an operator deletes it.
@@ -183,7 +225,8 @@ impl History {
                 .sources
                 .iter()
                 .any(|source| source.data.ancestry.ancestors.contains_key(&other.cluster));
-        if self.is_set_aside() && other.members().next().is_some() && !is_successor {
+        let was_given_up = self.is_set_aside() && !is_in_use;
+        if was_given_up && other.members().next().is_some() && !is_successor {
             return true;
         }
         // A backup was restored next to the original cluster, which has everything that the backup has.

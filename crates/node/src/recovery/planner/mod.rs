@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use quorate_raft::NodeId;
 
 use self::histories::History;
-use super::{Action, Activity, Data, Intent, MemberReport, Plan, PlanError, Slot, SourceId, Survey};
+use super::{Action, Activity, Intent, MemberReport, Plan, PlanError, Slot, SourceId, Survey};
 
 /// Plans the recovery that fulfills `intent`. This is a pure function, so calling it changes nothing.
 ///
@@ -203,10 +203,11 @@ fn continue_with(survey: &Survey, history: &History, mut rejoining: BTreeSet<Str
             resuming.insert(name.clone());
         }
     }
-    for source in survey.sources() {
-        let is_given_up =
-            matches!(&source.id, SourceId::Member(name, Slot::Current) if rejoining.contains(name));
-        if is_given_up && !history.contains(&source.id) {
+    for source in rejoining
+        .iter()
+        .flat_map(|name| survey.reports[name].left_behind(history.cluster))
+    {
+        if !history.contains(&source.id) {
             losses.extend(histories::loss(history.representative(), &source));
         }
     }
@@ -229,10 +230,10 @@ fn needs_to_rejoin(report: &MemberReport, history: &History) -> bool {
     });
     let has_lost_data = report.usable_in(history.cluster).is_none();
     // A leader adds no member whose most recent data belongs to another cluster.
-    let latest = report.current().or(report.data.values().next_back());
-    let is_admissible = latest
-        .and_then(Data::cluster)
-        .is_none_or(|cluster| cluster == history.cluster);
+    let is_admissible = report.latest().is_none_or(|data| match data.cluster() {
+        Some(cluster) => cluster == history.cluster,
+        None => !data.is_unidentified_outsider(history.ancestry()),
+    });
     let rejoins_automatically = report.is_managed && report.fence.is_none() && is_admissible;
     // A node cannot restart before it has stored a configuration with its ID.
     let membership = report.current().and_then(|data| data.membership.as_ref());

@@ -190,7 +190,11 @@ fn apply_word(report: &mut MemberReport, word: &str) {
             let fence = report.fence.insert(Fence::new(attempt(1)));
             fence.builders.insert((attempt(1), "a".to_owned()));
         }
-        terms => report.data = [(Slot::Current, data_with_log(&report.name, terms))].into(),
+        terms => {
+            report
+                .data
+                .insert(Slot::Current, data_with_log(&report.name, terms));
+        }
     }
 }
 

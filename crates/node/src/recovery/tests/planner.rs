@@ -85,6 +85,46 @@ fn repair_refuses_when_it_is_unnecessary_or_ambiguous() {
 }
 
 #[test]
+fn member_leaves_missed_writes_behind_only_if_the_operator_chooses_a_side() {
+    let keep = Intent::Keep(SourceId::Member("a".to_owned(), Slot::Current));
+    for (returning, refusal, loss) in [
+        ("1111| retired aside", "SplitBrain", "history"),
+        ("1111| retired aside |", "SplitBrain", "history"),
+        ("1111| retired aside 1|", "SplitBrain", "history"),
+        ("1111| retired nameless", "DifferentClusters", "unknown"),
+    ] {
+        let reports = format!("a 12| new serving, b {returning}");
+        check(&Intent::Repair, &[(&reports, refusal)]);
+        check(&keep, &[(&reports, &format!("continue, rejoin b, {loss} in b"))]);
+    }
+    check(
+        &Intent::Repair,
+        &[
+            ("a 12| new serving, b 1111| retired aside | new", "Healthy"),
+            ("a 12| new serving, b 12| new retired nameless", "Healthy"),
+            (
+                "a 12| new serving, b 1| retired nameless fenced",
+                "continue, rejoin b, unknown in b",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn successor_that_is_given_up_makes_no_history_obsolete() {
+    let mut survey = survey("a 12| new foreign serving, b 1111|, backup 12| new");
+    survey.external[0]
+        .data
+        .ancestry
+        .ancestors
+        .insert(OLD, entry(4, 1));
+    assert!(matches!(
+        plan(&survey, &Intent::Repair),
+        Err(PlanError::SplitBrain(_))
+    ));
+}
+
+#[test]
 fn repair_continues_a_cluster_that_can_run() {
     check(
         &Intent::Repair,

@@ -1,0 +1,100 @@
+//! Tests for a member that has missed a recovery, and returns with data on which no node can run.
+
+use quorate_raft::{Entry, HardState, Payload, Write, WriteSeq};
+
+use super::late_mount::open_storage;
+use super::*;
+use crate::storage::ancestry::{Ancestry, Attempt};
+
+const OLD: ClusterId = ClusterId(1);
+const NEW: ClusterId = ClusterId(2);
+const LAST: EntryId = EntryId {
+    index: Index(1),
+    term: Term(1),
+};
+
+#[test]
+fn member_with_a_corrupt_identity_rejoins_only_if_its_entries_are_accounted_for() {
+    let disk = old_member();
+    disk.flip(Path::new(identity::FILE), 0, 0x0f).unwrap();
+    assert!(!asks_to_join(&disk, &recovered_at(EntryId::ZERO)));
+    assert!(asks_to_join(&disk, &recovered_at(LAST)));
+}
+
+#[test]
+fn member_without_an_identity_rejoins_only_a_cluster_with_its_ancestry() {
+    let disk = old_member();
+    disk.remove(Path::new(identity::FILE)).unwrap();
+    assert!(asks_to_join(&disk, &Ancestry::default()));
+    assert!(!asks_to_join(&disk, &recovered_at(LAST)));
+
+    recovered_at(LAST).write(&disk).unwrap();
+    assert!(!asks_to_join(&disk, &Ancestry::default()));
+    assert!(asks_to_join(&disk, &recovered_at(LAST)));
+}
+
+#[test]
+fn entries_of_the_previous_member_id_must_be_accounted_for_too() {
+    let disk = old_member();
+    directory(&disk).set_aside().unwrap();
+    drop(open_storage(&disk, OLD));
+    assert!(!asks_to_join(&disk, &recovered_at(EntryId::ZERO)));
+    assert!(asks_to_join(&disk, &recovered_at(LAST)));
+}
+
+fn old_member() -> MemDisk {
+    let disk = MemDisk::new();
+    let mut storage = open_storage(&disk, OLD);
+    let write = Write {
+        seq: WriteSeq(1),
+        reset: None,
+        hard_state: Some(HardState {
+            term: LAST.term,
+            vote: None,
+        }),
+        entries: vec![Entry {
+            id: LAST,
+            payload: Payload::Noop,
+        }],
+    };
+    storage.append_with(&[write], &[]).unwrap();
+    storage.end().unwrap();
+    disk
+}
+
+fn recovered_at(last: EntryId) -> Ancestry {
+    Ancestry {
+        recovery: Some(Attempt { number: 1, nonce: 1 }),
+        ..Ancestry::default().of_successor(OLD, last)
+    }
+}
+
+/// True if the leader of the cluster with `ancestry` would add a process whose data is on `disk`, but set aside.
+fn asks_to_join(disk: &MemDisk, ancestry: &Ancestry) -> bool {
+    let disk = disk.fork();
+    directory(&disk).set_aside().unwrap();
+    let wanted: Arc<Wanted> = Arc::new("a=h:1,b=h:2,c=h:3".parse().unwrap());
+    let serving = Status {
+        leader: Some(NodeId(1)),
+        ..status()
+    };
+    let peer = ProcessStatus::of_member("b", NEW, &serving, &wanted, true).with_ancestry(ancestry);
+    let answers = Answers::from_iter([("h:2".to_owned(), peer)]);
+    let inputs = Inputs {
+        wanted: Arc::clone(&wanted),
+        now: Duration::ZERO,
+        fresh_id: NodeId(77),
+        backup: Backup::Absent,
+        expects_cluster: false,
+    };
+
+    let mut process = Lifecycle::new("a", directory(&disk));
+    // Following a successor starts the process over.
+    for _ in 0..2 {
+        assert_eq!(process.start(&wanted).unwrap(), None);
+        process.addresses_to_poll(&inputs);
+        process.decide(&inputs, &answers).unwrap();
+    }
+    let state = process.process_status(&wanted).map(|status| status.state);
+    matches!(state, Some(State::Unjoined(joiner)) if wanted.admits(joiner.prior_data, NEW))
+}
