@@ -21,7 +21,7 @@ fn run_in(profile: &str, seed: u64, trace_lines: usize) -> Report {
 fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
     for seed in [
-        0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 183, 2155, 2389, 15, 4, 149, 121, 649, 4505,
+        0, 1, 5, 7, 17, 19, 29, 37, 66, 86, 91, 140, 163, 183, 2155, 2389, 15, 4, 149, 121, 649, 4505, 102,
     ] {
         marks.add(&run(seed, 0).marks);
     }
@@ -44,7 +44,7 @@ fn a_few_seeds_keep_all_rules_and_reach_all_rare_paths() {
 #[test]
 fn recovery_seeds_keep_all_rules_and_reach_all_rare_paths() {
     let mut marks = Marks::new();
-    for seed in [5, 7, 12, 21, 54, 200, 201, 202, 264, 3198] {
+    for seed in [63, 84, 86, 248, 259, 343, 410, 502, 791] {
         marks.add(&run_in("recovery", seed, 0).marks);
     }
     let (reached, missing): (Vec<_>, Vec<_>) = marks.of_recovery().partition(|(_, count)| *count > 0);

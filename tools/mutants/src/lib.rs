@@ -256,6 +256,8 @@ mutants! {
     M199 Recovery "A returning member rejoins although it has writes that the recovery missed.";
     M200 Recovery "A recovery does not plan again after the members have stopped.";
     M201 Recovery "A rebuild leaves the members that have a leader running.";
+    M202 Recovery "A recovery ranks sources only by their commit index.";
+    M203 Recovery "A recovery is canceled after its build has started.";
 }
 
 impl fmt::Display for Mutant {

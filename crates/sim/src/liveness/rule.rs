@@ -88,16 +88,6 @@ impl ServiceRule {
         invariant.require(holds, || format!("{self}: {}", detail()))
     }
 
-    pub(crate) fn is_of_recovery(self) -> bool {
-        matches!(
-            self,
-            Self::RecoveryKeepsWrites
-                | Self::SplitBrainIsReported
-                | Self::RefusalsChangeNothing
-                | Self::RecoveriesConverge
-        )
-    }
-
     /// The rule that the details of a failure begin with, and the rest of them.
     pub(crate) fn split(detail: &str) -> Option<(Self, &str)> {
         let split = |(rule, name): (Self, &str)| Some((rule, detail.strip_prefix(name)?.strip_prefix(": ")?));

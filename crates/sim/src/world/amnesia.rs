@@ -137,18 +137,20 @@ impl Amnesia {
         event: &Event,
     ) -> Result<(), Violation> {
         let server = cluster.server(node);
+        // A managed process sets disputed data aside when it takes a new member ID.
+        let (_, member) = server.owner;
         // As in production, a disk that refuses this write does not end the node.
         if let (Event::LeaderLacksCommitted(lacking), Some(process)) = (event, &server.process)
             && process.progress.dispute(lacking.to).is_ok()
             && !server.is_full
         {
-            self.disputes.insert(node, lacking.to);
+            self.disputes.insert(member, lacking.to);
         }
         if let Event::Committed { index } = event {
-            self.disputes.retain(|of, own| *of != node || *own >= *index);
+            self.disputes.retain(|of, own| *of != member || *own >= *index);
         }
         let is_replaced = matches!(event, Event::SnapshotInstalled { .. }) && !self.changed.contains(&node);
-        Invariant::SilentLoss.require(!(is_replaced && self.disputes.contains_key(&node)), || {
+        Invariant::SilentLoss.require(!(is_replaced && self.disputes.contains_key(&member)), || {
             format!(
                 "{node} replaced its log with a snapshot (\"{event}\") although it had detected that the \
                  leader was missing committed entries, so those entries may be lost"

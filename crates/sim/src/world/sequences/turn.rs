@@ -243,8 +243,7 @@ impl World {
                 .note_write(&self.env, &self.cluster, &mut self.backup, node, response.id);
             let (cluster, _) = self.cluster.server(node).owner;
             self.recoveries
-                .ledger
-                .note_acknowledged(node, cluster, response.id);
+                .note_acknowledged(&mut self.env, node, cluster, response.id);
         }
         self.clients.on_reply(&mut self.env, &self.oracle, reply)
     }

@@ -22,6 +22,7 @@ use super::{Checked, HealingMark, host_of, letter, machine};
 use crate::invariant::Violation;
 use crate::liveness::ServiceRule;
 use crate::ports::DriverOutputs;
+use crate::scenario::Scenario;
 use crate::schedule::Time;
 use crate::world::cluster::Cluster;
 use crate::world::environment::Environment;
@@ -64,6 +65,10 @@ pub(super) struct History {
     /// The index of the last of these.
     pub(super) changed: Index,
     pub(super) acknowledged: Vec<EntryId>,
+    /// True once a member has voted or acknowledged entries with an old copy of its data.
+    has_used_old_copy: bool,
+    /// True once that has cost the cluster a committed entry.
+    has_diverged: bool,
 }
 
 impl ManagedChecker {
@@ -73,6 +78,8 @@ impl ManagedChecker {
             && data.condition == Condition::Stale
         {
             data.condition = Condition::Sound;
+            data.was_stale = true;
+            self.of_mut(data.cluster).has_used_old_copy = true;
             self.has_forgotten = true;
         }
     }
@@ -287,7 +294,10 @@ impl ManagedChecker {
                 event,
                 Event::SecondLeader { .. } | Event::EntriesLost { .. } | Event::LeaderLacksCommitted(_)
             );
-            ServiceRule::WritesAreKept.require(!is_loss, || format!("{node} {event}"))?;
+            if is_loss {
+                self.of_mut(data.cluster)
+                    .note_lost_entry(env, format!("{node} {event}"))?;
+            }
         }
         for entry in outputs.tasks.iter().flat_map(|task| &task.entries) {
             self.check_commit(env, cluster, hosts, node, entry)?;
@@ -305,18 +315,24 @@ impl ManagedChecker {
     ) -> Checked {
         let cluster_id = cluster.server(node).owner.0;
         let id = entry.id;
-        let history = self.of(cluster_id);
-        if let Some(known) = history.committed.get(&id.index) {
+        if let Some(known) = self.of(cluster_id).committed.get(&id.index) {
             // A quorum of old copies can use a term a second time, so equal IDs do not imply equal entries.
             let is_stripped = known.payload == Payload::Stripped || entry.payload == Payload::Stripped;
             let is_same = known.id == id && (is_stripped || known.payload == entry.payload);
-            return ServiceRule::WritesAreKept.require(is_same, || {
-                format!(
-                    "{node} applied entry {id}, which differs from the committed entry {}",
-                    known.id
-                )
-            });
+            if is_same {
+                // If a witness has applied the entry first, later commands would be compared with nothing.
+                if known.payload == Payload::Stripped {
+                    self.of_mut(cluster_id).committed.insert(id.index, entry.clone());
+                }
+                return Ok(());
+            }
+            let detail = format!(
+                "{node} applied entry {id}, which differs from the committed entry {}",
+                known.id
+            );
+            self.of_mut(cluster_id).note_lost_entry(env, detail)?;
         }
+        let history = self.of(cluster_id);
         if let Some(other) = self
             .current
             .filter(|current| *current != cluster_id && !self.is_forked)
@@ -380,6 +396,8 @@ impl ManagedChecker {
             committed: BTreeMap::new(),
             changed: Index::ZERO,
             acknowledged,
+            has_used_old_copy: false,
+            has_diverged: false,
         });
     }
 
@@ -408,6 +426,11 @@ impl ManagedChecker {
 
     pub(super) fn clusters(&self) -> &[History] {
         &self.clusters
+    }
+
+    /// True if old copies have made `cluster` lose a committed entry.
+    pub(super) fn has_diverged(&self, cluster: ClusterId) -> bool {
+        self.of(cluster).has_diverged
     }
 
     pub(super) fn was_stale_data_used(&self) -> bool {
@@ -451,6 +474,15 @@ impl ManagedChecker {
     /// Returns the violation that [`Self::defer`] has kept, if any.
     pub(super) fn take_deferred(&mut self) -> Checked {
         self.found.take().map_or(Ok(()), Err)
+    }
+}
+
+impl History {
+    /// Reports a violation of G3, unless a disaster has restored this cluster from old copies. Raft cannot prevent that
+    /// loss, and the run continues in order to check the recoveries that follow.
+    fn note_lost_entry(&mut self, env: &Environment, detail: String) -> Checked {
+        self.has_diverged = self.has_used_old_copy && env.scenario() == Scenario::Recovery;
+        ServiceRule::WritesAreKept.require(self.has_diverged, || detail)
     }
 }
 

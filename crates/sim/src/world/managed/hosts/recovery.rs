@@ -128,10 +128,8 @@ pub(in crate::world::managed) fn replay_log(
     let last = opened.stored.last.index;
     let mut replay = Replay::of_snapshot(machine, storage.snapshots(), &opened.stored.snapshot)?;
     while replay.last().index < last {
-        for entry in storage
-            .reader()
-            .entries(replay.last().index.next(), last, u64::MAX)?
-        {
+        let next = replay.last().index.next();
+        for entry in storage.reader().entries(next, last, u64::MAX)? {
             replay.apply(entry)?;
         }
     }

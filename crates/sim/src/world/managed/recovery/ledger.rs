@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_node::codec::frame::ClusterId;
-use quorate_node::recovery::{Action, Intent, Loss, Plan, Slot, SourceId};
+use quorate_node::recovery::{Action, Intent, Loss, Plan, SourceId};
 use quorate_raft::{EntryId, Index, NodeId};
 
 use crate::digest::Digest;
@@ -59,12 +59,7 @@ impl Ledger {
         self.parents.insert(after, before);
     }
 
-    pub(in crate::world) fn note_acknowledged(
-        &mut self,
-        machine: NodeId,
-        cluster: ClusterId,
-        entry: EntryId,
-    ) {
+    pub(super) fn note_acknowledged(&mut self, machine: NodeId, cluster: ClusterId, entry: EntryId) {
         if let Some(state) = self.applied.get(&(machine, entry.index)) {
             self.acknowledged.insert(*state, (cluster, entry));
         }
@@ -72,6 +67,13 @@ impl Ledger {
 
     pub(in crate::world::managed) fn note_origin(&mut self, cluster: ClusterId, state: Digest) {
         self.origins.insert(cluster, state);
+    }
+
+    /// Stops tracking the writes of clusters in which old copies have overwritten committed entries. An entry ID no
+    /// longer identifies a write there, so no planner could compare their logs.
+    pub(in crate::world::managed) fn forget_writes_of(&mut self, has_diverged: impl Fn(ClusterId) -> bool) {
+        self.acknowledged
+            .retain(|_, (cluster, _)| !has_diverged(*cluster));
     }
 
     /// Checks a plan that has become final, against the sources that its survey has reached.
@@ -105,11 +107,12 @@ impl Ledger {
                     plan.intent != Intent::Repair
                 };
                 // Paper, figure 8: an entry of a later term beats one that no reachable source knows to be committed.
+                let is_known_committed = sources
+                    .values()
+                    .any(|other| other.cluster == chosen.cluster && other.committed >= entry.index);
                 let is_undecidable = matches!(listed, Some(Loss::Conflicting(_)))
                     && chosen.last.term > source.last.term
-                    && sources
-                        .values()
-                        .all(|it| it.cluster != chosen.cluster || it.committed < entry.index);
+                    && !is_known_committed;
                 let was_given_up = !is_same_cluster && self.given_up.contains(&write);
                 RULE.require(
                     (is_requested && listed.is_some()) || is_undecidable || was_given_up,
@@ -160,14 +163,16 @@ impl Ledger {
         let continuing = sources.values().filter(|source| source.cluster == cluster);
         let states = Vec::from_iter(continuing.filter_map(|source| source.state));
         let kept = BTreeSet::from_iter(states.iter().flat_map(|state| self.writes_in(Some(*state))));
-        for name in &plan.rejoining {
-            let id = SourceId::Member(name.clone(), Slot::Current);
-            let Some(source) = sources.get(&id).filter(|source| source.cluster != cluster) else {
-                continue;
-            };
-            if matches!(plan.intent, Intent::Keep(_)) && listed_loss(plan, &id).is_some() {
+        let left_behind = sources.iter().filter(|(id, source)| {
+            let is_rejoining = matches!(id, SourceId::Member(name, _) if plan.rejoining.contains(name));
+            is_rejoining && source.cluster != cluster
+        });
+        for (id, source) in left_behind.clone() {
+            if matches!(plan.intent, Intent::Keep(_)) && listed_loss(plan, id).is_some() {
                 self.give_up(source, &kept);
             }
+        }
+        for (id, source) in left_behind {
             let lost = &self.writes_in(source.state) - &kept;
             // If only a witness of the cluster was reached, the sources do not show what the cluster has.
             RULE.require(states.is_empty() || lost.is_subset(&self.given_up), || {

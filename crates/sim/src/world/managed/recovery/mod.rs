@@ -20,7 +20,9 @@ pub(super) mod session;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_node::codec::frame::ClusterId;
 use quorate_node::recovery::{Build, Instruction, Intent};
+use quorate_raft::{EntryId, NodeId};
 
 use self::ledger::Ledger;
 use self::reports::BackedUp;
@@ -29,7 +31,7 @@ use super::Event;
 use crate::schedule::Time;
 use crate::world::environment::Environment;
 
-/// The state of the disasters and their recoveries. It is plain data, which the sequences use.
+/// The state of the disasters and their recoveries.
 #[derive(Default)]
 pub(in crate::world) struct Recoveries {
     pub(in crate::world) ledger: Ledger,
@@ -43,16 +45,20 @@ pub(in crate::world) struct Recoveries {
     pub(super) backup: Vec<BackedUp>,
     /// The time of the latest disaster.
     pub(super) struck: Option<Time>,
+    /// The host that [`Disaster::MissedWrite`] has partitioned, until the next write is acknowledged.
+    pub(super) lagging: Option<usize>,
     /// True once a plan has been executed without some member.
     pub(super) has_missed_member: bool,
     /// How the latest command has ended, for the report of a violation.
     pub(super) last_outcome: String,
 }
 
+/// A scheduled step of a disaster or a recovery.
 #[derive(Debug)]
 pub(in crate::world) enum RecoveryEvent {
     /// The backup advances, the rules are checked, and a disaster or a command may begin.
     Tick,
+    /// A disaster happens, unless the faults have ended.
     Strike(Disaster),
     /// A file-level backup of this host is taken.
     Copy(usize),
@@ -78,6 +84,10 @@ pub(in crate::world) struct ProcessId {
 pub(in crate::world) enum Disaster {
     /// Most hosts lose their data, or are down for a long time.
     QuorumLoss,
+    /// One host is partitioned, and the next acknowledged write triggers [`Self::PowerFailure`].
+    MissedWrite,
+    /// All hosts except this one crash before they have stored the latest commit index, and a quorum is lost.
+    PowerFailure(usize),
     /// All hosts lose their data.
     TotalLoss,
     /// All hosts are restored from copies that were taken at different times.
@@ -92,6 +102,22 @@ pub(in crate::world) enum Disaster {
     SuspectMember,
     /// The operators want to switch to the other site.
     Maintenance,
+}
+
+impl Recoveries {
+    /// Records that the node on `machine` has acknowledged a write.
+    pub(in crate::world) fn note_acknowledged(
+        &mut self,
+        env: &mut Environment,
+        machine: NodeId,
+        cluster: ClusterId,
+        entry: EntryId,
+    ) {
+        self.ledger.note_acknowledged(machine, cluster, entry);
+        if let Some(host) = self.lagging.take() {
+            RecoveryEvent::Strike(Disaster::PowerFailure(host)).after(env, Duration::ZERO);
+        }
+    }
 }
 
 impl RecoveryEvent {

@@ -75,7 +75,7 @@ impl BackedUp {
 impl Image {
     pub(in crate::world::managed) fn of(cluster: &Cluster, hosts: &Hosts, host: usize) -> Self {
         let (disk, volume) = hosts.copy_of(cluster, host);
-        // Only these two files keep a node from opening a retired or damaged directory.
+        // Only these two files keep a node from opening a retired or corrupt directory.
         for data in volume.all() {
             let path = Path::new(data.path.as_deref().unwrap_or_default());
             let _ = disk.remove(&path.join("PROGRESS"));

@@ -1,4 +1,4 @@
-//! Checks that recoveries cause no hidden split brain (G18), and finds out whether they have converged (G20).
+//! Checks that recoveries cause no hidden split brain (G18), and determines whether they have converged (G20).
 
 use std::collections::BTreeMap;
 

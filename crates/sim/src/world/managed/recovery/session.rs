@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_node::recovery::{Coordinator, Instruction, Intent, SourceId, Stage, Survey};
+use quorate_node::storage::ancestry::Attempt;
 
 use super::ledger::{Ledger, Sources};
 use super::reports::{BackedUp, Image, peers_of, report_of};
@@ -43,6 +44,7 @@ impl Session {
         let mut survey = Survey::default();
         letter(host).clone_into(&mut survey.local);
         survey.peers = peers_of(&hosts.host(host).list);
+        survey.was_backup_read_first = true;
         // Operators who choose a side also give up any builder that they cannot reach.
         if matches!(intent, Intent::Keep(_)) {
             survey.abandoned = survey.peers.keys().cloned().collect();
@@ -85,11 +87,7 @@ impl Session {
             && let Some(report) = report_of(cluster, hosts, host)?
         {
             self.survey.reports.insert(report.name.clone(), report);
-            if self
-                .coordinator
-                .as_ref()
-                .is_some_and(|it| it.stage() == Stage::Fencing)
-            {
+            if self.coordinator.as_ref().map(Coordinator::stage) == Some(Stage::Fencing) {
                 self.images.push(Image::of(cluster, hosts, host));
             }
         }
@@ -138,6 +136,14 @@ impl Session {
             }
         }
         sources
+    }
+
+    /// Returns the host on which the latest survey has found the cluster that `attempt` has built.
+    pub(in crate::world::managed) fn finished_builder(&self, attempt: Attempt) -> Option<usize> {
+        self.survey.reports.iter().find_map(|(name, report)| {
+            let is_built = report.current()?.ancestry.recovery == Some(attempt);
+            is_built.then(|| name_in(name))
+        })
     }
 
     pub(in crate::world::managed) fn has_reached_all(&self) -> bool {

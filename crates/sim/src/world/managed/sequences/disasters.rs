@@ -1,4 +1,4 @@
-//! The course of the scenario `recovery`: its events, its backup and its disasters.
+//! Dispatches the events of the scenario `recovery`, advances its backup, and injects its disasters.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ impl World {
             RecoveryEvent::Copy(host) => {
                 self.hosts.host_mut(host).backup = Some(self.hosts.copy_of(&self.cluster, host));
                 // If the member is restarted for its backup, the later copies of its peers show that this one is old.
-                if !self.env.seed().is_multiple_of(8) && !self.env.are_faults_over() {
+                let is_offline_backup = !self.env.seed().is_multiple_of(8);
+                if is_offline_backup && !self.env.are_faults_over() {
                     self.crash(host, Duration::ZERO);
                 }
             }
@@ -87,16 +88,19 @@ impl World {
     fn finish_recoveries(&mut self, leader: usize) -> Checked {
         let last = BackedUp::of(&mut self.cluster, leader).contents;
         let state = last.state.expect("a leader has a state");
-        self.recoveries
-            .ledger
-            .check_final_state(last.cluster, last.committed, state)?;
+        if !self.checker.has_diverged(last.cluster) {
+            self.recoveries
+                .ledger
+                .check_final_state(last.cluster, last.committed, state)?;
+        }
         self.convergence.end(&mut self.env, HealingMark::Converged);
         Ok(())
     }
 
     /// Two of three runs have a backup. It belongs to one cluster until a successor takes it over.
     fn advance_backup(&mut self) {
-        if self.env.seed().is_multiple_of(3) || self.env.managed_rng().coin() {
+        let has_backup = !self.env.seed().is_multiple_of(3);
+        if !has_backup || self.env.managed_rng().coin() {
             return;
         }
         for (cluster, host) in leaders(&self.cluster, &self.hosts) {
@@ -118,7 +122,12 @@ impl World {
     /// Draws a disaster, and lets some members fall behind until it strikes.
     fn prepare_disaster(&mut self) {
         let mut choices = vec![Disaster::QuorumLoss; 3];
-        choices.extend([Disaster::FileCopies, Disaster::Partition, Disaster::SuspectMember]);
+        choices.extend([
+            Disaster::MissedWrite,
+            Disaster::FileCopies,
+            Disaster::Partition,
+            Disaster::SuspectMember,
+        ]);
         if !self.recoveries.backup.is_empty() {
             choices.extend([Disaster::TotalLoss, Disaster::BadWrite]);
         }
@@ -149,6 +158,21 @@ impl World {
             Disaster::QuorumLoss => {
                 for host in &hosts[..=hosts.len() / 2] {
                     self.lose_host(*host, rng);
+                }
+            }
+            Disaster::MissedWrite => {
+                self.isolate_host(hosts[0], SHORT_OUTAGE);
+                self.recoveries.lagging = Some(hosts[0]);
+            }
+            Disaster::PowerFailure(spared) => {
+                let quorum = hosts.len() / 2 + 1;
+                hosts.retain(|host| *host != spared);
+                for (position, host) in hosts.into_iter().enumerate() {
+                    if position < quorum {
+                        self.lose_host(host, rng);
+                    } else {
+                        self.crash(host, Duration::ZERO);
+                    }
                 }
             }
             Disaster::SiteLoss => {
@@ -205,7 +229,7 @@ impl World {
         );
     }
 
-    fn isolate_host(&mut self, host: usize, lasts: Duration) {
+    pub(super) fn isolate_host(&mut self, host: usize, lasts: Duration) {
         let around = Cut::around(machine(host), &self.cluster.remaining_nodes());
         cut(&mut self.env, &mut self.cluster, around, lasts);
     }

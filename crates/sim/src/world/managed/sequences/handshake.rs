@@ -141,8 +141,9 @@ impl World {
             }
             Objection::OldCopy(proof) => {
                 let data = self.hosts.data_mut(host);
-                let condition = data.map(Data::refuse);
-                ServiceRule::MistakesChangeNothing.require(condition != Some(Condition::Sound), || {
+                let was_stale = data.as_ref().is_some_and(|data| data.was_stale);
+                let was_sound = data.map(Data::refuse) == Some(Condition::Sound);
+                ServiceRule::MistakesChangeNothing.require(was_stale || !was_sound, || {
                     format!(
                         "{to} mistook the intact data directory of {} for an outdated copy: {proof}",
                         machine(host)

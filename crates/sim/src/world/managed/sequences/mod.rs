@@ -248,12 +248,8 @@ impl World {
         for host in self.hosts.hosts() {
             if let Some(Blocker::Contested(Conflict::Mounted(cluster))) = self.hosts.blocker(host) {
                 let note = format!("{SET_ASIDE}/undecided-{cluster}");
-                has_accepted |= self
-                    .cluster
-                    .server(machine(host))
-                    .disk
-                    .remove_dir(note.as_ref())
-                    .is_ok();
+                let disk = &self.cluster.server(machine(host)).disk;
+                has_accepted |= disk.remove_dir(note.as_ref()).is_ok();
             }
         }
         has_accepted
@@ -345,10 +341,10 @@ impl World {
     }
 
     /// Ends the run early if a rule is broken after an old copy has taken part. No assertion is excused, and neither
-    /// is a rule for recoveries, which must cope with old copies.
+    /// is any rule in the scenario `recovery`, which must cope with old copies.
     pub(in crate::world) fn excuse(&mut self, violation: Violation) -> Checked {
         let is_excusable =
-            ServiceRule::split(&violation.detail).is_some_and(|(rule, _)| !rule.is_of_recovery());
+            ServiceRule::split(&violation.detail).is_some() && self.env.scenario() != Scenario::Recovery;
         if !self.checker.was_stale_data_used() || !is_excusable {
             return Err(violation);
         }

@@ -21,6 +21,7 @@ type Flow = ControlFlow<String>;
 
 impl World {
     pub(super) fn consider_session(&mut self) {
+        // A command starts with a probability of one in `odds`.
         let odds = match self.recoveries.sessions.len() {
             0 => 2,
             1 if !self.env.are_faults_over() => 10,
@@ -51,7 +52,7 @@ impl World {
             .sessions
             .remove(&nonce)
             .expect("a session ends between surveys");
-        let is_killed = !self.env.are_faults_over() && self.env.managed_rng().below(KILL_ODDS) == 0;
+        let is_killed = self.draw_interruption(KILL_ODDS);
         let flow = match session.coordinator.take() {
             _ if is_killed || !self.hosts.is_running(session.local) => Flow::Break("was killed".to_owned()),
             None => self.make_plan(&mut session, nonce)?,
@@ -80,10 +81,8 @@ impl World {
         });
         let coordinator = Coordinator::new(&session.survey, plan, nonce);
         let plan = coordinator.plan();
-        if plan
-            .rebuild()
-            .is_some_and(|rebuild| matches!(rebuild.source.id, SourceId::Backup(_)))
-        {
+        let source = plan.rebuild().map(|rebuild| &rebuild.source.id);
+        if matches!(source, Some(SourceId::Backup(_))) {
             let saved = if plan.intent.is_point_in_time() {
                 self.env.managed_rng().pick(&session.backup)
             } else {
@@ -113,6 +112,7 @@ impl World {
             PlanError::SplitBrain(sides) | PlanError::DifferentClusters(sides) => {
                 Intent::Keep(self.env.managed_rng().pick(sides).id.clone())
             }
+            PlanError::RolledBack(backup) => Intent::Keep(backup.id.clone()),
             PlanError::BuilderUnreachable(_) if self.env.managed_rng().below(4) == 0 => {
                 self.env.reach_healing(HealingMark::BuilderGivenUp);
                 Intent::Keep(SourceId::Member(session.survey.local.clone(), Slot::Current))
@@ -140,9 +140,18 @@ impl World {
 
     fn coordinate(&mut self, session: &mut Session, mut coordinator: Coordinator) -> Checked<Flow> {
         let before = coordinator.stage();
-        let is_interrupted = !self.env.are_faults_over() && self.env.managed_rng().below(KILL_ODDS) == 0;
+        // A cancellation is most dangerous if the new cluster exists, but the coordinator has not noticed that yet.
+        let unnoticed_builder = session
+            .finished_builder(coordinator.attempt())
+            .filter(|_| before == Stage::Building);
+        let odds = unnoticed_builder.map_or(KILL_ODDS, |_| LATE_CANCEL_ODDS);
+        let is_interrupted = self.draw_interruption(odds);
         if is_interrupted || self.env.now().since(session.since) > PATIENCE {
             session.send(&mut self.env, &self.cluster, &self.hosts, coordinator.cancel());
+            // Otherwise the new cluster would stop any members that wrongly resume, before they elect a leader.
+            if is_interrupted && let Some(builder) = unnoticed_builder {
+                self.isolate_host(builder, BUILDER_PARTITION);
+            }
             return Ok(Flow::Break(format!("was canceled in stage {before:?}")));
         }
         let step = match coordinator.step(&session.survey) {
@@ -168,6 +177,7 @@ impl World {
             let plan = coordinator.plan();
             let ledger = &mut self.recoveries.ledger;
             let sources = session.sources(&self.env, &mut self.cluster, &mut self.keyspace, ledger);
+            ledger.forget_writes_of(|cluster| self.checker.has_diverged(cluster));
             ledger.check_plan(&mut self.env, plan, &sources)?;
             self.recoveries.has_missed_member |= plan.rebuild().is_some() && !session.has_reached_all();
         }
@@ -179,6 +189,11 @@ impl World {
         session.send(&mut self.env, &self.cluster, &self.hosts, step.send);
         session.coordinator = Some(coordinator);
         Ok(Flow::Continue(()))
+    }
+
+    /// Returns true with a probability of one in `odds`, until the faults end.
+    fn draw_interruption(&mut self, odds: u64) -> bool {
+        !self.env.are_faults_over() && self.env.managed_rng().below(odds) == 0
     }
 }
 
@@ -198,7 +213,11 @@ fn mark_of(plan: &Plan) -> HealingMark {
     }
 }
 
-/// One survey in so many is followed by a kill, and as many by a cancellation.
+/// After each survey, a command is killed with a probability of one in this number. The same applies to cancellations.
 const KILL_ODDS: u64 = 25;
+/// The odds of a cancellation immediately after the builder has installed the new cluster.
+const LATE_CANCEL_ODDS: u64 = 6;
+/// Long enough for the other members to hold an election.
+const BUILDER_PARTITION: Duration = Duration::from_secs(4);
 /// The longest time that a command waits in one stage.
 const PATIENCE: Duration = Duration::from_secs(12);

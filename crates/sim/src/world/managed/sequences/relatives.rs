@@ -17,11 +17,8 @@ impl World {
         }
         let mut answers = Vec::new();
         let mut has_met_other_leader = false;
-        for peer in self
-            .hosts
-            .hosts()
-            .filter(|peer| *peer != host && self.cluster.connects(host, *peer))
-        {
+        let is_reachable = |peer: &usize| *peer != host && self.cluster.connects(host, *peer);
+        for peer in self.hosts.hosts().filter(is_reachable) {
             let Some(node) = self.cluster.node(peer) else {
                 continue;
             };
