@@ -109,6 +109,7 @@ impl Member {
         match frame {
             Frame::Message(envelope) => self.step(Input::Receive(envelope)),
             Frame::SnapshotOffer(offer) => self.step(Input::Receive(offer.announcement)),
+            Frame::Inquiry(inquiry) => drop(quorate_node::succession::Claim::of(&inquiry)),
             _ => {}
         }
     }

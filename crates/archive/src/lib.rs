@@ -75,6 +75,7 @@ mod replay;
 mod retention;
 mod shipper;
 mod survey;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -91,4 +92,5 @@ pub use objects::{Point, rfc3339};
 pub use policy::Policy;
 pub use replay::{Goal, Moment, Replayed, Workspace};
 pub use survey::{Loss, Span, Survey};
+pub use takeover::Takeover;
 pub use tracker::BackupProblem;

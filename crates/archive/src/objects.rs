@@ -76,6 +76,8 @@ pub(crate) struct LogChunk {
     /// Whether release 0.2.0 has written to this lineage. That release writes no closing chunks, so all earlier
     /// lineages count as closed.
     pub(crate) closes_earlier: bool,
+    /// In the closing chunk of an automatic restore, the restored cluster. It may have acknowledged writes.
+    pub(crate) restored_as: Option<ClusterId>,
 }
 
 /// The checksums of the last entries up to some index. Comparing index and term is not enough for clones of a cluster:

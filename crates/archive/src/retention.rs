@@ -237,6 +237,7 @@ mod tests {
             closed_for: None,
             highest_before: 0,
             closes_earlier: false,
+            restored_as: None,
         };
         Tip {
             lineage: Lineage(lineage),

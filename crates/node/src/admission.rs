@@ -15,13 +15,13 @@ use quorate_raft::{NodeId, RoleKind, Status};
 use quorate_wal::Disk;
 
 use crate::codec::frame::{self, ClusterId, Hello};
-use crate::codec::{Incarnation, Origin, Refusal, StartRecord, StreamKind, Welcome};
+use crate::codec::{Incarnation, Introduction, Origin, Refusal, StartRecord, StreamKind, Welcome};
 use crate::founding::{Founding, OriginError};
 use crate::roster::Roster;
 use crate::storage::{
     AtAddress, Identity, KnownPeers, OldCopy, PeerStarts, ProgressFile, StorageError, Unproven,
 };
-use crate::succession::Relatives;
+use crate::succession::{Claim, FirstElection, LoneBootstrap, Provenance, Relatives};
 
 /// What a node has recorded about its peers, and the identity that it presents to them.
 #[derive(Debug)]
@@ -38,6 +38,10 @@ pub struct Admission {
     removed_by: BTreeSet<NodeId>,
     /// The clusters that have a common origin with this one.
     pub relatives: Relatives,
+    /// The ends of the peers' logs, which matter until there is a leader.
+    pub first_election: FirstElection,
+    /// Whether this node may be a member of another cluster that has lost its data.
+    pub lone_bootstrap: LoneBootstrap,
     /// True if the last status had a leader.
     has_leader: bool,
 }
@@ -115,6 +119,8 @@ impl Admission {
             founding: Founding::default(),
             removed_by: BTreeSet::new(),
             relatives: Relatives::open(disk.as_ref(), identity.cluster),
+            first_election: FirstElection::default(),
+            lone_bootstrap: LoneBootstrap::new(progress.start()),
             has_leader: false,
         })
     }
@@ -218,6 +224,27 @@ impl Admission {
         self.relatives.on_replaced()
     }
 
+    /// Handles the report that another cluster has a member at this node's address. True if this node must stop.
+    pub fn on_claim(&mut self, claim: &Claim, roster: &Roster) -> bool {
+        let has_had_peers = !self.known.nodes().is_empty() || roster.configuration().members().len() != 1;
+        let is_restored = self.relatives.provenance().ancestry.is_recorded();
+        !has_had_peers && !is_restored && self.lone_bootstrap.on_claim(claim)
+    }
+
+    /// True if the node that gave `answer` at `address` has bootstrapped a cluster in place of a member of this one.
+    #[must_use]
+    pub fn is_wiped_member(&self, address: &str, answer: &Introduction, roster: &Roster) -> bool {
+        let is_alone = answer.members.members().len() == 1;
+        let is_original = Provenance::of(answer).is_some_and(|data| !data.ancestry.is_recorded());
+        // A member that has never connected may have been added with a mistyped address.
+        let mut contacts = roster.contacts().iter();
+        let is_member =
+            contacts.any(|(node, contact)| contact.address == address && self.known.has_seen(*node));
+        let ancestry = &self.relatives.provenance().ancestry;
+        let is_former_member = ancestry.peers.contains(address) && ancestry.replaces(answer.cluster);
+        is_alone && is_original && (is_member || is_former_member)
+    }
+
     /// True if the last status had a leader.
     #[must_use]
     pub fn has_leader(&self) -> bool {
@@ -227,6 +254,9 @@ impl Admission {
     /// Notes whether there is a leader. A leader also records the committed entries that its followers have acknowledged.
     pub fn note_status(&mut self, status: &Status) {
         self.has_leader = status.leader.is_some();
+        if self.has_leader {
+            self.first_election.on_leader();
+        }
         self.relatives.note_status(status);
         if status.role != RoleKind::Leader {
             return;
@@ -276,10 +306,13 @@ impl Admission {
         match self.known.incarnation_of(peer) {
             None => Err(Objection::Need(Need::Record(seen))),
             Some(known) if known != seen => Err(Objection::LostDirectory(known)),
-            Some(_) => match start {
-                Some(start) => self.starts.meet(peer, &start).map_err(Objection::OldCopy),
-                None => Ok(()),
-            },
+            Some(_) => {
+                if let Some(start) = start {
+                    self.starts.meet(peer, &start).map_err(Objection::OldCopy)?;
+                    self.first_election.meet(peer, start.last);
+                }
+                Ok(())
+            }
         }
     }
 }

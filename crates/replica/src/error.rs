@@ -260,6 +260,18 @@ pub enum StartError {
     /// The operating system failed to provide a thread, random bytes or an event queue.
     #[error("failed to allocate system resources for the node: {0}")]
     System(std::io::Error),
+    /// The data directory is newly restored, and a node in [`Config::peers`](crate::Config::peers) runs another cluster.
+    #[error(
+        "the data directory was restored as a new cluster, but the peer at {address} is running cluster \
+         {cluster}, so starting it could cause split brain. Stop that cluster, and restore every member from \
+         the same backup. To repair a single member, use `Replica::replace` instead of a restore"
+    )]
+    OtherCluster {
+        /// The peer's address.
+        address: String,
+        /// The cluster that it runs.
+        cluster: crate::config::ClusterId,
+    },
 }
 
 impl StartError {
@@ -280,9 +292,12 @@ impl StartError {
         match self {
             Self::Storage(error) => error.names_directory(),
             Self::State { .. } => true,
-            Self::Config { .. } | Self::Core(_) | Self::Listen { .. } | Self::Tls(_) | Self::System(_) => {
-                false
-            }
+            Self::Config { .. }
+            | Self::Core(_)
+            | Self::Listen { .. }
+            | Self::Tls(_)
+            | Self::System(_)
+            | Self::OtherCluster { .. } => false,
         }
     }
 
@@ -297,9 +312,12 @@ impl StartError {
                 let problem = format!("{}: {problem}", directory.display());
                 Some(Damage { problem, remedy })
             }
-            Self::Config { .. } | Self::Core(_) | Self::Listen { .. } | Self::Tls(_) | Self::System(_) => {
-                None
-            }
+            Self::Config { .. }
+            | Self::Core(_)
+            | Self::Listen { .. }
+            | Self::Tls(_)
+            | Self::System(_)
+            | Self::OtherCluster { .. } => None,
         }
     }
 }

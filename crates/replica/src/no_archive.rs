@@ -12,7 +12,7 @@ use quorate_wal::Disk;
 use tokio::sync::watch;
 
 use crate::backup::BackupError;
-use crate::config::Config;
+use crate::config::{ClusterId, Config};
 use crate::error::StartError;
 use crate::queue::Queue;
 use crate::storage::{Identity, LogHold, Storage};
@@ -23,6 +23,7 @@ use crate::storage::{Identity, LogHold, Storage};
 pub enum ArchiveConfig {}
 
 pub(crate) type Archiving = ArchiveConfig;
+pub(crate) type Lookup = ArchiveConfig;
 
 impl ArchiveConfig {
     pub(crate) fn open(
@@ -35,7 +36,15 @@ impl ArchiveConfig {
         Ok(None)
     }
 
-    pub(crate) fn lookup(&self) -> Result<fn() -> Backup, Infallible> {
+    pub(crate) fn lookup(&self) -> Result<Lookup, Infallible> {
+        match *self {}
+    }
+
+    pub(crate) fn look(&self) -> Backup {
+        match *self {}
+    }
+
+    pub(crate) fn record_restore(&self, _: ClusterId, _: u64) -> Result<(), Infallible> {
         match *self {}
     }
 

@@ -78,6 +78,14 @@ async fn a_backup_from_a_follower_begins_a_cluster_that_the_old_members_cannot_e
     }
     for node in [1, 2] {
         assert_eq!(cluster.config(node).restore(&file).unwrap(), saved);
+        let refused = cluster.config(node).start::<Journal>().err();
+        assert!(
+            matches!(refused, Some(quorate::StartError::OtherCluster { .. })),
+            "{refused:?}"
+        );
+    }
+    cluster.stop_node(3).await;
+    for node in 1..=3 {
         cluster.start_node(node);
     }
     cluster.write(1, 4).await;

@@ -168,6 +168,7 @@ fn expected_by_cluster(
     match peer_tls.recognize(&asked, &own).map_err(StartError::Join)? {
         Recognition::Unknown => Ok(None),
         Recognition::Expected(introduced) => Ok(Some(*introduced)),
+        Recognition::Invited(invitation) => Err(StartError::Invited(invitation)),
         Recognition::Remembered(member) => Err(StartError::DataLost {
             directory: config.data_dir.display().to_string(),
             member,

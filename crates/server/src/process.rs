@@ -210,9 +210,13 @@ impl Launcher for Launch<'_> {
             gate: Some(&self.server.gate),
             identity,
         };
-        Server::open_and_serve(config, self.server.options.clone(), start)
-            .await
-            .map(Some)
+        match Server::open_and_serve(config, self.server.options.clone(), start).await {
+            Err(StartError::Invited(invitation)) => {
+                self.server.gate.accept(invitation).await?;
+                Ok(None)
+            }
+            started => started.map(Some),
+        }
     }
 
     /// Clients may have seen later revisions, so the revision jumps.

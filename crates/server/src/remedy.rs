@@ -8,7 +8,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use quorate::machine::ApplyError;
-use quorate::storage::Remedy;
+use quorate::storage::{OsDisk, Remedy};
+use quorate::succession::Claim;
 use quorate::{EntryId, Stopped};
 use quorate_backup::{Entries, Losses, OfflineState, Remains};
 
@@ -114,7 +115,9 @@ impl RepairSteps {
             .initial_cluster
             .iter()
             .any(|(name, _)| *name != config.name);
-        let is_alone = remains.is_complete && remains.members.len() == 1 && !has_listed_peers;
+        let was_claimed = || OsDisk::open(&config.data_dir).is_ok_and(|disk| Claim::is_recorded_in(&disk));
+        let is_alone =
+            remains.is_complete && remains.members.len() == 1 && !has_listed_peers && !was_claimed();
         let has_readable_keys = || {
             OfflineState::load(&config.data_dir, Entries::All, Losses::Accepted)
                 .is_ok_and(|left| left.revision() > EMPTY_REVISION)

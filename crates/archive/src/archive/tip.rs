@@ -54,6 +54,14 @@ impl Archive {
         Ok(tips)
     }
 
+    /// Reads only the tip of the newest lineage that has a log.
+    pub(crate) fn newest_tip(&self) -> Result<Option<Tip>, ArchiveError> {
+        let mut newest_first = self.lineages()?.into_iter().rev();
+        newest_first
+            .find_map(|lineage| self.tip(lineage).transpose())
+            .transpose()
+    }
+
     /// Searches backwards for a readable chunk, so that one torn write does not hide who owns the lineage.
     fn tip(&self, lineage: Lineage) -> Result<Option<Tip>, ArchiveError> {
         let listing = self.newest_log(lineage)?;

@@ -61,6 +61,7 @@ impl LogChunk {
             closed_for: self.closed_for.map(|lineage| lineage.0),
             highest_before: self.highest_before,
             closes_earlier: self.closes_earlier,
+            restored_as: self.restored_as.map(|cluster| cluster.0),
         };
         wire.encode_to_vec()
     }
@@ -101,6 +102,7 @@ impl LogChunk {
             closed_for: wire.closed_for.map(Lineage),
             highest_before: wire.highest_before,
             closes_earlier,
+            restored_as: wire.restored_as.map(ClusterId),
         })
     }
 }
@@ -204,6 +206,8 @@ struct WireLog {
     highest_before: u64,
     #[prost(bool, tag = "13")]
     closes_earlier: bool,
+    #[prost(fixed64, optional, tag = "14")]
+    restored_as: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

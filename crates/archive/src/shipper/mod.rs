@@ -249,6 +249,7 @@ impl Shipper {
             closed_for: None,
             highest_before,
             closes_earlier: false,
+            restored_as: None,
         };
 
         self.archive.bucket.create_folder(&lineage.directory())?;
@@ -345,6 +346,7 @@ impl Shipper {
             closed_for: None,
             highest_before: head.highest_before,
             closes_earlier: head.closes_earlier,
+            restored_as: None,
         }
     }
 

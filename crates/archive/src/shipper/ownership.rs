@@ -290,13 +290,15 @@ fn is_end_intact(tip: &Tip, number: u64, chunk: &LogChunk, bases: &[Base]) -> bo
 /// Returns the newest lineage of the cluster from which this one was restored, if this cluster may take it over.
 fn predecessor_tip(predecessor: Predecessor, tips: &[Tip]) -> Option<&Tip> {
     // Only the newest counts: an old lineage stays unchanged while its cluster writes to a newer one.
-    // `Tip::predecessor` identifies the tip's own writer, and is `None` if the tip is unreadable.
-    let tip = tips.iter().find(|tip| {
-        tip.predecessor()
-            .is_some_and(|it| it.cluster == predecessor.cluster)
-    })?;
+    // The predecessor may itself have been restored, and lost before it started a lineage.
+    let is_of_predecessor = |chunk: &LogChunk| {
+        chunk.writer.cluster == predecessor.cluster || chunk.restored_as == Some(predecessor.cluster)
+    };
+    let tip = tips
+        .iter()
+        .find(|tip| tip.object().is_some_and(is_of_predecessor))?;
 
-    // A successor that crashed between closing this lineage and starting its own must not block the location forever.
+    // An automatic restore closes the lineage in advance, and any successor can crash before it starts its own.
     // Any other closed lineage already has a successor.
     let newest = tips[0].lineage;
     // `closed_for` is the lineage that the closing writer was about to start. Above `newest`, it has no log yet.

@@ -52,21 +52,28 @@ impl Archive {
             let id = SourceId::Backup(Some(lineage.0));
             sources.extend(data.map(|data| Source { id, data }));
         }
+        if let Some(successor) = restored_successor(&tips) {
+            let has_base = sources
+                .iter()
+                .any(|it| it.id == successor.id && it.data.is_restorable());
+            if !has_base {
+                sources.retain(|source| source.id != successor.id);
+                sources.insert(0, successor);
+            }
+        }
         Ok(sources)
     }
 
-    /// Returns the cluster that wrote the tip of the newest lineage, if that is readable. Downloads only that chunk.
+    /// True if the newest lineage still belongs to `cluster`, and has no entry after `last`. Downloads only one chunk.
     ///
     /// # Errors
     /// Returns an error if the backup location cannot be read.
     #[doc(hidden)]
-    pub fn newest_writer(&self) -> Result<Option<ClusterId>, ArchiveError> {
-        let newest = self.lineages()?.pop();
-        let tips = self.tips(newest.as_slice())?;
-        Ok(tips
-            .first()
-            .and_then(Tip::object)
-            .map(|chunk| chunk.writer.cluster))
+    pub fn ends_within(&self, cluster: ClusterId, last: Index) -> Result<bool, ArchiveError> {
+        let tip = self.newest_tip()?;
+        Ok(tip.as_ref().and_then(Tip::object).is_some_and(|chunk| {
+            chunk.writer.cluster == cluster && chunk.restored_as.is_none() && chunk.last() <= last
+        }))
     }
 
     /// Returns the ancestry that the cluster of a lineage has recorded.
@@ -192,4 +199,32 @@ fn unrestorable(tip: &Tip) -> Option<Data> {
     data.condition = Condition::Corrupt;
     data.revision = Some(chunk.reached().revision.max(chunk.highest_before));
     Some(data)
+}
+
+/// Describes the cluster that has just taken over after an automatic restore, as it is known without a base. `tips` is
+/// sorted newest first.
+fn restored_successor(tips: &[Tip]) -> Option<Source> {
+    let newest = tips.first()?;
+    let chunk = newest.object()?;
+    let mut latest_chunks = tips.iter().take(2).filter_map(Tip::object);
+    let closing = latest_chunks.find(|chunk| chunk.restored_as.is_some())?;
+    let cluster = chunk.restored_as.unwrap_or(chunk.writer.cluster);
+    let lineage = closing.closed_for?.max(newest.lineage);
+    // The original cluster was only unreachable, and has started the next lineage itself.
+    if cluster == closing.writer.cluster {
+        return None;
+    }
+
+    let mut data = Data::default();
+    data.condition = Condition::Corrupt;
+    data.revision = Some(Tip::highest_revision(tips));
+    data.log = Some(LogSummary {
+        cluster,
+        ..LogSummary::default()
+    });
+    data.ancestry = Ancestry::default().of_successor(closing.writer.cluster, EntryId::ZERO);
+    Some(Source {
+        id: SourceId::Backup(Some(lineage.0)),
+        data,
+    })
 }

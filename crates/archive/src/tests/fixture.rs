@@ -39,6 +39,10 @@ impl TestBackup {
         }
     }
 
+    pub(super) fn allow_writes(&self) {
+        *self.bucket.is_writable.lock() = true;
+    }
+
     pub(crate) fn chunk(&self, number: u64) -> LogChunk {
         let object = Object::unlisted(LINEAGE.log_object(number), 0);
         self.archive.log_object(&object).unwrap().unwrap()
@@ -89,10 +93,11 @@ pub(super) fn golden_path(name: &str) -> PathBuf {
 type Objects = BTreeMap<String, Bytes>;
 type ReadHook = Box<dyn FnMut(&str, &mut Objects) + Send>;
 
-/// A bucket that panics on writes, because verifying or restoring must never modify a backup.
+/// A bucket that panics on writes by default, because verifying or restoring must never modify a backup.
 #[derive(Default)]
 pub(super) struct MemoryBucket {
     objects: Mutex<Objects>,
+    is_writable: Mutex<bool>,
     after_read: Mutex<Option<ReadHook>>,
 }
 
@@ -153,8 +158,16 @@ impl Bucket for MemoryBucket {
         false
     }
 
-    fn create(&self, name: &str, _: Bytes) -> Result<Creation, BucketError> {
-        unreachable!("unexpected creation of {name}")
+    fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, BucketError> {
+        assert!(*self.is_writable.lock(), "unexpected creation of {name}");
+        let previous = self.objects.lock().insert(name.to_owned(), bytes);
+        assert_eq!(previous, None, "{name} exists");
+        Ok(Creation::Created)
+    }
+
+    fn overwrites(&self, name: &str) -> Result<bool, BucketError> {
+        assert!(*self.is_writable.lock(), "unexpected creation of {name}");
+        Ok(false)
     }
 
     fn create_folder(&self, name: &str) -> Result<(), BucketError> {

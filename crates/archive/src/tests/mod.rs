@@ -2,6 +2,7 @@
 
 pub(crate) mod fixture;
 mod golden;
+mod takeover;
 
 use std::time::Duration;
 

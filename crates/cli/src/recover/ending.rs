@@ -140,6 +140,11 @@ impl Ending {
 
     pub(super) fn with_choices(self, sources: &[Source], options: &Options) -> Self {
         sources.iter().fold(self, |ending, source| {
+            if matches!(source.id, SourceId::Backup(_)) && !source.data.is_restorable() {
+                let purpose = "A restored cluster has not backed up its writes. To continue with its data \
+                               directory, which may be hidden beneath a mount point";
+                return ending.suggest(purpose, options.command_with("--keep DIR"));
+            }
             let purpose = format!(
                 "To continue with {}, and discard the writes that it lacks",
                 show::source(source)

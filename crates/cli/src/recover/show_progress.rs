@@ -106,16 +106,16 @@ pub(super) fn old_data(outcome: &Outcome, before: &Survey) -> BTreeMap<String, P
 /// Returns what to do on the machine of each member that is not running.
 pub(super) fn remaining_steps(outcome: &Outcome) -> BTreeMap<&String, &'static str> {
     let survey = &outcome.survey;
-    let is_managed = survey.reports.values().any(|report| report.is_managed);
     let step = |name| match survey.reports.get(name) {
         Some(report) => (report.activity == Activity::Stopped).then_some("start it with its usual command."),
+        // The member may have been recovered already, which only its own directory shows.
+        None if outcome.plan.rebuild().is_none() => {
+            Some("start it with its usual command. Its log says so if it needs a recovery.")
+        }
         // Returning members could otherwise give the old cluster a quorum.
-        None if is_managed => Some(
-            "run `quorate recover` on its machine BEFORE you start it. If its disk is empty, just start it.",
-        ),
         None => Some(
-            "run `quorate recover` on its machine BEFORE you start it. On an empty disk, start it once \
-             beforehand, so that it records its settings and exits.",
+            "if its disk is empty, just start it once the recovered cluster is running. Otherwise, run \
+             `quorate recover` on its machine BEFORE you start it.",
         ),
     };
     survey

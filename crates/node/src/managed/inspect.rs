@@ -165,6 +165,6 @@ fn unlocked(disk: &Arc<dyn Disk>) -> Directory {
 }
 
 /// The Raft group of every member.
-const GROUP: GroupId = GroupId(1);
+pub(super) const GROUP: GroupId = GroupId(1);
 /// Limits the size of a report. Logs that diverged in an earlier term differ in the later ones too.
 const MAX_TERMS: usize = 64;

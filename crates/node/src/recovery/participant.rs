@@ -18,6 +18,7 @@ use crate::managed::Directory;
 use crate::storage::ancestry::{Ancestry, Attempt};
 use crate::storage::predecessor::Predecessor;
 use crate::storage::{StorageError, identity, whole_file};
+use crate::succession::Invitation;
 
 /// The recovery state of one member's process.
 pub struct Participant {
@@ -152,6 +153,23 @@ impl Participant {
             Instruction::Switchover(..) => {}
         }
         Ok(())
+    }
+
+    /// Makes an empty member rejoin, as if the recovery had reached it. Does nothing if a fence or data has appeared.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub fn on_invitation(&mut self, invitation: Invitation) -> Result<(), StorageError> {
+        if self.fence.is_some() || self.directory.owner().is_some() {
+            return Ok(());
+        }
+        let mut fence = Fence::new(invitation.attempt);
+        fence.rejoin = Some(Rejoin {
+            cluster: invitation.cluster,
+            retired: None,
+            peers: invitation.peers,
+        });
+        self.store(fence)
     }
 
     /// Ends a build, whose result is a complete data directory or an error message. Returns true if it was installed.

@@ -49,6 +49,19 @@ impl Outline {
         }
     }
 
+    /// Returns the index of the last entry without reading a snapshot, or `None` if the WAL is unreadable.
+    pub(crate) fn last_index(disk: &Arc<dyn Disk>, group: GroupId) -> Option<Index> {
+        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::clone(disk)));
+        let stored = read_wal(&disk).ok().filter(|stored| stored.damage.is_none())?;
+        let in_wal = stored
+            .recovered
+            .groups
+            .get(&group.0)
+            .map(|log| entry_id(log.last));
+        let snapshots = Snapshots::of(disk).ids().ok()?;
+        snapshots.into_iter().chain(in_wal).map(|id| id.index).max()
+    }
+
     /// Stops at the first sign of corruption, and leaves `is_readable` false.
     fn fill(&mut self, disk: &Arc<dyn Disk>, group: GroupId) -> Result<(), StorageError> {
         let stored = read_wal(disk)?;

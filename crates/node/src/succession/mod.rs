@@ -8,14 +8,23 @@
 //! | [`Provenance`] | Describes a member's data to its peers. |
 //! | [`FirstStart`] | Keeps a restored member from serving next to the original cluster. |
 //! | [`Relatives`] | Detects split brain while a node runs, and spreads the cluster's ancestry to new members. |
+//! | [`FirstElection`] | Elects the newest log after the members were restored from copies of different ages. |
+//! | [`Invitation`] | Lets a member that has lost its data join the recovered cluster. |
+//! | [`LoneBootstrap`] | Stops a member that has lost its data and has bootstrapped a cluster alone. |
 
+mod first_election;
 mod first_start;
+mod invitation;
+mod lone_bootstrap;
 mod provenance;
 mod relatives;
 #[cfg(test)]
 mod tests;
 
+pub use first_election::FirstElection;
 pub use first_start::{FirstStart, PeerData, RestoreConflict};
+pub use invitation::Invitation;
+pub use lone_bootstrap::{Claim, LoneBootstrap};
 pub use provenance::Provenance;
 pub(crate) use provenance::WireProvenance;
 pub use relatives::{Discovery, Relatives};

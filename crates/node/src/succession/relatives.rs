@@ -36,6 +36,8 @@ pub struct Relatives {
     has_snapshot: bool,
     /// True once another member has reported that the cluster has no recorded ancestry.
     is_known_original: bool,
+    /// The log index of the latest configuration.
+    configuration_index: Index,
     rival: Option<Rival>,
 }
 
@@ -45,6 +47,8 @@ struct Rival {
     /// `None` if the rival has found this node.
     address: Option<String>,
     rounds_without_contact: u32,
+    /// False if the membership has changed since the last contact.
+    is_confirmed: bool,
 }
 
 /// An answer that the caller must act on.
@@ -87,6 +91,7 @@ impl Relatives {
             ignores_successor: false,
             has_snapshot: false,
             is_known_original: false,
+            configuration_index: Index::ZERO,
             rival: None,
         }
     }
@@ -101,6 +106,13 @@ impl Relatives {
         self.own.last = status.last;
         self.own.is_active = status.leader.is_some() || self.ignores_successor;
         self.has_snapshot = status.snapshot.index > Index::ZERO;
+
+        // A recovery stops the rival's members, and then adds them to this cluster. If the membership has changed for
+        // another reason, the next round confirms the rival again.
+        if let Some(rival) = &mut self.rival {
+            rival.is_confirmed &= self.configuration_index == status.configuration_index;
+        }
+        self.configuration_index = status.configuration_index;
     }
 
     /// True if an operator has declared `cluster` lost, and has created this node's cluster to replace it.
@@ -184,7 +196,7 @@ impl Relatives {
     /// Returns the health finding of `node`, if there is a rival.
     #[must_use]
     pub fn finding(&self, node: NodeId) -> Option<Finding> {
-        let rival = self.rival.as_ref()?;
+        let rival = self.rival.as_ref().filter(|rival| rival.is_confirmed)?;
         let location = rival.address.as_ref().map(|address| format!(" at {address}"));
         let detail = format!(
             "has detected split brain: its cluster {} and cluster {}{} have a common origin, but run independently",
@@ -200,6 +212,7 @@ impl Relatives {
             cluster,
             address,
             rounds_without_contact: 0,
+            is_confirmed: true,
         });
     }
 
@@ -229,6 +242,6 @@ fn has_ended_in(old: &Provenance, successor: &Provenance) -> bool {
 }
 
 /// The rounds for which a rival is reported after the last contact. They outlast one slow round of the other side.
-const RIVAL_ROUNDS: u32 = 5;
+pub(super) const RIVAL_ROUNDS: u32 = 5;
 /// The file that the server's restores write in all releases.
 const SERVER_RESTORE_MARKER: &str = "RESTORED";

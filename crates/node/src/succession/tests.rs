@@ -1,4 +1,4 @@
-//! Tests for the first start of restored data, and for the detection of split brain.
+//! Tests for restored and emptied members, and for the detection of split brain.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use quorate_raft::{Configuration, EntryId, Index, NodeId, Term};
 use quorate_wal::MemDisk;
 
 use super::*;
-use crate::codec::Incarnation;
 use crate::codec::frame::ClusterId;
+use crate::codec::{Incarnation, Inquiry, Introduction, StartRecord};
 use crate::roster::Roster;
 use crate::storage::ancestry::{Ancestry, Attempt};
 use crate::storage::{Identity, RESTORED, identity};
@@ -167,4 +167,100 @@ fn recovered_cluster_passes_on_its_ancestry_and_stops_leaderless_old_members() {
 
     let mut returning = Relatives::open(&MemDisk::new(), OLD);
     assert_eq!(round(&mut returning, Some(peer)), Some(Discovery::Replaced));
+}
+
+#[test]
+fn first_election_briefly_ignores_candidates_that_are_behind_a_connected_voter() {
+    let members = Configuration::new([1, 2, 3].map(NodeId), [NodeId(4)]).unwrap();
+    let ignored = |election: &mut FirstElection, index| {
+        (0..10)
+            .filter(|_| election.ignores(NodeId(2), old_data(index).last, &members))
+            .count()
+    };
+    let after_meeting = |peer| {
+        let mut election = FirstElection::default();
+        election.meet(NodeId(peer), old_data(20).last);
+        election
+    };
+    assert_eq!(ignored(&mut after_meeting(3), 19), 3);
+    assert_eq!(ignored(&mut after_meeting(3), 20), 0);
+    assert_eq!(ignored(&mut after_meeting(4), 19), 0, "a learner cannot lead");
+
+    let mut election = after_meeting(3);
+    election.forget(NodeId(3));
+    assert_eq!(ignored(&mut election, 19), 0);
+    let mut election = after_meeting(3);
+    election.on_leader();
+    assert_eq!(ignored(&mut election, 19), 0);
+}
+
+fn claim_from(address: &str) -> Option<Claim> {
+    Claim::of(&Inquiry {
+        rival: Some(OLD.0),
+        claimants: vec![address.to_owned()],
+        ..Inquiry::default()
+    })
+}
+
+#[test]
+fn claim_stops_only_a_cluster_that_was_just_bootstrapped() {
+    for (last, rounds, must_stop) in [
+        (EntryId::ZERO, 5, true),
+        (EntryId::ZERO, 600, false),
+        (RESTORED, 0, false),
+    ] {
+        let mut node = LoneBootstrap::new(Some(StartRecord::default().next(1, last)));
+        (0..rounds).for_each(|_| node.end_round());
+        assert_eq!(node.on_claim(&claim_from("b:1").unwrap()), must_stop);
+        assert!(node.finding(NodeId(1)).is_some());
+        (0..10).for_each(|_| node.end_round());
+        assert_eq!(node.finding(NodeId(1)), None);
+    }
+}
+
+#[test]
+fn claim_with_a_malformed_address_is_ignored() {
+    for address in ["", "b :1", "b:1\nimport", &"b".repeat(300)] {
+        assert_eq!(claim_from(address), None);
+    }
+}
+
+#[test]
+fn only_a_missing_former_member_of_a_recovered_cluster_is_invited() {
+    let answer = |cluster, ancestry, size| {
+        let ancestry = Ancestry {
+            peers: ["a:1", "b:1"].map(String::from).into(),
+            ..ancestry
+        };
+        Introduction {
+            cluster,
+            node: None,
+            members: Configuration::new((1..=size).map(NodeId), []).unwrap(),
+            was_here: false,
+            start: None,
+            provenance: Some(
+                Provenance {
+                    cluster,
+                    last: RESTORED,
+                    is_active: true,
+                    ancestry,
+                }
+                .encode(),
+            ),
+        }
+    };
+    let inviting = answer(NEW, recovered(), 1);
+    let remembering = Introduction {
+        node: Some(NodeId(2)),
+        ..inviting.clone()
+    };
+    assert_eq!(Invitation::find("b:1", &[&inviting]).unwrap().cluster, NEW);
+    assert_eq!(Invitation::find("c:1", &[&inviting]), None);
+    assert_eq!(Invitation::find("b:1", &[&inviting, &remembering]), None);
+    assert_eq!(
+        Invitation::find("b:1", &[&inviting, &answer(OLD, Ancestry::default(), 2)]),
+        None
+    );
+    assert_eq!(Invitation::find("b:1", &[&answer(NEW, restored(), 1)]), None);
+    assert_eq!(Invitation::find("b:1", &[&answer(NEW, recovered(), 2)]), None);
 }

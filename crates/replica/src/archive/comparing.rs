@@ -27,8 +27,8 @@ impl ArchiveConfig {
 
     fn read_for(&self, check: BackupCheck) -> Result<Vec<Source>, ArchiveError> {
         match check {
-            BackupCheck::Start(cluster) => self.read_within(START_CHECK_TIMEOUT, move |archive| {
-                if archive.newest_writer()? == Some(cluster) {
+            BackupCheck::Start(cluster, last) => self.read_within(START_CHECK_TIMEOUT, move |archive| {
+                if archive.ends_within(cluster, last)? {
                     return Ok(Vec::new());
                 }
                 archive.sources()

@@ -23,6 +23,7 @@
 
 mod archiving;
 mod comparing;
+mod lookup;
 mod mounts;
 mod restore;
 
@@ -41,10 +42,10 @@ pub use quorate_archive::{
 };
 use quorate_archive::{Keys, KeysError};
 use quorate_bucket::{Location, Store};
-use quorate_node::managed::Backup;
 use quorate_node::recovery::Source;
 
 pub(crate) use archiving::Archiving;
+pub(crate) use lookup::Lookup;
 #[doc(hidden)]
 pub use restore::{SKIPS_WRITES, Scratch};
 
@@ -99,7 +100,8 @@ impl ArchiveConfig {
     }
 
     /// Sets whether a [managed](crate::managed) cluster automatically restores the latest backup when no
-    /// member has any data.
+    /// member has any data. The members first watch the backup for up to a minute, to find out whether the
+    /// original cluster is still running.
     #[must_use]
     pub fn auto_restore(mut self, is_allowed: bool) -> Self {
         self.auto_restore = is_allowed;
@@ -177,26 +179,6 @@ impl ArchiveConfig {
             Some(file) => read_keys(file, parse),
             None => Ok(Keys::default()),
         }
-    }
-
-    /// Returns the function by which a process without data learns whether a backup exists, and whether it may restore
-    /// it by itself. That function blocks.
-    pub(crate) fn lookup(&self) -> Result<impl Fn() -> Backup + Send + 'static + use<>, ArchiveError> {
-        let store = Arc::new(Store::open(self.location.clone())?);
-        let archive = Archive::new(store, self.keys_for_writing()?);
-        let may_restore = self.auto_restore;
-        let directory = PathBuf::from(self.url());
-        Ok(move || {
-            let backup = archive.look(may_restore);
-            // An entry in fstab may be outdated, so it only casts doubt on an empty location.
-            if backup == Backup::Absent
-                && let Some(point) = mounts::missing_mount(&directory)
-            {
-                let point = point.display();
-                return Backup::Unknown(format!("{point} is listed in /etc/fstab, but is not mounted"));
-            }
-            backup
-        })
     }
 }
 

@@ -42,7 +42,7 @@ pub trait Launcher {
     fn archive(&self) -> Option<ArchiveConfig>;
 
     /// Starts a node and its [reconciler](Managed::start_reconciler), with newly assigned ids and members if given, or
-    /// else from the data directory. Returns `None` if the data has gone.
+    /// else from the data directory. Returns `None` if the directory must be examined again.
     fn launch(
         &mut self,
         assignment: Option<(Assignment, Start)>,
@@ -277,9 +277,16 @@ impl Managed {
             tokio::time::sleep(ROUND).await;
         };
 
+        let shared = Arc::clone(&self.shared);
         let decision = self
             .decide(data_dir, move |lifecycle| {
-                lifecycle.end_recovery(is_complete, &wanted, &answers)
+                let mut is_ready = is_complete;
+                if is_complete
+                    && let Some((cluster, revision)) = lifecycle.restored_cluster(&wanted, &answers)?
+                {
+                    is_ready = shared.record_restore(cluster, revision);
+                }
+                lifecycle.end_recovery(is_ready, &wanted, &answers)
             })
             .await;
         *self.shared.waiting.lock() = None;
@@ -291,7 +298,7 @@ impl Managed {
         } else if is_complete {
             tracing::warn!(
                 "discarding the recovered data because another member now has data, or because the \
-                 members file or data directory changed during recovery"
+                 members file, data directory or backup location changed during recovery"
             );
         }
         Ok(())

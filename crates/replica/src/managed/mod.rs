@@ -51,6 +51,7 @@ pub use quorate_node::managed::{
     ListConflict, Recovery, Site, Wanted, WantedError, WantedMember, is_standby,
 };
 
+use crate::archive::Lookup;
 use crate::config::Config;
 use crate::error::{MEMBERS_SETTING, StartError, Stopped};
 use crate::local::{LocalNetwork, LocalProcess};
@@ -84,6 +85,8 @@ struct Shared {
     waiting: Arc<Mutex<Option<Arc<str>>>>,
     /// The last restore that has failed. Until its pause has passed, the state of the backup counts as unknown.
     failed_restore: Mutex<Option<restoring::Failure>>,
+    /// The observations of the backup from the latest wait, on which an automatic restore relies.
+    lookup: Mutex<Option<Arc<Lookup>>>,
 }
 
 /// A lifecycle and the identity of the directory that its decisions refer to.
@@ -129,6 +132,7 @@ impl Managed {
             waiting: gate.waiting_slot(),
             gate,
             failed_restore: Mutex::new(None),
+            lookup: Mutex::new(None),
         });
         Self { shared }
     }

@@ -15,7 +15,7 @@ use quorate_node::timeouts::CHECK_BACKUP_EVERY;
 use tokio::sync::watch;
 
 use super::{Progress, Shared};
-use crate::config::Config;
+use crate::config::{ClusterId, Config};
 use crate::error::StartError;
 
 /// A restore that has failed.
@@ -57,6 +57,20 @@ impl Shared {
         })
     }
 
+    /// Records the restored cluster in the backup. Blocks. Returns false if the restore must be repeated.
+    pub(super) fn record_restore(&self, cluster: ClusterId, revision: u64) -> bool {
+        let lookup = self
+            .lookup
+            .lock()
+            .clone()
+            .expect("a lookup has allowed the restore");
+        let result = lookup.record_restore(cluster, revision);
+        if let Err(error) = &result {
+            self.note_failed_restore(&format!("failed to record the restore in the backup: {error}"));
+        }
+        result.is_ok()
+    }
+
     /// The error of the last restore, if it is too early to retry.
     fn restore_backoff(&self) -> Option<String> {
         let failure = self.failed_restore.lock().clone()?;
@@ -87,14 +101,15 @@ pub(super) fn poll_backup(
     let Some(archive) = &config.archive else {
         return Ok(watch::channel(Backup::Absent).1);
     };
-    let lookup = archive.lookup().map_err(StartError::of_archive)?;
+    let lookup = archive.lookup().map(Arc::new).map_err(StartError::of_archive)?;
+    *shared.lookup.lock() = Some(Arc::clone(&lookup));
     let shared = Arc::clone(shared);
     let (sender, receiver) = watch::channel(Backup::Unknown(
         "no response from the backup location yet".to_owned(),
     ));
     let poll = move || match shared.restore_backoff() {
         Some(problem) => Backup::Unknown(problem),
-        None => lookup(),
+        None => lookup.look(),
     };
 
     // The thread is detached, because a backup location that hangs must delay neither joining nor process exit.

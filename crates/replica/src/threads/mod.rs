@@ -250,6 +250,8 @@ impl Backend {
     fn open(self, config: &Config, activity: Arc<DiskActivity>) -> Result<OpenBackend, StartError> {
         let (disk, lock, network): (Arc<dyn Disk>, _, _) = match self {
             Self::Directory => {
+                // Before listening, or nodes that start together would wait for each other's answers.
+                transport::inquiry::check_restored_node(config)?;
                 let door = transport::listen(config)?;
                 let (disk, lock) = open_directory(config)?;
                 crate::recovery::Gate::check_start(config)?;

@@ -314,6 +314,7 @@ impl Connection {
                 Frame::Inquiry(inquiry) => {
                     let admitted = self.check_stranger(shared.security.as_deref());
                     self.refuse_unless(admitted).await?;
+                    super::relatives::handle_claim(shared, &inquiry).await;
                     let answer = Frame::Introduction(shared.introduce(&inquiry));
                     self.write(&answer).await?;
                 }

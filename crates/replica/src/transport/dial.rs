@@ -89,6 +89,7 @@ pub(super) async fn keep_sending(
 
 /// Acts on what a failed connection reveals about the peer, or about this node.
 fn handle_failure(shared: &TransportContext, to: NodeId, contact: &Contact, error: &ConnectionError) {
+    shared.admission().first_election.forget(to);
     if error.step() != LinkStep::Rejected {
         shared.admission().founding.forget(to);
     }

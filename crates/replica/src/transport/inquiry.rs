@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::succession::{FirstStart, PeerData, Provenance, RestoreConflict};
+use quorate_node::succession::{FirstStart, Invitation, PeerData, Provenance, RestoreConflict};
 use quorate_node::timeouts::HANDSHAKE;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 use tokio::task::JoinSet;
@@ -20,12 +20,12 @@ use super::TransportContext;
 use super::connection::{Connection, ConnectionError};
 use super::off_loop::block_on;
 use super::reach::Unreached;
-use crate::PeerCredentials;
 use crate::codec::frame::{self, ClusterId, MAX_BODY_BYTES};
 use crate::codec::{Frame, Inquiry, Introduction, MemberContext, Refusal};
-use crate::config::Config;
-use crate::storage::AtAddress;
+use crate::config::{Config, Host};
+use crate::storage::{AtAddress, OsDisk};
 use crate::tls::{PeerTls, Security, TlsError};
+use crate::{PeerCredentials, StartError};
 
 /// The identity of a node that is to join, and the group that it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub enum Recognition {
     /// The member at this address was in contact with the node before, so the node has lost its data. The server then
     /// refuses to start.
     Remembered(String),
+    /// A recovered cluster adds the node when it asks.
+    Invited(Invitation),
 }
 
 /// The reason why a node that is to join does not learn its id.
@@ -149,7 +151,12 @@ impl PeerCredentials {
     /// # Errors
     /// If the certificates cannot be used.
     pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
-        self.answers(members, address).map(recognition)
+        let answers = self.answers(members, address)?;
+        let introductions = Vec::from_iter(answers.iter().map(|(_, answer)| answer));
+        Ok(match Invitation::find(address, &introductions) {
+            Some(invitation) => Recognition::Invited(invitation),
+            None => recognition(answers),
+        })
     }
 
     /// Asks `peers`, which are pairs of a name and an address, whether restored data may be started. Blocks meanwhile.
@@ -232,6 +239,28 @@ pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
     block_on(async { timeout(HANDSHAKE, first).await.ok()? }).ok()?
 }
 
+/// Refuses the first start of a library's restored node while one of its peers runs another cluster. Managed members
+/// and the server make this check earlier.
+pub(crate) fn check_restored_node(config: &Config) -> Result<(), StartError> {
+    if config.is_managed || config.host == Host::Server || !config.data_dir.is_dir() {
+        return Ok(());
+    }
+    // The start itself reports what is wrong with the directory.
+    let Ok(disk) = OsDisk::open(&config.data_dir) else {
+        return Ok(());
+    };
+    let Some(first_start) = FirstStart::of(&disk)? else {
+        return Ok(());
+    };
+    let others = config.peers.iter().filter(|(node, _)| **node != config.node);
+    let peers = Vec::from_iter(others.map(|(_, address)| (address.as_str(), address.clone())));
+    match PeerCredentials::of(config).check_first_start(first_start, &peers) {
+        Ok(()) => Ok(()),
+        Err(RestoreConflict::Running(address, cluster)) => Err(StartError::OtherCluster { address, cluster }),
+        Err(conflict) => Err(StartError::config("data_dir", conflict)),
+    }
+}
+
 /// Asks the process at the address of `peer` for the random id of its current run (see `memory`).
 pub(super) async fn find_start(shared: &TransportContext, peer: NodeId, address: &str) -> AtAddress {
     let asking = async { ask_on(Connection::connect(shared, address).await?, "").await };
@@ -300,6 +329,7 @@ pub(super) fn about(address: &str) -> Inquiry {
         oldest_version: frame::OLDEST_VERSION,
         address: address.to_owned(),
         rival: None,
+        claimants: Vec::new(),
     }
 }
 
@@ -386,7 +416,7 @@ mod tests {
             let answers = answers.iter().map(|(id, was_here)| answer(*id, *was_here));
             match recognition(answers.collect()) {
                 Recognition::Expected(introduced) => introduced.node == NodeId(4),
-                Recognition::Unknown | Recognition::Remembered(_) => false,
+                Recognition::Unknown | Recognition::Remembered(_) | Recognition::Invited(_) => false,
             }
         };
         assert!(expected(&[(4, false)]));

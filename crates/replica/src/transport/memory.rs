@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use quorate_node::admission::{Admission, Need, Objection};
 use quorate_node::codec::Origin;
 use quorate_node::storage::origin;
+use quorate_raft::message::{RequestPreVote, RequestVote};
 use quorate_raft::{Envelope, Message, NodeId};
 use tokio::sync::{Notify, Semaphore};
 
@@ -81,22 +82,25 @@ impl StartChecks {
         roster.contacts().keys().all(|member| tried.contains(member))
     }
 
-    /// True if requests for votes are handled: the peers had the time to report an outdated directory.
+    /// True once no request for a vote is dropped anymore.
     pub(super) fn may_vote(&self) -> bool {
         self.may_vote.load(Ordering::Relaxed)
     }
 
-    /// Removes requests for votes as long as some member was not tried. The candidates repeat them.
+    /// Removes requests for votes while some member was not tried, or a peer with a newer log should win the first
+    /// election. The candidates repeat them.
     pub(super) fn drop_vote_requests(&self, roster: &Roster, envelopes: &mut Vec<Envelope>) {
-        if Instant::now() >= self.votes_from || self.has_tried_all(roster) {
-            self.may_vote.store(true, Ordering::Relaxed);
-            return;
-        }
+        let has_heard_peers = Instant::now() >= self.votes_from || self.has_tried_all(roster);
+        let election = &mut self.admission.lock().first_election;
+        self.may_vote
+            .store(has_heard_peers && election.is_over(), Ordering::Relaxed);
         envelopes.retain(|envelope| {
-            !matches!(
-                envelope.message,
-                Message::RequestVote(_) | Message::RequestPreVote(_)
-            )
+            let (Message::RequestVote(RequestVote { last, .. })
+            | Message::RequestPreVote(RequestPreVote { last, .. })) = envelope.message
+            else {
+                return true;
+            };
+            has_heard_peers && !election.ignores(envelope.from, last, roster.configuration())
         });
     }
 

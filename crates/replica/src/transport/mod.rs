@@ -499,7 +499,9 @@ impl Transport {
         let checks = Arc::clone(&self.shared.start_checks);
         Box::new(move |status| {
             let admission = checks.admission.lock();
-            import_finding(&admission.founding, status).or_else(|| admission.relatives.finding(status.id))
+            import_finding(&admission.founding, status)
+                .or_else(|| admission.lone_bootstrap.finding(status.id))
+                .or_else(|| admission.relatives.finding(status.id))
         })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_node::roster::address_of;
 use quorate_node::storage::ancestry::Ancestry;
-use quorate_node::succession::{Discovery, Provenance};
+use quorate_node::succession::{Claim, Discovery, Provenance};
 use quorate_raft::{EntryId, Index, Term};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -23,6 +23,8 @@ pub(super) async fn watch(shared: Arc<TransportContext>) {
     let mut beat = shared.beat(ROUND);
     for round in 0..u64::MAX {
         beat.tick().await;
+        shared.admission().lone_bootstrap.end_round();
+        let members = Arc::clone(shared.roster().configuration());
         let mut asking = JoinSet::new();
         for address in addresses_to_ask(&shared, round) {
             asking.spawn(timeout(ANSWER_TIMEOUT, ask(Arc::clone(&shared), address)));
@@ -32,6 +34,10 @@ pub(super) async fn watch(shared: Arc<TransportContext>) {
         answers.sort_by(|(one, _), (other, _)| one.cmp(other));
 
         let roster = shared.roster();
+        // A rival that answered early in the round may have joined this cluster since.
+        if *roster.configuration() != members {
+            answers.retain(|(_, answer)| answer.cluster == shared.identity.cluster);
+        }
         let discovery = shared.admission().relatives.end_round(&answers, &roster);
         match discovery {
             None => {}
@@ -89,15 +95,62 @@ async fn ask(shared: Arc<TransportContext>, address: String) -> Option<(String, 
         .relatives
         .found_rival()
         .map(|(cluster, _)| cluster);
-    if rival == Some(answer.cluster) {
+    let claimants = claimants(&shared, &address, &answer);
+    if rival == Some(answer.cluster) || !claimants.is_empty() {
         let report = Inquiry {
             rival: Some(shared.identity.cluster.0),
+            claimants,
             ..inquiry::about("")
         };
         // The next round repeats the report.
         let _ = inquiry::send(&mut connection, report).await;
     }
     Some((address, provenance_of(&answer)))
+}
+
+/// Returns this cluster's addresses if the node at `address` must be told that it has lost its data.
+fn claimants(shared: &TransportContext, address: &str, answer: &Introduction) -> Vec<String> {
+    let roster = shared.roster();
+    if !shared.admission().is_wiped_member(address, answer, &roster) {
+        return Vec::new();
+    }
+    let own = address_of(roster.configuration(), shared.identity.node);
+    let others = roster.contacts().values().map(|contact| contact.address.clone());
+    own.into_iter()
+        .chain(others)
+        .filter(|other| other != address)
+        .take(Claim::MAX_ADDRESSES)
+        .collect()
+}
+
+/// Stops this node if `inquiry` shows that it should not have bootstrapped a cluster.
+pub(super) async fn handle_claim(shared: &TransportContext, inquiry: &Inquiry) {
+    let Some(claim) = Claim::of(inquiry) else {
+        return;
+    };
+    let roster = shared.roster();
+    let must_stop = shared.admission().on_claim(&claim, &roster);
+    // A members file overrides the claim, and a node without a gate could not be recovered.
+    if !must_stop || shared.is_managed || shared.requests.gate.is_none() {
+        return;
+    }
+
+    let reason = format!(
+        "this member {}. If its data volume is not mounted, mount it. Otherwise, run {} on this machine",
+        claim.problem(),
+        shared.host.complete_recovery()
+    );
+    let cluster = shared.identity.cluster;
+    let disk = Arc::clone(&shared.disk);
+    let progress = shared.start_checks.own.clone();
+    let deliver = Arc::clone(&shared.deliver);
+    let stopped = shared.persist(move |_| {
+        let recorded = claim.record(cluster, disk.as_ref(), &progress);
+        deliver.fail(&reason);
+        recorded
+    });
+    // If the disk is too slow to begin the write, the peer repeats its claim.
+    let _ = stopped.await;
 }
 
 /// Releases up to 0.2.1 report only their cluster ID, so they may have any number of writes.

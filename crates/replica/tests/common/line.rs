@@ -96,6 +96,7 @@ pub(crate) fn hello() -> Hello {
 pub(crate) fn inquiry() -> Frame {
     Frame::Inquiry(Inquiry {
         rival: None,
+        claimants: Vec::new(),
         version: frame::VERSION,
         oldest_version: frame::OLDEST_VERSION,
         address: String::new(),

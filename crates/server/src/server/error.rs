@@ -88,6 +88,9 @@ pub enum StartError {
     /// The data directory is newly restored, and a member in `--initial-cluster` runs another cluster.
     #[error(transparent)]
     RestoreConflict(quorate::succession::RestoreConflict),
+    /// The data directory is empty, and a recovered cluster expects this member. [`crate::ServerProcess`] joins it.
+    #[error("the data directory is empty, and cluster {} was recovered without this member; add the member to it", .0.cluster)]
+    Invited(quorate::succession::Invitation),
 }
 
 impl From<quorate::StartError> for StartError {

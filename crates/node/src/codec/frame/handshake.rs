@@ -112,6 +112,9 @@ pub struct Inquiry {
     /// The dialer's cluster ID, if it has detected split brain between that cluster and the receiver's.
     #[prost(fixed64, optional, tag = "4")]
     pub rival: Option<u64>,
+    /// Peer addresses of the `rival` cluster, if it knows the receiver as a member that must have lost its data.
+    #[prost(string, repeated, tag = "5")]
+    pub claimants: Vec<String>,
 }
 
 /// The answer to an [`Inquiry`].

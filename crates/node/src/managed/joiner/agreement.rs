@@ -67,7 +67,9 @@ impl Joiner {
         let initial_data = match self.backup {
             Backup::Absent => InitialData::Empty,
             Backup::Restorable => InitialData::Backup,
-            Backup::Unknown(_) | Backup::RestoreDisabled => unreachable!("bootstrap would ignore a backup"),
+            Backup::Unknown(_) | Backup::RestoreDisabled | Backup::Leased(_) => {
+                unreachable!("bootstrap would ignore a backup")
+            }
         };
         let proposal = Proposal::new(joiners, initial_data);
 

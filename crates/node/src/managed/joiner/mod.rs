@@ -20,6 +20,8 @@
 mod agreement;
 mod wait;
 
+use std::time::Duration;
+
 use quorate_raft::{Configuration, NodeId};
 
 use self::agreement::Agreement;
@@ -55,6 +57,8 @@ pub enum Backup {
     Unknown(String),
     /// A backup exists, and automatic restore is disabled.
     RestoreDisabled,
+    /// A backup exists, and is watched for this long to find out whether its cluster is still running.
+    Leased(Duration),
     /// A backup exists, and automatic restore is enabled.
     Restorable,
 }
@@ -268,6 +272,8 @@ impl Joiner {
             Backup::Unknown(reason) => Err(Wait::ForBackup(reason.clone())),
             // A restore loses the writes that were not backed up, so the operator has to allow it.
             Backup::RestoreDisabled => Err(Wait::ForPermission),
+            // A cluster that was restored now could not record itself in the backup before it accepts writes.
+            Backup::Leased(wait) => Err(Wait::ForLease(*wait)),
             // Some member is configured to join an existing cluster, or sees a backup that this one does not.
             Backup::Absent if !declared.is_empty() => Err(Wait::Declared(declared)),
             // `Declared` does not block a restore: every joiner that sees the backup reports it. Joiners that disagree

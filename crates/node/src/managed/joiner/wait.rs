@@ -8,6 +8,7 @@
 //! that needs an operator must say what is wrong.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
@@ -39,6 +40,8 @@ pub enum Wait {
     ForBackup(String),
     /// No member has data, and a backup exists. A restore can lose recent writes, and has not been enabled.
     ForPermission,
+    /// No member has data. The backup is watched for this long before it is restored.
+    ForLease(Duration),
     /// The named member restores the backup. A second restore would create a second cluster.
     ForRestore(String),
     /// These members have a different members file, and would start with a different Raft configuration.
@@ -103,6 +106,12 @@ impl fmt::Display for Wait {
                 f,
                 "no member has data; refusing to bootstrap an empty cluster while the backup location is \
                  unreadable: {reason}"
+            ),
+            Self::ForLease(wait) => write!(
+                f,
+                "no member has data; the backup will be restored after watching it for about {} s, to find out \
+                 whether the original cluster is still running. If a data volume is not mounted, mount it now",
+                wait.as_secs()
             ),
             Self::ForPermission => write!(
                 f,

@@ -1,4 +1,4 @@
-//! Keeps a process from starting a node on intact data while another cluster competes with that data.
+//! Keeps a process from starting a node on intact data while another cluster or newer data competes with it.
 //!
 //! Such data is *contested*. The process polls the addresses in its members file in *rounds*, and reports no status of
 //! its own, so no leader replaces it. A disaster recovery resolves the conflict, and then resets the lifecycle.
@@ -9,6 +9,8 @@
 //! - Data whose cluster has a leader is never contested. Clients see that data already, so waiting would protect nothing.
 
 use std::time::Duration;
+
+use quorate_raft::Index;
 
 use super::newer_data::BACKUP_RECHECK_INTERVAL;
 use super::{Inputs, Lifecycle, Next, State, UnusableData};
@@ -43,6 +45,18 @@ pub enum Conflict {
          members with a new backup location instead"
     )]
     Succeeded(ClusterId),
+    /// The continuous backup has committed entries that the local log lacks, and no node of the cluster is running.
+    #[error(
+        "its Raft log ends at index {last}, but the continuous backup has writes up to index {backed_up}. \
+         Start the other members. If their data is lost or was restored from older copies too, \
+         {RUN_RECOVERY}. To discard those writes instead, restart the members with a new backup location"
+    )]
+    Behind {
+        /// The end of the local log.
+        last: Index,
+        /// The end of the backup.
+        backed_up: Index,
+    },
     /// A volume with the data of this cluster was mounted while the member was serving another cluster.
     #[error(
         "a volume with data of cluster {0} was mounted while this member was serving another cluster, and \
@@ -53,6 +67,19 @@ pub enum Conflict {
         note = Directory::undecided_note(*.0)
     )]
     Mounted(ClusterId),
+}
+
+impl Contested {
+    /// Records that a peer runs a node of `cluster`.
+    ///
+    /// Every quorum includes a member with the backup's entries, unless members were rolled back. That member starts
+    /// without waiting and releases the lagging ones, so the wait never blocks an election that would be safe.
+    pub(super) fn on_running_peer(&mut self, cluster: ClusterId) {
+        if cluster == self.cluster {
+            self.conflict
+                .take_if(|conflict| matches!(conflict, Conflict::Behind { .. }));
+        }
+    }
 }
 
 impl Lifecycle {
@@ -77,8 +104,8 @@ impl Lifecycle {
             }));
         }
         // An unreadable backup must not cause an outage.
-        let successor = self.successor_in_backup(cluster).unwrap_or(None);
-        Ok(successor.map(Conflict::Succeeded).map(waiting_with))
+        let conflict = self.conflict_with_backup(cluster).unwrap_or(None);
+        Ok(conflict.map(waiting_with))
     }
 
     pub(super) fn decide_contested(
@@ -108,11 +135,19 @@ impl Lifecycle {
                 Vec::from_iter(others.map(|listed| (listed.name.as_str(), answers.data_at(&listed.address))));
             contested.conflict = first_start.check(&peers).err().map(Conflict::Restore);
         }
+        for peer in answers.members() {
+            contested.on_running_peer(peer.cluster);
+        }
         let has_leader = answers
             .members()
             .any(|peer| peer.cluster == cluster && peer.has_leader);
         if contested.conflict.is_none() || has_leader {
             self.directory.mark_decided(cluster)?;
+            // The node must not give the old cluster a quorum next to one that a `recover` line has created.
+            if self.may_have_been_recovered(cluster, wanted) {
+                self.state = State::AwaitingSurvivor(cluster);
+                return Ok(None);
+            }
             return Ok(Some(Next::Open));
         }
         // A `recover` line authorizes joining the cluster that it has created.
@@ -121,12 +156,16 @@ impl Lifecycle {
             return Ok(Some(Next::Retry));
         }
 
-        // An operator may have deleted the successor's lineage. A failed read does not show that.
+        // An operator may have deleted the newer lineage. A failed read does not show that.
         let checked_at = contested.checked_at.get_or_insert(inputs.now);
         let is_recheck_due = inputs.now >= *checked_at + BACKUP_RECHECK_INTERVAL;
-        if is_recheck_due && matches!(contested.conflict, Some(Conflict::Succeeded(_))) {
+        let is_from_backup = matches!(
+            contested.conflict,
+            Some(Conflict::Succeeded(_) | Conflict::Behind { .. })
+        );
+        if is_recheck_due && is_from_backup {
             *checked_at = inputs.now;
-            if self.successor_in_backup(cluster) == Ok(None) {
+            if self.conflict_with_backup(cluster) == Ok(None) {
                 return Ok(Some(Next::Retry));
             }
         }

@@ -31,7 +31,7 @@ mod rejoin;
 mod running;
 mod waiting;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ use super::recovery::RecoveryWatch;
 use super::{Answers, Assignment, Backup, Directory, PriorData, Recovery, Wanted};
 use crate::codec::frame::ClusterId;
 use crate::source::Data;
-use crate::storage::{Damage, Remedy, StorageError};
+use crate::storage::ancestry::Ancestry;
+use crate::storage::{Damage, Remedy, StorageError, identity};
 
 /// Decides when a process in a managed cluster starts, stops and replaces its node.
 pub struct Lifecycle {
@@ -275,6 +276,25 @@ impl Lifecycle {
             return Ok(None);
         }
         Ok(Some(Next::Open))
+    }
+
+    /// Returns the ID and the first revision of the restored cluster, if [`Self::end_recovery`] would install it. The
+    /// caller records them in the backup first, so that members that restart on late volumes learn of that cluster.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub fn restored_cluster(
+        &self,
+        wanted: &Wanted,
+        answers: &Answers,
+    ) -> Result<Option<(ClusterId, u64)>, StorageError> {
+        let is_restoring = matches!(self.state, State::Recovering(RecoverySource::Backup));
+        if !is_restoring || !self.may_install(&RecoverySource::Backup, wanted, answers) {
+            return Ok(None);
+        }
+        let data = self.directory.subdirectory(Path::new(Directory::NEW_DATA));
+        let revision = Ancestry::read(data.as_ref())?.first_revision;
+        Ok(identity::owner(data.as_ref()).map(|owner| (owner.cluster, revision)))
     }
 
     /// Ends a recovery or restore. If the caller has built the new data (`is_made`), and fresh answers from the

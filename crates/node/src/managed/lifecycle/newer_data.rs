@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use quorate_raft::{EntryId, Index, MemberKind};
 
-use super::Lifecycle;
+use super::{Conflict, Lifecycle};
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
-use crate::managed::{Answers, Recovery, State, Wanted};
+use crate::managed::{Answers, Recovery, State, Wanted, inspect};
 use crate::source::{Slot, Source, SourceId};
 use crate::storage::ancestry::Ancestry;
+use crate::storage::outline::Outline;
 
 /// A function that returns the latest state of each lineage in the continuous backup. It may block for a bounded time.
 pub type BackupReader = Box<dyn Fn(BackupCheck) -> Result<Vec<Source>, BackupFailure> + Send + Sync>;
@@ -36,9 +37,9 @@ pub enum BackupFailure {
 /// The occasion on which the continuous backup is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupCheck {
-    /// A node of this cluster is about to start. This is routine, so the wait must be short. The reader may return
-    /// nothing if that cluster has written the newest lineage.
-    Start(ClusterId),
+    /// A node of this cluster, whose log ends at this index, is about to start. This is routine, so the wait must be
+    /// short. The reader may return nothing if the newest lineage belongs to that cluster and has no later entry.
+    Start(ClusterId, Index),
     /// A `recover` line is about to take effect.
     Recovery,
 }
@@ -129,14 +130,27 @@ impl Lifecycle {
         Some(newer.id.clone())
     }
 
-    /// Returns the cluster that has taken over the continuous backup from `cluster`, if there is one.
-    pub(super) fn successor_in_backup(&self, cluster: ClusterId) -> Result<Option<ClusterId>, BackupFailure> {
+    /// Compares the local data, which belongs to `cluster`, with the continuous backup.
+    pub(super) fn conflict_with_backup(&self, cluster: ClusterId) -> Result<Option<Conflict>, BackupFailure> {
         let Some(read_backup) = &self.backup_reader else {
             return Ok(None);
         };
-        let lineages = read_backup(BackupCheck::Start(cluster))?;
-        let successor = self.successor_among(&lineages, cluster);
-        Ok(successor.and_then(|lineage| lineage.data.cluster()))
+        // An unreadable log does not count as behind, because opening it reports the actual problem.
+        let last = Outline::last_index(self.directory.disk(), inspect::GROUP).unwrap_or(Index(u64::MAX));
+        let lineages = read_backup(BackupCheck::Start(cluster, last))?;
+        if let Some(successor) = self.successor_among(&lineages, cluster) {
+            return Ok(successor.data.cluster().map(Conflict::Succeeded));
+        }
+
+        // If a copy of the cluster has written one lineage, the members may be continuing another.
+        let logs = lineages.iter().filter_map(|lineage| lineage.data.log.as_ref());
+        let shortest = logs
+            .filter(|log| log.cluster == cluster)
+            .map(|log| log.committed)
+            .min();
+        Ok(shortest
+            .filter(|backed_up| *backed_up > last)
+            .map(|backed_up| Conflict::Behind { last, backed_up }))
     }
 
     fn successor_among<'a>(&self, lineages: &'a [Source], cluster: ClusterId) -> Option<&'a Source> {

@@ -87,11 +87,13 @@ impl Lifecycle {
         })
     }
 
-    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap. Only a
-    /// joiner decides on a bootstrap, so other states ignore it.
+    /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap, and
+    /// releases a member that lags behind the backup, even if its members file does not list that node.
     pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         if let State::Joining(joining) = &mut self.state {
             joining.joiner.on_peer_connection(cluster);
+        } else if let State::Contested(contested) = &mut self.state {
+            contested.on_running_peer(cluster);
         }
     }
 

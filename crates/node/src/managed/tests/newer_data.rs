@@ -114,3 +114,44 @@ fn member_starts_once_the_backup_no_longer_shows_a_successor() {
     }
     assert_eq!(process.start(&wanted).unwrap(), Some(Next::Open));
 }
+
+#[test]
+fn member_behind_the_backup_waits_for_a_peer_and_still_obeys_a_recover_line() {
+    for (wanted, expected) in [
+        ("a=h:1,b=h:2".parse().unwrap(), Some(Next::Open)),
+        (list_with_line(), None),
+    ] {
+        let disk = MemDisk::new();
+        drop(open_storage(&disk, CLUSTER));
+        let mut process = Lifecycle::new("b", directory(&disk));
+        let log = LogSummary {
+            cluster: CLUSTER,
+            committed: Index(5),
+            ..LogSummary::default()
+        };
+        let data = Data {
+            log: Some(log),
+            ..Data::default()
+        };
+        set_backup(
+            &mut process,
+            Ok(vec![Source {
+                id: SourceId::Backup(Some(1)),
+                data,
+            }]),
+        );
+        assert_eq!(process.start(&wanted).unwrap(), None);
+
+        let inputs = Inputs {
+            wanted: Arc::new(wanted),
+            now: Duration::ZERO,
+            fresh_id: NodeId(7),
+            backup: Backup::Absent,
+            expects_cluster: false,
+        };
+        for (caller, expected) in [(ClusterId(9), None), (CLUSTER, expected)] {
+            process.on_peer_connection(caller);
+            assert_eq!(process.decide(&inputs, &Answers::default()).unwrap(), expected);
+        }
+    }
+}

@@ -12,13 +12,14 @@ use quorate_connections::LogThrottle;
 use quorate_node::managed::{Assignment, ROUND};
 use quorate_node::recovery::wire::{Request, Response};
 use quorate_node::recovery::{Applicant, Duty};
+use quorate_node::succession::Invitation;
 use quorate_node::timeouts::LOG_PERIOD;
 use quorate_raft::{Configuration, MemberKind, NodeId};
 use tokio::task::JoinSet;
 
 use super::Gate;
 use crate::config::Start;
-use crate::managed::{Launcher, random_member_id};
+use crate::managed::{Launcher, blocking, random_member_id};
 use crate::recovery::{CALLBACK_TIMEOUT, Data, MemberReport, Rejoin};
 use crate::tls::Security;
 use crate::transport::recovery::{CallError, call};
@@ -57,6 +58,16 @@ impl Gate {
                 return Ok(node);
             }
         }
+    }
+
+    /// Makes the next node of this empty member join a recovered cluster.
+    pub async fn accept(&self, invitation: Invitation) -> Result<(), StartError> {
+        // A directory with a wrong path or without its identity must be reported, and not set aside.
+        let data_dir = self.data_dir();
+        blocking(move || crate::storage::inspect(&data_dir)).await?;
+        Ok(self
+            .with_state(|state| state.participant.on_invitation(invitation))
+            .await??)
     }
 
     /// Returns `None` if the duty has changed.

@@ -1,0 +1,76 @@
+//! Tests for the record that an automatic restore leaves in the backup.
+
+use std::sync::Arc;
+
+use quorate_node::managed::Backup;
+use quorate_node::recovery::SourceId;
+use quorate_wal::locks::Mutex;
+
+use super::*;
+use crate::{Policy, Takeover};
+
+const SUCCESSOR: ClusterId = ClusterId(0xabc);
+
+/// Returns a takeover that has seen the tip once, and its clock.
+fn watch(backup: &TestBackup) -> (Takeover, Arc<Mutex<Duration>>) {
+    let now = Arc::new(Mutex::new(Duration::ZERO));
+    let clock = Arc::clone(&now);
+    let policy = Policy::with_retention(HOUR);
+    let mut takeover = Takeover::new(backup.archive.clone(), policy, Box::new(move || *clock.lock()));
+    assert!(matches!(takeover.look(), Backup::Leased(_)));
+    (takeover, now)
+}
+
+fn closed_backup() -> TestBackup {
+    let backup = TestBackup::load();
+    let (mut takeover, now) = watch(&backup);
+    *now.lock() = HOUR;
+    assert_eq!(takeover.look(), Backup::Restorable);
+    backup.allow_writes();
+    takeover.close_for(SUCCESSOR, 1000).unwrap();
+    backup
+}
+
+#[test]
+fn restored_cluster_is_visible_before_its_first_full_backup() {
+    let backup = closed_backup();
+    let original = backup.chunk(3);
+    let mut first = heartbeat_after(&original);
+    first.writer.cluster = SUCCESSOR;
+
+    for has_lineage in [false, true] {
+        if has_lineage {
+            backup.put(Lineage(2).log_object(0), &first.encode());
+        }
+        assert_eq!(
+            backup
+                .archive
+                .ends_within(original.writer.cluster, original.last()),
+            Ok(false)
+        );
+        let [successor, _] = &backup.archive.sources().unwrap()[..] else {
+            panic!("expected one source for each cluster");
+        };
+        assert_eq!(successor.id, SourceId::Backup(Some(2)));
+        assert_eq!(successor.data.cluster(), Some(SUCCESSOR));
+        assert_eq!(successor.data.revision, Some(1000));
+        assert_eq!(backup.restore(Moment::Latest), Ok(30));
+    }
+}
+
+#[test]
+fn copy_of_a_running_cluster_writes_nothing() {
+    let backup = TestBackup::load();
+    let (mut takeover, now) = watch(&backup);
+    *now.lock() = HOUR;
+    backup.put_chunk(4, &heartbeat_after(&backup.chunk(3)));
+    assert_eq!(takeover.look(), Backup::Restorable);
+    takeover.close_for(SUCCESSOR, 1000).unwrap();
+}
+
+#[test]
+fn closing_chunk_matches_the_golden_file() {
+    let bytes = closed_backup().chunk(4).encode();
+    let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    assert_eq!(hex, include_str!("../../tests/golden/restored-as-v1.hex").trim());
+}
