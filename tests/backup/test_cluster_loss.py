@@ -61,10 +61,10 @@ def test_auto_restore_after_losing_all_volumes(scenario: Scenario, names: str) -
 
 @with_stores(ALL_STORES)
 def test_second_auto_restore_raises_revision_again(scenario: Scenario) -> None:
-    """The restored cluster is lost before it has written to the backup."""
+    """The restored cluster is lost before it has backed up its last write."""
     cluster = scenario.new_cluster()
     cluster.is_managed = True
-    (node,) = cluster.bootstrap("a", "--backup-auto-restore")
+    (node,) = cluster.bootstrap("a", "--backup-auto-restore", *scenario.quick_heartbeats())
     cluster.wait_for_backup()
     seen = 0
     for _ in range(2):

@@ -2,6 +2,8 @@
 
 import re
 import shutil
+import signal
+import subprocess
 
 import pytest
 from deployment import Deployment
@@ -11,6 +13,8 @@ RECOVER_LINE = re.compile(r"`(recover \w+ [0-9a-f]{16} \d+@\d+)`")
 BOTH_KINDS = pytest.mark.parametrize(
     "managed", [True, False], ids=["managed", "unmanaged"]
 )
+# A short retention shortens the lease for which members watch the backup before they restore it.
+SHORT_LEASE = ["--backup-retention", "20s"]
 
 
 def cluster_id(node: Node) -> str:
@@ -74,7 +78,11 @@ def test_recover_line_does_not_discard_backed_up_writes(deployment: Deployment) 
     deployment.wait_for_backup(deployment.write(a))
     a.destroy()
     b.destroy()
+    # The survivor starts its node, and logs a line, only if it cannot see the backup at first.
+    away = deployment.backup_directory.rename(deployment.folder / "away")
     deployment.start_all()
+    deployment.wait("the survivor to start", lambda: "opened data directory" in c.log())
+    away.rename(deployment.backup_directory)
     add_recover_line(deployment, c)
     wait_for_refusal(deployment, c, "the continuous backup (lineage 1) has newer data")
 
@@ -149,6 +157,7 @@ def restore_without_volumes(deployment: Deployment) -> int:
 def test_late_mount_keeps_the_writes_of_the_restored_cluster(
     deployment: Deployment,
 ) -> None:
+    deployment.flags += SHORT_LEASE
     nodes = deployment.bootstrap(backup=True)
     revision = restore_without_volumes(deployment)
     for node in nodes:
@@ -167,9 +176,35 @@ def test_late_mount_keeps_the_writes_of_the_restored_cluster(
         )
 
 
+def test_late_bind_mount_keeps_the_writes_of_the_restored_cluster(deployment: Deployment) -> None:
+    unshare = ["unshare", "--map-root-user", "--mount"]
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
+        pytest.skip("needs mount namespaces")
+    deployment.flags += SHORT_LEASE
+    nodes = deployment.bootstrap(backup=True)
+    for node in nodes:
+        node.wrapper = unshare
+    restore_without_volumes(deployment)
+    for node in nodes:
+        assert node.process
+        enter = ["nsenter", f"--target={node.process.pid}", "--user", "--mount", "--preserve-credentials"]
+        subprocess.run([*enter, "mount", "--no-mtab", "--bind", node.folder / "volume", node.data], check=True)
+    deployment.wait("restarts", lambda: all(node.log().count("opened data directory") > 1 for node in nodes))
+    deployment.verify()
+
+    # The mounts end with the processes. All writes must be on the volumes.
+    deployment.kill_all()
+    for node in nodes:
+        assert not (node.data / "IDENTITY").exists()
+        mount(node)
+    deployment.start_all()
+    deployment.verify()
+
+
 def test_late_mount_waits_if_the_volume_has_writes_that_the_backup_lacked(
     deployment: Deployment,
 ) -> None:
+    deployment.flags += SHORT_LEASE
     (node,) = deployment.bootstrap("a", backup=True)
     original = cluster_id(node)
     away = deployment.backup_directory.rename(deployment.folder / "away")
@@ -212,8 +247,7 @@ def test_late_mount_over_an_unrelated_cluster_waits_for_a_decision(
 def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(
     deployment: Deployment,
 ) -> None:
-    # A short retention shortens the time for which the successor waits before it takes over the backup.
-    deployment.flags += ["--backup-retention", "60s"]
+    deployment.flags += SHORT_LEASE
     nodes = deployment.bootstrap(backup=True)
     deployment.wait_for_backup(restore_without_volumes(deployment))
     deployment.kill_all()
@@ -226,6 +260,30 @@ def test_restart_on_old_volumes_waits_if_a_successor_has_the_backup(
     deployment.expect_new_cluster()
     deployment.recover(nodes[0], "--keep", "backup", "--yes")
     deployment.verify()
+
+
+@pytest.mark.parametrize("kept", ["hidden", "volume"])
+def test_restart_on_old_volumes_waits_if_the_successor_has_uploaded_nothing(deployment: Deployment, kept: str) -> None:
+    deployment.flags += SHORT_LEASE
+    (node,) = deployment.bootstrap("a", backup=True)
+    # A file with the name of the next lineage makes all uploads of the successor fail.
+    obstacle = deployment.backup_directory / "lineage-000002"
+    obstacle.touch()
+    revision = restore_without_volumes(deployment)
+    node.kill()
+    obstacle.unlink()
+    mount(node)
+    deployment.start(node)
+    wait_for_refusal(deployment, node, "in the continuous backup")
+    assert "quorate recover" in deployment.status(node, code=5).text
+    deployment.recover(node, "--yes", code=4)
+
+    deployment.expect_new_cluster(kept_until=revision if kept == "hidden" else 0)
+    deployment.recover(node, "--keep", node.folder / "hidden" if kept == "hidden" else "a", "--yes")
+    deployment.verify()
+    latest = deployment.write(node)
+    assert latest > revision
+    deployment.wait_for_backup(latest)
 
 
 @BOTH_KINDS
@@ -259,6 +317,25 @@ def test_both_sides_of_a_manual_takeover_report_split_brain(
         "the finding to end",
         lambda: not any(has_finding(node, "split_brain") for node in (a, b, c)),
     )
+
+
+def test_status_reports_no_split_brain_once_the_kept_side_has_all_members(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap()
+    a.kill()
+    b.kill()
+    deployment.wait("quorum loss", lambda: has_finding(c, "no_majority"))
+    deployment.expect_new_cluster()
+    deployment.recover(c, "--yes")
+    c.kill()
+    deployment.start(a)
+    deployment.start(b)
+    deployment.wait("the old cluster", lambda: a.is_ready() and b.is_ready())
+    deployment.start(c)
+    deployment.wait("the finding", lambda: has_finding(c, "split_brain"))
+
+    deployment.recover(c, "--keep", "c", "--yes")
+    assert "split brain" not in deployment.status(c).text.lower()
+    deployment.verify()
 
 
 def test_returning_member_rejoins_only_if_the_recovery_accounts_for_its_log(
@@ -328,10 +405,9 @@ def test_restored_member_sees_the_data_of_a_waiting_peer(
     wait_for_refusal(deployment, c, "that may be newer")
 
 
-def test_rollback_of_all_volumes_is_reported_and_repaired_from_the_backup(
-    deployment: Deployment,
-) -> None:
-    nodes = deployment.bootstrap(backup=True)
+def roll_back_all_volumes(deployment: Deployment) -> None:
+    """Restarts the members on copies that lack writes which the backup has."""
+    nodes = deployment.listed
     deployment.kill_all()
     for node in nodes:
         shutil.copytree(node.data, node.folder / "volume")
@@ -341,6 +417,57 @@ def test_rollback_of_all_volumes_is_reported_and_repaired_from_the_backup(
     for node in nodes:
         mount(node)
     deployment.start_all()
+
+
+def test_managed_members_that_are_all_behind_the_backup_do_not_serve(deployment: Deployment) -> None:
+    nodes = deployment.bootstrap(backup=True)
+    roll_back_all_volumes(deployment)
+    for node in nodes:
+        wait_for_refusal(deployment, node, "the continuous backup has writes")
+    assert "quorate recover" in deployment.status(nodes[0], code=4).text
+
+    deployment.expect_new_cluster()
+    deployment.recover(nodes[0], "--yes")
+    deployment.verify()
+
+
+def test_member_behind_the_backup_starts_with_an_up_to_date_peer(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(backup=True)
+    c.kill()
+    deployment.wait_for_backup(deployment.write(a))
+    deployment.kill_all()
+    deployment.start(c)
+    wait_for_refusal(deployment, c, "Start the other members")
+    deployment.start(a)
+    deployment.write(c)
+    deployment.start(b)
+    deployment.verify()
+
+
+def test_newest_of_staggered_copies_wins_the_election(deployment: Deployment) -> None:
+    nodes = deployment.bootstrap("abcde")
+    leader = deployment.leader()
+    # A follower does not record what its peers have acknowledged, so it cannot refuse their older copies.
+    newest = next(node for node in nodes if node is not leader)
+    older = [leader, *(node for node in nodes if node not in (leader, newest))]
+    for node in older:
+        node.freeze()
+        shutil.copytree(node.data, node.folder / "volume")
+        node.send(signal.SIGCONT)
+    deployment.write(newest, 20)
+    deployment.kill_all()
+
+    deployment.start(newest)
+    deployment.wait("the newest member", lambda: "opened data directory" in newest.log())
+    for node in older:
+        mount(node)
+        deployment.start(node)
+    deployment.verify()
+
+
+def test_rollback_of_unmanaged_members_is_reported_and_repaired_from_the_backup(deployment: Deployment) -> None:
+    nodes = deployment.bootstrap(managed=False, backup=True)
+    roll_back_all_volumes(deployment)
     deployment.settle()
 
     deployment.wait(

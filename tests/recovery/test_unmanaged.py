@@ -110,3 +110,52 @@ def test_rejoining_member_that_lists_only_itself_never_bootstraps(
     deployment.start(c)
     deployment.settle(gone=[old_id])
     restart_and_verify(deployment)
+
+
+def test_empty_members_join_the_recovered_cluster(deployment: Deployment) -> None:
+    a, b, c = deployment.bootstrap(managed=False)
+    b.destroy()
+    c.destroy()
+    c.data.rmdir()
+    deployment.wait("the loss of the leader", lambda: not a.status().get("leader"))
+
+    deployment.expect_new_cluster()
+    assert "just start it" in deployment.recover(a, "--yes").text
+    deployment.start(b)
+    deployment.start(c)
+    restart_and_verify(deployment)
+
+    # A second loss is not part of that recovery, and may be a missing volume.
+    c.destroy()
+    deployment.start(c)
+    assert c.wait_for_exit() == 1
+
+
+@pytest.mark.parametrize("cluster_id", ["same", "different"])
+def test_wiped_member_that_lists_only_itself_stops(deployment: Deployment, cluster_id: str) -> None:
+    # kubeadm starts with one member, which derives the same IDs again after losing its data.
+    a, *others = deployment.bootstrap("a" if cluster_id == "same" else "abc", managed=False)
+    a.flags += ["--initial-cluster", f"a={a.peer_url}"]
+    for name in "" if others else "bc":
+        node = deployment.add(name)
+        deployment.call(a, "cluster/member/add", {"peerURLs": [node.peer_url]})
+        deployment.write_file([*deployment.listed, node])
+        deployment.start(node)
+        deployment.settle()
+    deployment.write(a)
+
+    a.destroy()
+    for _ in range(2):
+        deployment.start(a)
+        assert a.wait_for_exit() == 1
+        assert "has bootstrapped a separate cluster" in a.log()
+        assert "quorate recover" in a.log()
+    deployment.write(deployment.listed[1])
+
+    deployment.status(a, code=5)
+    deployment.recover(a, "--yes", code=4)
+    deployment.recover(a, "--keep", "b", "--yes")
+    deployment.start(a)
+    restart_and_verify(deployment)
+    assert (a.data / "set-aside/1/IDENTITY").exists()
+    deployment.wait("a healthy status", lambda: deployment.status(a).code == 0)
