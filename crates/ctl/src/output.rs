@@ -87,7 +87,7 @@ pub fn print_to_stderr(line: &str) {
 #[must_use]
 pub fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.:,_-".contains(&byte);
-    if text.bytes().all(is_plain) {
+    if !text.is_empty() && text.bytes().all(is_plain) {
         text.to_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

@@ -14,8 +14,9 @@ use std::io::{self, BufRead, IsTerminal};
 ///
 /// If there is nothing to read.
 pub(super) fn secret(question: &str) -> Result<String, Failure> {
-    output::print(question)?;
+    // An answer that arrived before this call would be echoed and then discarded.
     let silenced = EchoOff::begin();
+    output::print(question)?;
     let answer = line()?;
     if silenced.is_some() {
         output::print("\n")?;
@@ -33,10 +34,10 @@ pub(super) fn new_password(name: &str, interactive: bool) -> Result<String, Fail
         return Err(Failure::arguments("empty password"));
     }
     let second = secret(&format!("Type password of {name} again for confirmation: "))?;
-    match first == second {
-        true => Ok(first),
-        false => Err(Failure::arguments("given passwords are different.")),
+    if first != second {
+        return Err(Failure::arguments("given passwords are different."));
     }
+    Ok(first)
 }
 
 /// One line of standard input, without its end.
