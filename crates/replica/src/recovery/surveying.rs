@@ -53,14 +53,14 @@ impl LocalMember {
     }
 
     /// Like [`Self::survey`], but waits up to 20 seconds for members that are starting or stopping, because they may
-    /// have the newest data.
+    /// have the newest data. It does not wait for the other site if no member there answers.
     ///
     /// # Errors
     /// Also fails if the local member can be neither reached nor read.
     pub async fn survey_for_plan(&self) -> Result<Survey, RecoveryError> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let mut answers = self.collect().await?;
-        while answers.values().any(is_in_transition) && Instant::now() < deadline {
+        while self.must_wait(&answers) && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
             answers = self.collect().await?;
         }
@@ -72,6 +72,27 @@ impl LocalMember {
                 reason: error.to_string(),
             }),
         }
+    }
+
+    fn must_wait(&self, answers: &Answers) -> bool {
+        let lost_site = self.silent_site(answers);
+        answers
+            .iter()
+            .any(|(address, answer)| is_in_transition(answer) && !lost_site.contains(&address))
+    }
+
+    /// Returns the addresses of the other site, if none of them has answered.
+    ///
+    /// That is the outage for which a standby exists, and a proxy in front of a lost site still accepts connections.
+    /// The plan lists these members as unreachable, so the operator must confirm that they are down.
+    fn silent_site(&self, answers: &Answers) -> Vec<&String> {
+        let own_site = self.peers.get(&self.name).map(|own| own.site);
+        let remote = self.peers.values().filter(|peer| Some(peer.site) != own_site);
+        let addresses = Vec::from_iter(remote.map(|peer| &peer.address));
+        let has_answer = addresses
+            .iter()
+            .any(|address| answers.get(*address).is_some_and(Result::is_ok));
+        if has_answer { Vec::new() } else { addresses }
     }
 
     async fn collect(&self) -> Result<Answers, RecoveryError> {
