@@ -6,13 +6,18 @@
 
 mod service;
 
+use crate::privileges::{self, Owner};
 use crate::settings_file::{self, Settings};
 use crate::{args, start};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use quorate::managed::Managed;
 use quorate::recovery::{self, Peer};
+use quorate_ctl::output::shell_word;
 use quorate_server::{ManagedServer, ServerConfig, StartOptions};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use rustix::process::geteuid;
 use service::ServiceEnvironment;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -46,7 +51,7 @@ pub(crate) struct LocalMember {
 
 impl Flags {
     /// Finds the member. Call this before any output or input: it may restart the process, to give it the service's
-    /// object store credentials.
+    /// object store credentials. If the settings come from `SETTINGS`, root becomes the owner of that file.
     ///
     /// # Errors
     /// Fails if there is no member, or if its settings are unknown or invalid.
@@ -76,24 +81,38 @@ impl Flags {
         let data_dir = std::path::absolute(data_dir).context("invalid data directory")?;
         let is_service = service_dir.is_some_and(|directory| directory == data_dir);
 
+        if let Some(service) = service.filter(|_| is_service) {
+            service.adopt_object_store_variables()?;
+        }
+
         let recorded = if self.config_file.is_some() {
             None
         } else {
-            recorded_options(&data_dir)?
+            Settings::read(&data_dir)?
         };
         let names_member = self.config_file.is_some() || is_set("NAME") || is_set("CONFIG_FILE");
         let options = match (recorded, explicit, of_service) {
-            (Some(options), _, _) => options,
+            (Some((settings, owner)), _, _) => adopt_settings(&settings, owner, &data_dir)?,
             (None, Some(options), _) if names_member => options,
             (None, _, Some(options)) if is_service || options.is_err() => options?,
             (None, _, _) => return Err(UnknownSettings(data_dir).into()),
         };
 
-        let member = LocalMember::new(options, data_dir)?;
-        if let Some(service) = service.filter(|_| is_service && member.options.backup.is_some()) {
-            service.adopt_object_store_variables()?;
+        LocalMember::new(options, data_dir).map(Some)
+    }
+
+    /// Returns the `quorate recover` command for the same member, with `flags`.
+    pub(crate) fn recover_command(&self, flags: &str) -> String {
+        let mut command = "quorate recover".to_owned();
+        for (name, path) in [
+            ("--data-dir", &self.data_dir),
+            ("--config-file", &self.config_file),
+        ] {
+            if let Some(path) = path {
+                command += &format!(" {name} {}", shell_word(&path.to_string_lossy()));
+            }
         }
-        Ok(Some(member))
+        format!("{command} {flags}").trim_end().to_owned()
     }
 
     /// Returns the settings in `--config-file` or in this process's environment.
@@ -113,10 +132,7 @@ impl Flags {
 
 impl LocalMember {
     /// Returns the client that contacts the peers on this member's behalf.
-    ///
-    /// # Errors
-    /// Fails if the member uses a self-signed peer certificate that is missing and cannot be created.
-    pub(crate) fn recovery_client(&self) -> anyhow::Result<recovery::LocalMember> {
+    pub(crate) fn recovery_client(&self) -> recovery::LocalMember {
         let config = &self.config;
         let managed = self
             .members_file
@@ -129,13 +145,13 @@ impl LocalMember {
             |managed| Peer::listed_in(&managed.wanted()),
         );
         client.is_managed = self.members_file.is_some();
-        client.credentials.tls = config.resolved_peer_tls()?;
+        client.credentials.tls = config.peer_tls_files();
         client
             .credentials
             .client_pair
             .clone_from(&self.options.peer_client_pair);
         client.listen = config.listen_peer_urls.first().map(|url| url.authority());
-        Ok(client)
+        client
     }
 
     fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
@@ -167,14 +183,24 @@ impl std::fmt::Display for UnknownSettings {
 
 impl std::error::Error for UnknownSettings {}
 
-fn recorded_options(data_dir: &Path) -> anyhow::Result<Option<start::Options>> {
-    let Some(settings) = Settings::read(data_dir)? else {
-        return Ok(None);
-    };
-    let options = args::start_options(settings.arguments().map(OsString::from), |_| None);
-    options
-        .map(Some)
-        .with_context(|| format!("invalid {}", data_dir.join(settings_file::FILE).display()))
+fn adopt_settings(settings: &Settings, owner: Owner, data_dir: &Path) -> anyhow::Result<start::Options> {
+    let file = data_dir.join(settings_file::FILE);
+    let shown = file.display();
+    privileges::act_as(owner).with_context(|| format!("cannot use {shown}"))?;
+
+    // A later "permission denied" would make no sense to an operator who is root.
+    for path in settings.peer_files().chain([file.as_path()]) {
+        let opened = rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty());
+        ensure!(
+            opened.err() != Some(Errno::ACCESS),
+            "{shown} is used with the permissions of user ID {}, who cannot read {}; correct the permissions, or \
+             pass --config-file",
+            geteuid().as_raw(),
+            path.display()
+        );
+    }
+    args::start_options(settings.arguments().map(OsString::from), |_| None)
+        .with_context(|| format!("invalid {shown}"))
 }
 
 fn is_set(suffix: &str) -> bool {

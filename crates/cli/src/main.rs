@@ -19,6 +19,7 @@ mod local_member;
 mod logging;
 mod man;
 mod member;
+mod privileges;
 mod process;
 mod program;
 mod recover;

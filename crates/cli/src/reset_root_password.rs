@@ -7,7 +7,7 @@ use quorate_ctl::{login, output};
 /// Reads the new password, and sets it through the member on this machine.
 pub(crate) async fn run(flags: local_member::Flags) -> anyhow::Result<()> {
     let member = flags.find()?;
-    let client = member.recovery_client()?;
+    let client = member.recovery_client();
     let password = login::read_new_password("root").context("cannot read the new password")?;
     quorate_server::reset_root_password(&client, &member.config.auth, password)
         .await

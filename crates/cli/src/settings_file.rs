@@ -7,22 +7,23 @@
 //!   all others.
 //! - It is not member data: a directory that contains only this file is still unused.
 //! - The service user can write it, and root often reads it. So the reader follows no link to it, limits its size, and
-//!   refuses paths that are private to another user.
+//!   returns its owner, with whose permissions the settings must be used.
 
-use anyhow::{Context, ensure};
+mod format;
+
+pub(crate) use format::Settings;
+
+use crate::privileges::Owner;
+use anyhow::Context;
 use clap::ArgMatches;
+use format::{BACKUP_URL, PATH_FLAGS, VALUE_FLAGS};
 use quorate_server::archive::ArchiveConfig;
 use quorate_wal::{Disk, OpenMode, OsDisk};
 use rustix::fs::{Mode, OFlags};
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-
-/// The recorded flags of `quorate start`, by their names without dashes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Settings(BTreeMap<String, String>);
+use std::path::Path;
 
 impl Settings {
     /// Extracts the settings from a parsed `quorate start` command line.
@@ -39,9 +40,10 @@ impl Settings {
             .collect()
     }
 
-    /// Returns the settings as arguments of `quorate start`.
-    pub(crate) fn arguments(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(flag, value)| format!("--{flag}={value}"))
+    /// Returns the TLS files that are needed to contact the peers.
+    pub(crate) fn peer_files(&self) -> impl Iterator<Item = &Path> {
+        let flags = PATH_FLAGS.into_iter().filter(|flag| flag.starts_with("peer-"));
+        flags.filter_map(|flag| self.0.get(flag)).map(Path::new)
     }
 
     /// Records the settings in a directory that this process has locked. A failure is only logged, because a member
@@ -67,8 +69,11 @@ impl Settings {
 
     fn write(&self, data_dir: &Path) -> io::Result<()> {
         let text = self.format();
-        let is_current =
-            read_regular_file(&data_dir.join(FILE)).is_ok_and(|(found, _)| found == text.as_bytes());
+        let user = rustix::process::geteuid();
+        // After the member's user has changed, commands must no longer act as the previous one.
+        let is_current = read_regular_file(&data_dir.join(FILE)).is_ok_and(|(found, owner)| {
+            found == text.as_bytes() && (user.is_root() || owner.user == user.as_raw())
+        });
         if is_current || !data_dir.is_dir() {
             return Ok(());
         }
@@ -91,8 +96,8 @@ impl Settings {
     /// Reads the settings in a data directory. Returns `None` if it has none.
     ///
     /// # Errors
-    /// Fails if the file is unreadable or invalid, or names a file that its owner cannot access.
-    pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Option<Self>> {
+    /// Fails if the file is unreadable or invalid.
+    pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Option<(Self, Owner)>> {
         let path = data_dir.join(FILE);
         let shown = path.display();
         let (bytes, owner) = match read_regular_file(&path) {
@@ -109,52 +114,7 @@ impl Settings {
             format!("{shown} is corrupt; restart the member to rewrite it, or pass --config-file")
         })?;
 
-        let is_trusted = owner == 0 || owner == rustix::process::geteuid().as_raw();
-        if !is_trusted {
-            for (flag, file) in settings.paths() {
-                ensure!(
-                    !is_closed_to(owner, &file),
-                    "{shown} sets {flag} to {file:?}, which its owner (user ID {owner}) cannot access; correct the \
-                     permissions, or pass --config-file"
-                );
-            }
-        }
-        Ok(Some(settings))
-    }
-
-    fn paths(&self) -> impl Iterator<Item = (&str, PathBuf)> {
-        PATH_FLAGS.into_iter().filter_map(|flag| {
-            let value = self.0.get(flag)?;
-            let path = if flag == BACKUP_URL {
-                ArchiveConfig::new(value).ok()?.url()
-            } else {
-                value.clone()
-            };
-            Some((flag, PathBuf::from(path)))
-        })
-    }
-
-    fn format(&self) -> String {
-        format!("{:#}\n", serde_json::json!(self))
-    }
-
-    fn parse(bytes: &[u8]) -> Option<Self> {
-        let Self(mut values) = serde_json::from_slice(bytes).ok()?;
-        values.retain(|flag, _| VALUE_FLAGS.contains(&flag.as_str()) || PATH_FLAGS.contains(&flag.as_str()));
-        let is_printable = values.values().all(|value| !value.contains(char::is_control));
-        (is_printable && values.contains_key("name")).then_some(Self(values))
-    }
-}
-
-impl FromIterator<(&'static str, String)> for Settings {
-    fn from_iter<I: IntoIterator<Item = (&'static str, String)>>(values: I) -> Self {
-        let one_line = |value: String| value.replace(char::is_control, " ");
-        Self(
-            values
-                .into_iter()
-                .map(|(flag, value)| (flag.to_owned(), one_line(value)))
-                .collect(),
-        )
+        Ok(Some((settings, owner)))
     }
 }
 
@@ -188,7 +148,7 @@ fn portable_value(flag: &str, value: &str) -> Option<String> {
 }
 
 /// Returns the contents and the owner of a file. A FIFO or device in its place cannot block the caller.
-fn read_regular_file(path: &Path) -> io::Result<(Vec<u8>, u32)> {
+fn read_regular_file(path: &Path) -> io::Result<(Vec<u8>, Owner)> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = file.metadata()?;
@@ -197,67 +157,24 @@ fn read_regular_file(path: &Path) -> io::Result<(Vec<u8>, u32)> {
     }
     let mut bytes = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut bytes)?;
-    Ok((bytes, metadata.uid()))
-}
-
-/// True if the file, or a directory above it, is private to a user other than `user`. Group permissions count as
-/// access, because a service manager can add groups that no other process knows about.
-fn is_closed_to(user: u32, path: &Path) -> bool {
-    let is_private = |path: &Path| {
-        fs::metadata(path).is_ok_and(|found| found.uid() != user && found.mode() & GROUP_AND_OTHERS == 0)
+    let owner = Owner {
+        user: metadata.uid(),
+        group: metadata.gid(),
     };
-    fs::canonicalize(path).is_ok_and(|path| path.ancestors().any(is_private))
+    Ok((bytes, owner))
 }
 
 /// The name of the file.
 pub(crate) const FILE: &str = "SETTINGS";
 const TEMPORARY: &str = "SETTINGS.tmp";
 const MAX_BYTES: u64 = 1 << 20;
-const GROUP_AND_OTHERS: u32 = 0o077;
 const MISSING_FILE: &str = "/nonexistent";
-const BACKUP_URL: &str = "backup-url";
-
-const VALUE_FLAGS: [&str; 19] = [
-    "name",
-    "listen-peer-urls",
-    "listen-client-urls",
-    "listen-client-http-urls",
-    "listen-metrics-urls",
-    "advertise-client-urls",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-witnesses",
-    "auto-tls",
-    "client-cert-auth",
-    "peer-auto-tls",
-    "peer-cert-allowed-cn",
-    "peer-cert-allowed-hostname",
-    "tls-min-version",
-    "tls-max-version",
-    "cipher-suites",
-    "bcrypt-cost",
-    "min-password-bytes",
-];
-
-const PATH_FLAGS: [&str; 12] = [
-    "members-file",
-    "cert-file",
-    "key-file",
-    "trusted-ca-file",
-    "peer-cert-file",
-    "peer-key-file",
-    "peer-client-cert-file",
-    "peer-client-key-file",
-    "peer-trusted-ca-file",
-    "peer-crl-file",
-    BACKUP_URL,
-    "backup-key-file",
-];
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::fs;
+    use std::os::unix::fs::symlink;
 
     fn settings(line: &str) -> Settings {
         crate::args::start_options(line.split(' ').map(Into::into), |_| None)
@@ -293,7 +210,7 @@ mod tests {
     #[test]
     fn paths_are_absolute() {
         let recorded = settings("--backup-url=backups --members-file=Cargo.toml");
-        assert_eq!(recorded.paths().filter(|(_, path)| path.is_absolute()).count(), 2);
+        assert_eq!(recorded.arguments().filter(|flag| flag.contains("=/")).count(), 2);
     }
 
     #[test]
@@ -320,22 +237,17 @@ mod tests {
         drop(lock);
 
         recorded.record_if_vacant(path);
-        assert_eq!(Settings::read(path).unwrap(), Some(recorded));
+        assert_eq!(Settings::read(path).unwrap().unwrap().0, recorded);
         quorate::storage::inspect(path).unwrap();
     }
 
     #[test]
-    fn links_and_private_files_are_refused() {
+    fn links_are_refused() {
         let directory = tempfile::tempdir().unwrap();
         let private = directory.path().join("private");
         fs::write(&private, settings("--name=a").format()).unwrap();
-        fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).unwrap();
         let link = directory.path().join(FILE);
         symlink(&private, &link).unwrap();
         assert!(Settings::read(directory.path()).is_err());
-
-        let user = rustix::process::geteuid().as_raw();
-        assert!(is_closed_to(user + 1, &link));
-        assert!(!is_closed_to(user, &link));
     }
 }

@@ -48,6 +48,10 @@ impl NoTls {
         match *tls {}
     }
 
+    pub(crate) fn open_outgoing(tls: &Self, _: Option<&Self>) -> Result<Self, Self> {
+        match *tls {}
+    }
+
     pub(crate) async fn accept(&self, _: TcpStream, _: Duration) -> Result<(Stream, Option<Self>), Self> {
         match *self {}
     }

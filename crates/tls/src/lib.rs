@@ -42,7 +42,7 @@ pub use files::{KeyPairFiles, TlsError};
 pub use handshake::HandshakeError;
 pub use pem::unreadable_pem;
 pub use redact::without_secrets;
-pub use self_signed::{Issuer, self_signed};
+pub use self_signed::{Issuer, self_signed, self_signed_files};
 pub use stream::Stream;
 pub use terms::{Allowed, Policy, PolicyError, Protocol, Suite, Version};
 pub use validity::Validity;

@@ -20,10 +20,7 @@ use crate::files::{KeyPairFiles, TlsError, certificates, read};
 /// # Errors
 /// If the certificate cannot be created or written.
 pub fn self_signed(directory: &Path, name: &str, hosts: &[String]) -> Result<KeyPairFiles, TlsError> {
-    let pair = KeyPairFiles {
-        cert_file: directory.join(format!("{name}-cert.pem")),
-        key_file: directory.join(format!("{name}-key.pem")),
-    };
+    let pair = self_signed_files(directory, name);
     if is_good(&pair, hosts) {
         return Ok(pair);
     }
@@ -34,6 +31,15 @@ pub fn self_signed(directory: &Path, name: &str, hosts: &[String]) -> Result<Key
     write(&pair.key_file, &key, 0o600)?;
     write(&pair.cert_file, &certificate, 0o644)?;
     Ok(pair)
+}
+
+/// Returns the paths that [`self_signed`] uses, without creating the files.
+#[must_use]
+pub fn self_signed_files(directory: &Path, name: &str) -> KeyPairFiles {
+    KeyPairFiles {
+        cert_file: directory.join(format!("{name}-cert.pem")),
+        key_file: directory.join(format!("{name}-key.pem")),
+    }
 }
 
 /// True if there is a certificate for these hosts, and a key.

@@ -19,6 +19,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         ),
         (4, "jwt,sign-method=EdDSA,priv-key=é,ttl=18446744073709551615h"),
         (5, "existing"),
+        (6, include_str!("../../../crates/cli/tests/golden/SETTINGS")),
     ];
     texts.into_iter().map(|(tag, text)| tagged(tag, text)).collect()
 }

@@ -3,7 +3,8 @@
 use super::intent::keep_flags;
 use super::options::flag;
 use super::{Options, show};
-use quorate::recovery::{PlanError, RecoveryError, Source, SourceId, Survey};
+use crate::local_member;
+use quorate::recovery::{Intent, PlanError, RecoveryError, Source, SourceId, Survey, plan};
 use std::fmt;
 
 /// The last message of the command.
@@ -70,6 +71,9 @@ impl Ending {
             PlanError::SplitBrain(sides)
             | PlanError::DifferentClusters(sides)
             | PlanError::Incomparable(sides) => ending(Kind::NeedsChoice).with_choices(sides, options),
+            PlanError::AlreadyDone if options.duration().is_some() => Self::new(Kind::NeedsChoice, SAME_DURATION)
+                .suggest("To check whether that recovery is complete", options.command_with(""))
+                .suggest("To go back again, counting from now", options.repeated_with("--start-over")),
             PlanError::AlreadyDone => ending(Kind::NotNeeded)
                 .suggest("To check whether it needs a repair", options.command_with(""))
                 .suggest(
@@ -116,6 +120,18 @@ impl Ending {
         }
     }
 
+    /// Refuses to complete an interrupted recovery with a later target, which may include the writes to be undone.
+    pub(super) fn moved_target(options: &Options) -> Self {
+        let message = "Nothing was changed: an earlier recovery is unfinished, and the duration in --time now selects a \
+                       later time than it did then.";
+        Self::new(Kind::NeedsChoice, message)
+            .suggest(
+                "To keep the original target, use the timestamp that the first command printed",
+                options.command_with("--time TIMESTAMP"),
+            )
+            .suggest("To count from now instead", options.repeated_with(""))
+    }
+
     /// Refuses to pass over an unreachable backup when no person has seen the warning.
     pub(super) fn without_backup(survey: &Survey, options: &Options) -> Self {
         let message =
@@ -140,16 +156,8 @@ impl Ending {
 
     pub(super) fn with_choices(self, sources: &[Source], options: &Options) -> Self {
         sources.iter().fold(self, |ending, source| {
-            if matches!(source.id, SourceId::Backup(_)) && !source.data.is_restorable() {
-                let purpose = "A restored cluster has not backed up its writes. To continue with its data \
-                               directory, which may be hidden beneath a mount point";
-                return ending.suggest(purpose, options.command_with("--keep DIR"));
-            }
-            let purpose = format!(
-                "To continue with {}, and discard the writes that it lacks",
-                show::source(source)
-            );
-            ending.suggest(purpose, options.command_with(&keep_flags(&source.id)))
+            let (purpose, flags) = choice(source);
+            ending.suggest(purpose, options.command_with(&flags))
         })
     }
 
@@ -186,6 +194,49 @@ impl Ending {
     }
 }
 
+/// Returns the commands that `quorate status` offers for the survey's diagnosis, each after its purpose.
+pub(crate) fn next_commands(survey: &Survey, local: &local_member::Flags) -> Vec<(String, String)> {
+    let choices = match plan(survey, &Intent::Repair) {
+        Ok(_) => {
+            return vec![(
+                "To review the recovery plan".to_owned(),
+                local.recover_command(""),
+            )];
+        }
+        Err(
+            PlanError::SplitBrain(sides)
+            | PlanError::DifferentClusters(sides)
+            | PlanError::Incomparable(sides),
+        ) => sides,
+        Err(PlanError::RolledBack(backup)) => vec![*backup],
+        Err(_) => Vec::new(),
+    };
+    choices
+        .iter()
+        .map(choice)
+        .map(|(purpose, flags)| (purpose, local.recover_command(&flags)))
+        .collect()
+}
+
+/// Returns the purpose and the flags of the command that keeps `source`.
+fn choice(source: &Source) -> (String, String) {
+    if matches!(source.id, SourceId::Backup(_)) && !source.data.is_restorable() {
+        let purpose = "A restored cluster has not backed up its writes. To continue with its data \
+                       directory, which may be hidden beneath a mount point";
+        return (purpose.to_owned(), "--keep DIR".to_owned());
+    }
+    let cluster = source
+        .data
+        .cluster()
+        .map(|cluster| format!(" (cluster {cluster})"));
+    let purpose = format!(
+        "To continue with {}{}, and discard the writes that it lacks",
+        show::source(source),
+        cluster.unwrap_or_default()
+    );
+    (purpose, keep_flags(&source.id))
+}
+
 impl From<anyhow::Error> for Ending {
     fn from(error: anyhow::Error) -> Self {
         let ending = Self::new(
@@ -212,3 +263,6 @@ impl fmt::Display for Ending {
         Ok(())
     }
 }
+
+const SAME_DURATION: &str = "Nothing was changed: this cluster was created by a recovery with the same duration in \
+                             --time, and may have accepted writes since.";

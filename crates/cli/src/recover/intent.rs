@@ -2,6 +2,7 @@
 
 use super::options::{Options, flag};
 use super::sources::{STDIN, is_backup_location};
+use crate::privileges::read_as_operator;
 use anyhow::{bail, ensure};
 use quorate::archive::Moment;
 use quorate::recovery::{Condition, Intent, Slot, SourceId, Survey};
@@ -39,7 +40,7 @@ pub(super) fn of(options: &Options, survey: &Survey, data_dir: &Path) -> anyhow:
 }
 
 fn point_in_time(options: &Options) -> Intent {
-    Intent::PointInTime(options.intent_flags().join(" "))
+    Intent::PointInTime(options.request())
 }
 
 /// Returns the flags that select a source.
@@ -68,7 +69,7 @@ fn source_named(name: &str, survey: &Survey, data_dir: &Path) -> anyhow::Result<
         return sole_lineage(survey);
     }
 
-    let path = Path::new(name).canonicalize().ok();
+    let path = read_as_operator(|| Path::new(name).canonicalize().ok());
     for (member, report) in &survey.reports {
         for &slot in report.data.keys() {
             let is_local_path = *member == survey.local

@@ -35,7 +35,7 @@ impl Interruption {
         }
         let ending = self.ending(UNFINISHED);
         let Some(rebuild) = self.plan.rebuild().filter(|_| self.stage != Stage::Building) else {
-            return ending.suggest(COMPLETE, options.repeated_with(""));
+            return ending.suggest(COMPLETE, options.command_with(&options.request()));
         };
 
         options.source.clear();

@@ -13,10 +13,12 @@ mod interruption;
 mod json;
 mod options;
 mod prepare;
+mod revisions;
 mod show;
 mod show_progress;
 mod sources;
 
+pub(crate) use ending::next_commands;
 pub(crate) use options::Options;
 
 use crate::snapshot::Output;
@@ -28,7 +30,7 @@ use interruption::Interruption;
 use json::Record;
 use prepare::Prepared;
 use quorate::recovery::{
-    self, Aborted, Coordinator, ExecuteOptions, Intent, Plan, Progress, SourceId, Stage, Survey,
+    self, Aborted, Activity, Coordinator, ExecuteOptions, Intent, Plan, Progress, SourceId, Stage, Survey,
 };
 use quorate_ctl::{interrupt, output};
 use quorate_server::{ServerConfig, cluster_builder};
@@ -40,6 +42,7 @@ use std::mem::discriminant;
 use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use tokio::task::block_in_place;
 
 /// Runs the command, and reports its result.
 pub(crate) async fn run(options: Options) -> ExitCode {
@@ -86,8 +89,9 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
     } else {
         recovery::plan(&survey, &intent)
     };
-    record.set_survey(&survey);
-    say(options, &show::survey(&survey, planned.as_ref().ok()));
+    let shown = block_in_place(|| revisions::for_display(&survey, data_dir));
+    record.set_survey(&shown);
+    say(options, &show::survey(&shown, planned.as_ref().ok()));
     if planned.as_ref().is_ok_and(|plan| plan.intent != intent) {
         say(options, REPEATED);
     }
@@ -124,6 +128,10 @@ impl Recovery<'_> {
         let planned_at = Instant::now();
         let mut target = None;
         if self.plan.intent.is_point_in_time() {
+            let is_unfinished = self.survey.reports.values().any(|report| report.fence.is_some());
+            if is_unfinished && self.options.duration().is_some() && !self.options.start_over {
+                return Err(Ending::moved_target(self.options));
+            }
             self.prepare().await?;
             let point = self.prepared.as_ref().and_then(|prepared| prepared.point);
             target = Some(point.map_or_else(|| self.options.goal().to_string(), |point| point.to_string()));
@@ -238,6 +246,13 @@ impl Recovery<'_> {
 
     async fn execute(mut self) -> Result<Ending, Ending> {
         let options = self.options;
+        let own = self.survey.reports.get(&self.survey.local);
+        if own.is_some_and(|own| own.activity == Activity::Stopped) {
+            // This process answers on the member's peer port.
+            self.member
+                .create_peer_certificate()
+                .context("cannot create the peer certificate")?;
+        }
         let coordinator = Coordinator::new(&self.survey, self.plan, self.nonce);
         let mut execution = ExecuteOptions::default();
         execution.builder = Some(cluster_builder(self.member.clone()));
@@ -299,5 +314,5 @@ fn say(options: &Options, text: &str) {
 /// A survey takes about this long if a member is unreachable, so repeating it sooner would gain nothing.
 const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
 const REPEATED: &str = "
-The cluster has already been recovered to this state, so the plan only completes that recovery.
+The same command has already created this cluster, so the plan only completes that recovery.
 To discard the writes since then, add --start-over.";

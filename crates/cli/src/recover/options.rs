@@ -25,8 +25,8 @@ pub(crate) struct Options {
     pub(super) keep: Option<String>,
     /// Return the cluster to this point in the continuous backup: a timestamp such as 2026-01-31T12:00:00Z, or a
     /// duration such as 15m for 15 minutes ago
-    #[arg(long, value_name = "TIME", group = "intent", value_parser = |text: &str| Time::parse(text).map(Time::time))]
-    time: Option<SystemTime>,
+    #[arg(long, value_name = "TIME", group = "intent", value_parser = TargetTime::parse)]
+    time: Option<TargetTime>,
     /// Return the cluster to this revision in the continuous backup
     #[arg(long, value_name = "REVISION", group = "intent")]
     revision: Option<u64>,
@@ -73,13 +73,47 @@ pub(crate) struct Options {
     pub(super) output: Output,
 }
 
+/// The value of `--time`.
+#[derive(Clone)]
+struct TargetTime {
+    resolved: SystemTime,
+    /// The text on the command line, if it is a duration.
+    duration: Option<String>,
+}
+
+impl TargetTime {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let time = Time::parse(text)?;
+        Ok(Self {
+            resolved: time.time(),
+            duration: matches!(time, Time::Ago(_)).then(|| text.to_owned()),
+        })
+    }
+}
+
 impl Options {
+    /// Returns the value of `--time` if it is a duration, which selects a later instant in each run.
+    pub(super) fn duration(&self) -> Option<&str> {
+        self.time.as_ref()?.duration.as_deref()
+    }
+
+    /// Returns the instant that `--time` selects in this run.
+    pub(super) fn timestamp(&self) -> Option<String> {
+        self.time.as_ref().map(|time| rfc3339(time.resolved))
+    }
+
+    /// Returns the flags by which a rerun is recognized. A duration stays a duration, so they are the same in each run.
+    pub(super) fn request(&self) -> String {
+        let time = self.duration().map(str::to_owned).or_else(|| self.timestamp());
+        self.intent_flags(time).join(" ")
+    }
+
     /// Returns the target of a point-in-time recovery.
     pub(super) fn goal(&self) -> Goal {
         let moment = self
             .revision
             .map(Moment::Revision)
-            .or(self.time.map(Moment::Time));
+            .or(self.time.as_ref().map(|time| Moment::Time(time.resolved)));
         let mut goal = Goal::from(moment.unwrap_or_default());
         goal.lineage = self.lineage;
         goal
@@ -87,27 +121,20 @@ impl Options {
 
     /// Returns a command for the same member and sources, with other `flags`.
     pub(super) fn command_with(&self, flags: &str) -> String {
-        let paths = [
-            ("--data-dir", &self.local.data_dir),
-            ("--config-file", &self.local.config_file),
-            ("--key-file", &self.key_file),
-        ];
-        let mut words = vec!["quorate recover".to_owned()];
-        for (name, path) in paths {
-            words.extend(path.as_ref().map(|path| flag(name, &path.to_string_lossy())));
-        }
+        let key_file = self.key_file.iter();
+        let mut words = Vec::from_iter(key_file.map(|file| flag("--key-file", &file.to_string_lossy())));
         words.extend(self.source.iter().map(|source| flag("--source", source)));
         words.extend(self.abandon.iter().map(|name| flag("--abandon", name)));
         if self.ignore_backup {
             words.push("--ignore-backup".to_owned());
         }
         words.push(flags.to_owned());
-        words.join(" ").trim_end().to_owned()
+        self.local.recover_command(&words.join(" "))
     }
 
     /// Returns this command with additional `flags`. A relative time is made absolute, so that the target stays the same.
     pub(super) fn repeated_with(&self, flags: &str) -> String {
-        let mut words = self.intent_flags();
+        let mut words = self.intent_flags(self.timestamp());
         if self.start_over {
             words.push("--start-over".to_owned());
         }
@@ -116,10 +143,10 @@ impl Options {
     }
 
     /// Returns the flags that say what the recovery should achieve.
-    pub(super) fn intent_flags(&self) -> Vec<String> {
+    fn intent_flags(&self, time: Option<String>) -> Vec<String> {
         let values = [
             ("--keep", self.keep.clone()),
-            ("--time", self.time.map(rfc3339)),
+            ("--time", time),
             ("--revision", self.revision.map(|number| number.to_string())),
             ("--lineage", self.lineage.map(|number| number.to_string())),
             ("--replace", self.replace.clone()),

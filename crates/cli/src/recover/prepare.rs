@@ -7,11 +7,12 @@
 //! - A command holds a shared lock on `set-aside` while it owns such a directory. That distinguishes its files from
 //!   those of a command that was killed.
 
-use super::sources::{LocalCopy, Sources};
+use super::sources::{BackupLocation, LocalCopy, Sources};
 use crate::backup::watch;
+use crate::privileges::read_as_operator;
 use crate::snapshot::interruptible;
 use anyhow::{Context, anyhow};
-use quorate::archive::{ArchiveConfig, ArchiveError, Goal, Moment, Point};
+use quorate::archive::{ArchiveError, Goal, Moment, Point};
 use quorate::recovery::{Attempt, Build, Fence, Rebuild, SourceId};
 use quorate::storage::{SET_ASIDE, create_private};
 use quorate_ctl::output;
@@ -32,9 +33,9 @@ pub(super) struct Prepared {
 
 enum Input {
     /// An earlier state in the continuous backup.
-    Target(ArchiveConfig, Goal),
+    Target(BackupLocation, Goal),
     /// The end of a lineage, and the revision that the survey found there.
-    Latest(ArchiveConfig, Goal, u64),
+    Latest(BackupLocation, Goal, u64),
     Copy(LocalCopy),
 }
 
@@ -150,10 +151,12 @@ impl Input {
 
     /// Writes the data directory of `member`, with a revision far above `floor`.
     fn restore(self, member: ServerConfig, floor: u64, stop: &AtomicBool) -> anyhow::Result<Option<Point>> {
-        let replay = |backup: &ArchiveConfig, goal| {
-            let restore = ArchiveRestore::new(backup.clone(), goal, Bump::BeyondClients, member.clone());
-            let (_, origin) = restore.revision_floor(floor).run(&mut watch(stop), stop)?;
-            Ok::<_, RestoreError>(origin.point)
+        let replay = |backup: &BackupLocation, goal| {
+            backup.read(|config| {
+                let restore = ArchiveRestore::new(config.clone(), goal, Bump::BeyondClients, member.clone());
+                let (_, origin) = restore.revision_floor(floor).run(&mut watch(stop), stop)?;
+                Ok::<_, RestoreError>(origin.point)
+            })
         };
         match self {
             Self::Target(backup, goal) => Ok(replay(&backup, goal)?),
@@ -175,7 +178,7 @@ impl Input {
                 )),
                 restored => Ok(restored?),
             },
-            Self::Copy(copy) => restore_copy(&copy, member, floor, stop).map(|()| None),
+            Self::Copy(copy) => read_as_operator(|| restore_copy(&copy, member, floor, stop)).map(|()| None),
         }
     }
 }

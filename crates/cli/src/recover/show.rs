@@ -1,7 +1,9 @@
 //! Describes a survey and a plan to an operator who has not read the manual.
 
+use super::revisions::is_unused_restore;
 use super::sources::STDIN;
 use comfy_table::{Table, presets};
+use quorate::health::Span;
 use quorate::recovery::{
     Action, Activity, Condition, Data, Intent, Loss, MemberReport, Plan, Rebuild, Slot, Source, SourceId,
     Survey,
@@ -28,7 +30,8 @@ pub(super) fn survey(survey: &Survey, plan: Option<&Plan>) -> String {
             state(&source, survey),
             or_unknown(data.cluster()),
             or_unknown(data.last()),
-            or_unknown(data.revision),
+            data.revision
+                .map_or_else(|| "not loaded".to_owned(), |revision| revision.to_string()),
             plan.map_or("", |plan| mark(&source, plan)).to_owned(),
         ]);
     }
@@ -80,7 +83,7 @@ fn state(source: &Source, survey: &Survey) -> String {
     let condition = condition(&source.data);
     if let Some(time) = source.data.current_at {
         let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(time);
-        return format!("{condition}, written {}s ago", age.as_secs());
+        return format!("{condition}, written {} ago", Span(age));
     }
     match &source.id {
         SourceId::Member(name, Slot::Current) => format!("{}, {condition}", activity(&survey.reports[name])),
@@ -101,6 +104,7 @@ fn activity(report: &MemberReport) -> &'static str {
 pub(super) fn condition(data: &Data) -> &'static str {
     match data.condition {
         _ if data.is_witness() => "witness",
+        Condition::Intact if !data.is_restorable() => "empty",
         Condition::Intact => "intact",
         Condition::Retired => "readable",
         Condition::Corrupt | _ => "unusable",
@@ -141,10 +145,7 @@ fn steps(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
                 || source(&rebuild.source),
                 |target| format!("{target} in the continuous backup"),
             );
-            steps.push(format!(
-                "Stop serving clients on {}, and keep any current data in `set-aside`.",
-                members(&plan.participants())
-            ));
+            steps.extend(preparation(&plan.participants(), survey));
             steps.push(format!(
                 "Create a new cluster on member {:?} from {data}.",
                 rebuild.builder
@@ -170,12 +171,7 @@ fn steps(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
         }
         Action::Continue(cluster) => {
             steps.push(format!("Keep cluster {cluster}, with its data and revisions."));
-            if !plan.rejoining.is_empty() {
-                steps.push(format!(
-                    "Stop serving clients on {}, and keep any current data in `set-aside`.",
-                    members(&plan.rejoining)
-                ));
-            }
+            steps.extend(preparation(&plan.rejoining, survey));
         }
         _ => {}
     }
@@ -194,8 +190,22 @@ fn steps(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
     steps
 }
 
+/// Describes what happens to those `participants` that run a node or have data.
+fn preparation(participants: &BTreeSet<String>, survey: &Survey) -> impl Iterator<Item = String> {
+    let select = |is_selected: fn(&MemberReport) -> bool| {
+        let mut selected = participants.clone();
+        selected.retain(|name| survey.reports.get(name).is_some_and(is_selected));
+        (!selected.is_empty()).then(|| members(&selected))
+    };
+    let running = select(|report| matches!(report.activity, Activity::Serving | Activity::Leaderless));
+    let with_data = select(|report| report.current().is_some());
+    let stop = running.map(|names| format!("Stop serving clients on {names}."));
+    let keep = with_data.map(|names| format!("Keep the current data of {names} in `set-aside`."));
+    stop.into_iter().chain(keep)
+}
+
 pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<String> {
-    let mut lines = Vec::from_iter(plan.losses.iter().map(loss));
+    let mut lines = Vec::from_iter(plan.losses.iter().map(|lost| loss(lost, survey)));
     let Some(rebuild) = plan.rebuild() else {
         return lines;
     };
@@ -233,8 +243,18 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
     lines
 }
 
-fn loss(loss: &Loss) -> String {
+fn loss(loss: &Loss, survey: &Survey) -> String {
+    let is_unused = |id: &SourceId| {
+        survey
+            .sources()
+            .iter()
+            .any(|source| source.id == *id && is_unused_restore(&source.data))
+    };
     match loss {
+        Loss::OtherHistory(id) if is_unused(id) => format!(
+            "The restored data of {}, which has received no writes since the restore.",
+            label(id)
+        ),
         Loss::Newer(id, 1) => format!("The last log entry of {}.", label(id)),
         Loss::Newer(id, count) => format!("The last {count} log entries of {}.", label(id)),
         Loss::Conflicting(id) => format!(

@@ -1,7 +1,8 @@
 //! Examines everything that a cluster could be recovered from. Changes nothing.
 
-use super::Options;
+use super::{Options, revisions};
 use crate::local_member::LocalMember;
+use crate::privileges::read_as_operator;
 use anyhow::{Context, bail, ensure};
 use quorate::archive::{ArchiveConfig, ArchiveError};
 use quorate::recovery::{self, Activity, Data, LogSummary, Source, SourceId, Survey, Unreachable, inspect};
@@ -10,7 +11,7 @@ use quorate_ctl::output;
 use quorate_server::{Backup, HashCheck};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Seek};
+use std::io::{self, IsTerminal, Seek};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 /// The members, the continuous backup, and the paths that the operator has named.
 pub(super) struct Sources {
     pub(super) client: recovery::LocalMember,
-    pub(super) backup: Option<ArchiveConfig>,
+    pub(super) backup: Option<BackupLocation>,
     backup_timeout: Duration,
     /// The backup's lineages or the reason why it is unreachable, once it has been examined.
     lineages: Option<Result<Vec<Source>, String>>,
@@ -31,6 +32,23 @@ pub(super) struct Sources {
     abandoned: BTreeSet<String>,
     /// By the name on the command line.
     pub(super) paths: BTreeMap<String, (LocalCopy, Data)>,
+}
+
+/// The continuous backup. It is read with the permissions of whoever has chosen its location.
+#[derive(Clone)]
+pub(super) struct BackupLocation {
+    config: ArchiveConfig,
+    is_from_command_line: bool,
+}
+
+impl BackupLocation {
+    pub(super) fn read<T: Send>(&self, work: impl FnOnce(&ArchiveConfig) -> T + Send) -> T {
+        if self.is_from_command_line {
+            read_as_operator(|| work(&self.config))
+        } else {
+            work(&self.config)
+        }
+    }
 }
 
 /// A source on this machine that no member uses.
@@ -48,7 +66,7 @@ impl Sources {
         let (locations, paths): (Vec<_>, Vec<_>) =
             options.source.iter().partition(|name| is_backup_location(name));
         let mut sources = Self {
-            client: member.recovery_client()?,
+            client: member.recovery_client(),
             backup: select_backup(member, options, &locations)?,
             backup_timeout: options.backup_timeout,
             lineages: None,
@@ -71,8 +89,8 @@ impl Sources {
                 let data = copy.describe()?;
                 anyhow::Ok((copy, data))
             };
-            let examined =
-                block_in_place(examine).with_context(|| format!("cannot use {name:?} as a source"))?;
+            let examined = block_in_place(|| read_as_operator(examine))
+                .with_context(|| format!("cannot use {name:?} as a source"))?;
             self.paths.insert(name.to_owned(), examined);
         }
         Ok(())
@@ -141,9 +159,9 @@ impl Sources {
             return Ok(Ok(Vec::new()));
         };
         tokio::time::sleep(self.backup_pause).await;
-        let url = backup.url();
+        let url = backup.config.url();
         let timeout = self.backup_timeout;
-        match spawn_blocking(move || backup.sources(timeout)).await? {
+        match spawn_blocking(move || backup.read(|config| config.sources(timeout))).await? {
             // A volume that is not mounted looks like this too.
             Ok(lineages) if lineages.is_empty() => {
                 Ok(Err(format!("{url} contains no backup, or is not mounted")))
@@ -175,7 +193,7 @@ fn select_backup(
     member: &LocalMember,
     options: &Options,
     locations: &[&String],
-) -> anyhow::Result<Option<ArchiveConfig>> {
+) -> anyhow::Result<Option<BackupLocation>> {
     ensure!(
         locations.len() <= 1,
         "only one --source can be a continuous backup location"
@@ -187,27 +205,42 @@ fn select_backup(
         .clone()
         .filter(|_| !options.ignore_backup && !uses_running_cluster);
     let named = locations.first().map(|url| ArchiveConfig::new(url)).transpose()?;
-    let selected = match (own, named) {
+    let (mut config, is_from_command_line) = match (own, named) {
         (Some(own), Some(named)) if own.url() != named.url() => {
             output::print_error(&format!(
                 "warning: --source replaces the member's backup location {}, which is not examined",
                 own.url()
             ));
-            Some(named)
+            (named, true)
         }
-        (own, named) => own.or(named),
+        (Some(own), _) => (own, false),
+        (None, Some(named)) => (named, true),
+        (None, None) => return Ok(None),
     };
-    Ok(selected.map(|backup| options.key_file.iter().fold(backup, ArchiveConfig::key_file)))
+    if let Some(file) = &options.key_file {
+        config = read_as_operator(|| config.load_key_file(file)).context("invalid --key-file")?;
+    }
+    Ok(Some(BackupLocation {
+        config,
+        is_from_command_line,
+    }))
 }
 
 pub(super) fn is_backup_location(name: &str) -> bool {
-    let mut entries = fs::read_dir(name).into_iter().flatten().flatten();
+    let mut entries = read_as_operator(|| fs::read_dir(name))
+        .into_iter()
+        .flatten()
+        .flatten();
     name.contains("://") || entries.any(|entry| entry.file_name().to_string_lossy().starts_with("lineage-"))
 }
 
 impl LocalCopy {
     fn open(name: &str) -> anyhow::Result<Self> {
         if name == STDIN {
+            ensure!(
+                !io::stdin().is_terminal(),
+                "standard input is a terminal; redirect a snapshot file to it"
+            );
             return Self::buffer(io::stdin());
         }
         let metadata = fs::metadata(name)?;
@@ -255,7 +288,10 @@ fn describe_directory(path: &Path) -> anyhow::Result<Data> {
         "a running member is using it; this cluster's members are examined without --source"
     );
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::open(path)?);
-    inspect::copy(&disk)?.context("it contains neither a member's data nor a continuous backup")
+    let mut data =
+        inspect::copy(&disk)?.context("it contains neither a member's data nor a continuous backup")?;
+    revisions::replay(path, &mut data);
+    Ok(data)
 }
 
 fn describe_file(path: &Path) -> anyhow::Result<Data> {

@@ -2,7 +2,7 @@
 
 use super::Options;
 use super::view::View;
-use crate::local_member::{LocalMember, UnknownSettings};
+use crate::local_member::{self, LocalMember, UnknownSettings};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -25,6 +25,8 @@ pub(super) struct Evidence {
     pub(super) survey: Survey,
     /// The member on whose behalf the peers were asked.
     pub(super) local: Option<LocalMember>,
+    /// The flags that have selected it.
+    pub(super) local_flags: local_member::Flags,
     /// What could not be examined, and why.
     pub(super) notes: Vec<String>,
 }
@@ -56,6 +58,7 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
             evidence
         }
     };
+    evidence.local_flags = options.local.clone();
     evidence.views.sort_by_key(|view| {
         (
             !view.accepts_writes(),
@@ -69,7 +72,7 @@ pub(super) async fn collect(options: &Options) -> anyhow::Result<Evidence> {
 async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Result<Evidence> {
     let client = read_disk(deadline, {
         let local = local.clone();
-        move || local.recovery_client()
+        move || Ok(local.recovery_client())
     });
     let client = client.await?;
     let listed = client.peers.values().map(|peer| &peer.address);

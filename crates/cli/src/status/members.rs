@@ -72,7 +72,7 @@ fn describe(evidence: &Evidence, name: &str) -> Member {
         UNREACHABLE
     } else {
         report
-            .and_then(state_without_node)
+            .and_then(state_in_report)
             .or_else(|| seen.map(|(view, member)| health(view, member)))
             .unwrap_or("unknown")
     };
@@ -82,7 +82,7 @@ fn describe(evidence: &Evidence, name: &str) -> Member {
     let reported_version = report
         .map(|report| report.version.clone())
         .filter(|version| !version.is_empty());
-    Member {
+    let mut member = Member {
         name: name.to_owned(),
         id: seen.map(|(_, member)| member.id.clone()),
         role: replication.map(|replication| replication.role.clone()),
@@ -90,7 +90,7 @@ fn describe(evidence: &Evidence, name: &str) -> Member {
         lag_entries: replication
             .and_then(|replication| replication.lag)
             .or_else(|| lag_in_survey(evidence, report?)),
-        free_bytes: free_in_view.or_else(|| report?.free_bytes),
+        free_bytes: report.and_then(|report| report.free_bytes).or(free_in_view),
         version: own_view
             .and_then(|view| view.version.clone())
             .or(reported_version),
@@ -98,16 +98,29 @@ fn describe(evidence: &Evidence, name: &str) -> Member {
         data: report
             .filter(|report| report.activity != Activity::Busy)
             .map(|report| DataSummary::of(report.current())),
+    };
+    // The views only remember how an absent member was before it failed.
+    if member.is_absent() {
+        member.lag_entries = report.and_then(|report| lag_in_survey(evidence, report));
+        member.free_bytes = report.and_then(|report| report.free_bytes);
     }
+    let has_leader = seen.is_some_and(|(view, _)| view.has_quorum);
+    let has_active_role = matches!(member.role.as_deref(), Some("leader" | "follower"));
+    if has_active_role && (member.is_absent() || !has_leader) {
+        member.role = Some("voter".to_owned());
+    }
+    member
 }
 
-fn state_without_node(report: &MemberReport) -> Option<&'static str> {
+fn state_in_report(report: &MemberReport) -> Option<&'static str> {
     if report.activity == Activity::Stopped {
         Some(STOPPED)
     } else if report.fence.is_some() {
         Some(RECOVERING)
     } else if report.activity == Activity::Waiting {
         Some(WAITING)
+    } else if report.activity == Activity::Leaderless {
+        Some("failing")
     } else {
         (report.activity == Activity::Busy).then_some(STARTING)
     }
@@ -118,7 +131,7 @@ fn health(view: &View, member: &ViewMember) -> &'static str {
         .findings
         .iter()
         .filter(|finding| finding.member.as_ref() == Some(&member.id));
-    if findings.any(|finding| super::report::is_absence(&finding.cause)) {
+    if findings.any(|finding| super::problems::is_absence(&finding.cause)) {
         return UNREACHABLE;
     }
     match member.state.as_str() {
@@ -129,15 +142,19 @@ fn health(view: &View, member: &ViewMember) -> &'static str {
     }
 }
 
-/// Without a leader, the lag is measured against the longest reachable log of the same cluster.
+/// Measures the lag against the longest reachable log of the member's cluster, unless only another cluster is serving.
 fn lag_in_survey(evidence: &Evidence, report: &MemberReport) -> Option<u64> {
-    let last_index = |report: &MemberReport| Some(report.current()?.last()?.index.0);
-    let same_cluster = evidence
-        .survey
-        .reports
-        .values()
-        .filter(|other| other.cluster() == report.cluster());
-    Some(same_cluster.filter_map(last_index).max()? - last_index(report)?)
+    let survey = &evidence.survey;
+    let own = report.current()?.log.as_ref()?;
+    if evidence.views.iter().any(View::accepts_writes) && !survey.is_serving(own.cluster) {
+        return None;
+    }
+    let logs = survey.sources().into_iter().filter_map(|source| source.data.log);
+    let longest = logs
+        .filter(|log| log.cluster == own.cluster)
+        .map(|log| log.last.index.0)
+        .max()?;
+    Some(longest - own.last.index.0)
 }
 
 impl Member {
@@ -146,15 +163,24 @@ impl Member {
         [UNREACHABLE, STOPPED, WAITING, RECOVERING, STARTING].contains(&self.state)
     }
 
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.state == UNREACHABLE
+    }
+
     pub(super) fn is_voter(&self) -> bool {
-        matches!(self.role.as_deref(), Some("leader" | "follower" | "witness"))
+        matches!(
+            self.role.as_deref(),
+            Some("leader" | "follower" | "voter" | "witness")
+        )
     }
 }
 
 impl DataSummary {
     pub(super) fn of(data: Option<&Data>) -> Self {
+        let has_no_entry = data.and_then(Data::last).is_some_and(|last| last.index.0 == 0);
         let condition = match data.map(|data| data.condition) {
             None => "empty",
+            Some(Condition::Intact) if has_no_entry => "empty",
             Some(Condition::Intact) => "intact",
             Some(Condition::Retired) => "outdated",
             Some(_) => "corrupt",

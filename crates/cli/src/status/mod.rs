@@ -2,18 +2,20 @@
 //!
 //! [`evidence`] asks the members, [`report`] combines their answers, and [`text`] and [`bundle`] present the result.
 //!
-//! - The command works on a full or read-only disk. It writes only a self-signed peer certificate, if that is missing.
+//! - The command works on a full or read-only disk. It changes none of the member's files.
 //! - It has no advice of its own. All advice belongs to a [`quorate::health::Cause`], as in the logs and the dashboard.
 //! - Every request has a deadline, and whatever has not answered by then is reported as unreachable.
 
 mod bundle;
 mod evidence;
 mod members;
+mod problems;
 mod report;
 mod text;
 mod view;
 
 use crate::local_member;
+use crate::privileges::write_as_operator;
 use crate::snapshot::Output;
 use anyhow::Context;
 use clap::Args;
@@ -76,7 +78,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
         Output::Json => format!("{}\n", serde_json::to_string_pretty(&report)?),
     })?;
     if let Some(path) = &options.bundle {
-        bundle::save(path, &report, &evidence)
+        write_as_operator(|| bundle::save(path, &report, &evidence))
             .with_context(|| format!("cannot save the support bundle to {}", path.display()))?;
         output::print_to_stderr(&format!("Saved the support bundle to {}.", path.display()));
     }

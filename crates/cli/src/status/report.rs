@@ -2,8 +2,9 @@
 
 use super::evidence::Evidence;
 use super::members::{self, Member};
+use super::problems::{self, OUTAGES, Problem, absence};
 use super::view::View;
-use quorate::health::{Cause, Effect, diagnose};
+use quorate::health::{Cause, Effect};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -34,20 +35,14 @@ pub(super) enum State {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Problem {
-    cause: String,
-    member: Option<String>,
-    pub(super) text: String,
-    pub(super) advice: String,
-}
-
-#[derive(Debug, Serialize)]
 pub(super) struct Backup {
     pub(super) configured: Option<bool>,
     /// The age of the oldest write that the continuous backup lacks.
     pub(super) lag_seconds: Option<f64>,
     /// Known only if the backup itself was examined.
     pub(super) last_entry: Option<String>,
+    /// The time of its last upload in seconds since the Unix epoch, under the same condition.
+    pub(super) written: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -63,7 +58,7 @@ impl Report {
         let members = members::list(evidence);
         let accepts_writes = accepts_writes(evidence);
         let problems = if accepts_writes.is_some() {
-            problems(evidence, &members)
+            problems::list(evidence, &members)
         } else {
             members
                 .iter()
@@ -110,26 +105,6 @@ impl State {
     }
 }
 
-impl Problem {
-    fn new(cause: Cause, member: Option<&str>, text: String) -> Self {
-        Self {
-            cause: cause.name().to_owned(),
-            member: member.map(str::to_owned),
-            text,
-            advice: cause.server_advice().to_owned(),
-        }
-    }
-
-    fn is_any_of(&self, causes: &[Cause]) -> bool {
-        causes.iter().any(|cause| cause.name() == self.cause)
-    }
-}
-
-/// True for the causes that say that a member is not participating at all.
-pub(super) fn is_absence(cause: &str) -> bool {
-    cause == Cause::Down.name() || cause == Cause::Silent.name()
-}
-
 fn accepts_writes(evidence: &Evidence) -> Option<bool> {
     let has_older_member = evidence
         .survey
@@ -155,55 +130,14 @@ fn failures_tolerated(view: &View, members: &[Member]) -> Option<usize> {
     Some(view.failures_tolerated?.saturating_sub(uncounted.count()))
 }
 
-/// Returns the problems, the most important first.
-fn problems(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
-    let mut problems = reported_problems(&evidence.views);
-    for member in members.iter().filter(|member| member.is_absent()) {
-        let name = member.name.as_str();
-        let is_reported = problems
-            .iter()
-            .any(|problem| problem.member.as_deref() == Some(name) && is_absence(&problem.cause));
-        if !is_reported {
-            problems.push(absence(evidence, member));
-        }
-    }
-
-    // The survey sees more than any one member does, so its diagnosis replaces theirs.
-    let diagnosis = Some(&evidence.survey)
-        .filter(|survey| !survey.reports.is_empty())
-        .and_then(diagnose);
-    let is_unexplained = evidence.views.iter().all(|view| {
-        !view.has_quorum
-            && view
-                .findings
-                .iter()
-                .all(|finding| finding.effect != Effect::WritesStop.name())
-    });
-    if let Some(finding) = diagnosis {
-        problems.retain(|problem| !problem.is_any_of(&[finding.cause, Cause::NoMajority]));
-        problems.insert(0, Problem::new(finding.cause, None, finding.to_string()));
-    } else if is_unexplained {
-        let text = "no member could confirm that the cluster has a leader with a quorum".to_owned();
-        problems.insert(0, Problem::new(Cause::NoLeader, None, text));
-    }
-    problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
-    share_next_step(&mut problems);
-    problems
-}
-
-fn absence(evidence: &Evidence, member: &Member) -> Problem {
-    let name = &member.name;
-    let reason = members::unreachable_reason(evidence, name).map(|reason| format!(": {reason}"));
-    let text = format!(
-        "member {name:?} is {}{}",
-        member.state,
-        reason.unwrap_or_default()
-    );
-    Problem::new(Cause::Down, Some(name), text)
-}
-
 fn notes(evidence: &Evidence, members: &[Member], problems: &[Problem]) -> Vec<String> {
-    let mut notes = evidence.notes.clone();
+    // An error can quote a secret that was passed in the wrong flag, and the notes go into the support bundle.
+    let mut notes = Vec::from_iter(
+        evidence
+            .notes
+            .iter()
+            .map(|note| quorate_tls::without_secrets(note).into_owned()),
+    );
     for source in evidence
         .survey
         .unreachable
@@ -222,49 +156,6 @@ fn notes(evidence: &Evidence, members: &[Member], problems: &[Problem]) -> Vec<S
     notes
 }
 
-/// Returns the findings of the best informed member, and what the others know about themselves. Their findings about
-/// the rest of the cluster are left out, because a partitioned member believes that all others have failed.
-fn reported_problems(views: &[View]) -> Vec<Problem> {
-    let mut problems: Vec<Problem> = Vec::new();
-    for (rank, view) in views.iter().enumerate() {
-        for finding in &view.findings {
-            let member = finding.member.as_deref().and_then(|id| view.name_of(id));
-            let is_firsthand =
-                (member.is_some() && finding.member == view.id) || finding.cause == Cause::SplitBrain.name();
-            let is_known = problems
-                .iter()
-                .any(|known| known.cause == finding.cause && known.member.as_deref() == member);
-            if rank == 0 || (is_firsthand && !is_known) {
-                problems.push(Problem {
-                    cause: finding.cause.clone(),
-                    member: member.map(str::to_owned),
-                    text: finding.text.clone(),
-                    advice: finding.advice.clone(),
-                });
-            }
-        }
-    }
-    problems
-}
-
-/// Gives the symptoms of an outage the advice for the outage itself, so that the operator sees one remedy.
-fn share_next_step(problems: &mut [Problem]) {
-    let [first, others @ ..] = problems else { return };
-    if !first.is_any_of(&OUTAGES) && !first.is_any_of(&[Cause::NoData]) {
-        return;
-    }
-    let symptoms = [
-        Cause::Down,
-        Cause::NoLeader,
-        Cause::ListDiffers,
-        Cause::OtherCluster,
-        Cause::HistoryDiffers,
-    ];
-    for problem in others.iter_mut().filter(|problem| problem.is_any_of(&symptoms)) {
-        problem.advice.clone_from(&first.advice);
-    }
-}
-
 fn backup(evidence: &Evidence) -> Backup {
     let lag_seconds = evidence.views.iter().find_map(|view| view.backup_lag);
     let in_settings = evidence
@@ -275,6 +166,9 @@ fn backup(evidence: &Evidence) -> Backup {
     Backup {
         configured: lag_seconds.map(|_| true).or(in_settings),
         lag_seconds,
+        written: latest
+            .and_then(|source| source.data.current_at)
+            .map(|time| time.as_secs()),
         last_entry: latest
             .and_then(|source| source.data.last())
             .map(|last| last.to_string()),
@@ -290,14 +184,6 @@ fn certificates(view: &View) -> impl Iterator<Item = Certificate> {
             description: description.clone(),
         })
 }
-
-/// The causes whose next step is, or may be, `quorate recover`.
-const OUTAGES: [Cause; 4] = [
-    Cause::SplitBrain,
-    Cause::NoMajority,
-    Cause::RecoveryUnfinished,
-    Cause::NeedsRecovery,
-];
 
 #[cfg(test)]
 mod tests {
@@ -342,11 +228,37 @@ mod tests {
     #[test]
     fn partitioned_member_is_believed_only_about_itself() {
         let findings = json!([{"cause": "no_majority"}, {"cause": "silent", "member": "a"}, {"cause": "link_cut", "member": "c"}]);
-        let problems = reported_problems(&[view("a", &json!([])), view("c", &findings)]);
+        let views = vec![view("a", &json!([])), view("c", &findings)];
+        let problems = Report::new(&Evidence {
+            views,
+            ..Evidence::default()
+        })
+        .problems;
         assert_eq!(
             Vec::from_iter(problems.iter().map(|problem| &problem.cause)),
             ["link_cut"]
         );
+    }
+
+    #[test]
+    fn outage_absorbs_its_symptoms_but_not_other_problems() {
+        let findings = json!([
+            {"cause": "no_majority"},
+            {"cause": "no_leader", "member": "a"},
+            {"cause": "silent", "member": "b", "text": "b is silent"},
+            {"cause": "disk_full", "member": "c"},
+        ]);
+        let views = vec![view("a", &findings)];
+        let problems = Report::new(&Evidence {
+            views,
+            ..Evidence::default()
+        })
+        .problems;
+        assert_eq!(
+            Vec::from_iter(problems.iter().map(|problem| &problem.cause)),
+            ["no_majority", "disk_full"]
+        );
+        assert_eq!(problems[0].details, ["b is silent"]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Formats the status for a terminal.
 
 use super::members::{DataSummary, Member};
-use super::report::{Backup, Certificate, Problem, Report, State};
+use super::problems::Problem;
+use super::report::{Backup, Certificate, Report, State};
 use comfy_table::{Table, presets};
 use quorate::health::{Size, Span};
 use std::collections::BTreeSet;
@@ -28,6 +29,9 @@ pub(super) fn render(report: &Report) -> String {
 fn headline(report: &Report) -> String {
     let tolerance = match report.failures_tolerated {
         None => String::new(),
+        Some(0) if report.state == State::Healthy => {
+            ", but has too few voting members to tolerate a failure".to_owned()
+        }
         Some(0) => ", but cannot tolerate another member failure".to_owned(),
         Some(1) => ", and tolerates 1 more member failure".to_owned(),
         Some(count) => format!(", and tolerates {count} more member failures"),
@@ -81,7 +85,14 @@ fn data(data: &DataSummary) -> String {
 
 fn backup(backup: &Backup) -> String {
     if let Some(last) = &backup.last_entry {
-        return format!("ends at entry {last}");
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let age = backup.written.map(|time| {
+            format!(
+                ", written {} ago",
+                Span(now.saturating_sub(Duration::from_secs(time)))
+            )
+        });
+        return format!("ends at entry {last}{}", age.unwrap_or_default());
     }
     let lag = backup
         .lag_seconds
@@ -121,8 +132,16 @@ fn problems(problems: &[Problem]) -> Vec<String> {
     {
         lines.push(String::new());
         let group = problems.iter().filter(|problem| problem.advice == *advice);
-        lines.extend(group.map(|problem| format!("Problem: {}.", problem.text)));
+        for problem in group.clone() {
+            lines.push(format!("Problem: {}.", problem.text));
+            lines.extend(problem.details.iter().map(|detail| format!("  - {detail}")));
+        }
         lines.push(format!("Next step: {advice}"));
+        for suggestion in group.flat_map(|problem| &problem.commands) {
+            lines.push(String::new());
+            lines.push(format!("{}:", suggestion.purpose));
+            lines.push(format!("  {}", suggestion.command));
+        }
     }
     lines
 }

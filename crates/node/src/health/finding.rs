@@ -249,8 +249,7 @@ causes! {
         "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
          the clients, and choose one cluster with `quorate::recovery`.",
         server: "Each cluster may have acknowledged writes that the other lacks, so keep all data directories. Stop \
-         the clients, and run `quorate recover` on a member's machine to compare the clusters and choose \
-         one.";
+         the clients, and choose one cluster with `quorate recover` on a member's machine.";
     /// The cluster has a leader, but lacks committed entries that its continuous backup has. Only a survey finds this.
     RolledBack = "rolled_back",
         "Stop the clients, and restore the backup with `quorate::recovery`. To keep the members' data \
@@ -259,9 +258,8 @@ causes! {
          rollback. To keep the members' data instead, configure a new backup location.";
     /// Members have missing, corrupt or outdated data, and cannot repair it automatically. Only a survey finds this.
     NeedsRecovery = "needs_recovery",
-        "If a data volume is not mounted, mount it. Otherwise, plan a recovery with `quorate::recovery`.",
-        server: "If a data volume is not mounted, mount it. Otherwise, run `quorate recover`, which shows \
-         its plan before it changes anything.";
+        "Plan a recovery with `quorate::recovery`.",
+        server: "Run `quorate recover` on this machine. It shows its plan before it changes anything.";
     /// A recovery is running or was interrupted. Only a survey finds this.
     RecoveryUnfinished = "recovery_unfinished",
         "Start any stopped members. If the recovery was interrupted, run it again.",

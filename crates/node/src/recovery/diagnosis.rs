@@ -3,7 +3,9 @@
 //! The diagnosis is derived from the recovery plan, so it never advises a recovery that the planner considers
 //! unnecessary.
 
-use super::{Activity, Condition, Intent, MemberReport, PlanError, SourceId, Survey, plan};
+use super::{
+    Action, Activity, Condition, Data, Intent, MemberReport, Plan, PlanError, SourceId, Survey, plan,
+};
 use crate::health::{Cause, Effect, Finding};
 
 /// Returns the finding that determines the operator's next step, or `None` if the survey shows no need for one.
@@ -46,19 +48,45 @@ fn cause_and_detail(survey: &Survey) -> Option<(Cause, String)> {
         ),
         Err(error) => quorum_loss(survey, &format!("a recovery is not possible yet: {error}")),
         Ok(plan) => match plan.rebuild() {
-            Some(rebuild) => quorum_loss(
-                survey,
-                &format!("{} has the newest reachable data", rebuild.source.id),
-            ),
+            Some(rebuild) => {
+                let mut outlook = format!("{} has the newest reachable data", rebuild.source.id);
+                if rebuild.is_failover {
+                    outlook += ", and a recovery would fail over to the standby site";
+                }
+                quorum_loss(survey, &outlook)
+            }
             None => {
-                let rejoining = names(survey, |report| plan.rejoining.contains(&report.name));
+                let excluded = Vec::from_iter(
+                    plan.participants()
+                        .iter()
+                        .map(|name| exclusion(survey, &plan, name)),
+                );
                 (
                     Cause::NeedsRecovery,
-                    format!("cannot use the data of {rejoining}, which must rejoin"),
+                    format!("is missing {}", excluded.join(", and ")),
                 )
             }
         },
     })
+}
+
+/// Says why a participant of `plan` is not part of the cluster that continues.
+fn exclusion(survey: &Survey, plan: &Plan, name: &str) -> String {
+    let data = survey.reports.get(name).and_then(MemberReport::current);
+    let is_foreign = data
+        .and_then(Data::cluster)
+        .is_some_and(|cluster| plan.action != Action::Continue(cluster));
+    let reason = match data.filter(|data| !data.is_empty()) {
+        _ if plan.resuming.contains(name) => "has intact data but is waiting to start".to_owned(),
+        None => format!("has no data {EMPTY_HINT}"),
+        Some(data) if data.condition == Condition::Corrupt => "has corrupt data".to_owned(),
+        Some(data) if is_foreign && data.last() == Some(data.ancestry.first_entry) => {
+            "was restored from a backup as a separate cluster".to_owned()
+        }
+        Some(_) if is_foreign => "has the data of another cluster".to_owned(),
+        Some(_) => "has outdated data".to_owned(),
+    };
+    format!("member {name:?}, which {reason}")
 }
 
 fn quorum_loss(survey: &Survey, outlook: &str) -> (Cause, String) {
@@ -75,7 +103,7 @@ fn quorum_loss(survey: &Survey, outlook: &str) -> (Cause, String) {
 
     let mut parts = vec!["has lost quorum".to_owned()];
     for (condition, description) in [
-        (None, "no data"),
+        (None, format!("no data {EMPTY_HINT}").as_str()),
         (
             Some(Condition::Retired),
             "outdated data, such as a restored copy,",
@@ -97,3 +125,5 @@ fn names(survey: &Survey, is_selected: impl Fn(&MemberReport) -> bool) -> String
     let selected = survey.reports.values().filter(|report| is_selected(report));
     Vec::from_iter(selected.map(|report| format!("{:?}", report.name))).join(", ")
 }
+
+const EMPTY_HINT: &str = "(a lost disk, or a volume that is not mounted)";

@@ -52,10 +52,13 @@ pub use restore::{SKIPS_WRITES, Scratch};
 use crate::config::Config;
 
 /// The location and settings of a continuous backup. All members must use the same configuration.
-#[derive(Clone, Debug)]
+#[derive(Clone, derive_more::Debug)]
 pub struct ArchiveConfig {
     location: Location,
     key_file: Option<PathBuf>,
+    /// The contents of the key file, if they were read in advance.
+    #[debug(skip)]
+    key_bytes: Option<Arc<[u8]>>,
     retention: Duration,
     auto_restore: bool,
 }
@@ -75,6 +78,7 @@ impl ArchiveConfig {
                 .parse()
                 .map_err(|problem: &str| ArchiveError::Setting(problem.to_owned()))?,
             key_file: None,
+            key_bytes: None,
             retention: Duration::from_secs(7 * 86_400),
             auto_restore: false,
         })
@@ -85,7 +89,18 @@ impl ArchiveConfig {
     #[must_use]
     pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.key_file = Some(file.into());
+        self.key_bytes = None;
         self
+    }
+
+    /// Like [`Self::key_file`], but reads the file now, for a caller that cannot access it later.
+    #[doc(hidden)]
+    pub fn load_key_file(self, file: &Path) -> Result<Self, ArchiveError> {
+        let bytes = read_key_file(file).map_err(|problem| key_file_error(file, &problem))?;
+        Ok(Self {
+            key_bytes: Some(bytes),
+            ..self.key_file(file)
+        })
     }
 
     /// Sets the retention period for point-in-time recovery. The default is 7 days and the minimum is 2
@@ -174,11 +189,14 @@ impl ArchiveConfig {
     }
 
     fn keys(&self, parse: ParseKeys) -> Result<Keys, ArchiveError> {
-        match &self.key_file {
-            // An unusable key file is an error. Continuing without keys would upload plaintext.
-            Some(file) => read_keys(file, parse),
-            None => Ok(Keys::default()),
-        }
+        let Some(file) = &self.key_file else {
+            return Ok(Keys::default());
+        };
+        // An unusable key file is an error. Continuing without keys would upload plaintext.
+        let bytes = self.key_bytes.clone().map_or_else(|| read_key_file(file), Ok);
+        bytes
+            .and_then(|bytes| parse(&bytes).map_err(KeyFileError::Invalid))
+            .map_err(|problem| key_file_error(file, &problem))
     }
 }
 
@@ -203,9 +221,7 @@ enum KeyFileError {
     Invalid(KeysError),
 }
 
-fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
-    let keys = parse_key_file(file, parse);
-
+fn key_file_error(file: &Path, problem: &KeyFileError) -> ArchiveError {
     // An operator may have passed the key itself instead of a path. It must not end up in the log.
     let looks_like_path = file.exists() || file.extension().is_some();
     let name = if looks_like_path {
@@ -213,17 +229,17 @@ fn read_keys(file: &Path, parse: ParseKeys) -> Result<Keys, ArchiveError> {
     } else {
         "the key file".to_owned()
     };
-    keys.map_err(|problem| ArchiveError::Setting(format!("failed to load {name}: {problem}")))
+    ArchiveError::Setting(format!("failed to load {name}: {problem}"))
 }
 
-fn parse_key_file(file: &Path, parse: ParseKeys) -> Result<Keys, KeyFileError> {
+fn read_key_file(file: &Path) -> Result<Arc<[u8]>, KeyFileError> {
     let mut bytes = Vec::new();
     let length = File::open(file)?.take(KEY_FILE_LIMIT).read_to_end(&mut bytes)?;
     // Using only the beginning of the file could truncate or omit a key.
     if length as u64 == KEY_FILE_LIMIT {
         return Err(KeyFileError::TooLarge);
     }
-    parse(&bytes).map_err(KeyFileError::Invalid)
+    Ok(bytes.into())
 }
 
 /// Enough for hundreds of keys. Bounds the read if the path names a device such as `/dev/urandom`.

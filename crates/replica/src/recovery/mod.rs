@@ -190,7 +190,9 @@ impl LocalMember {
     }
 
     fn security(&self) -> Result<Option<Arc<Security>>, StartError> {
-        Ok(self.credentials.open()?)
+        let PeerCredentials { tls, client_pair } = &self.credentials;
+        let open = |tls| Security::open_outgoing(tls, client_pair.as_ref()).map(Arc::new);
+        Ok(tls.as_ref().map(open).transpose()?)
     }
 }
 

@@ -21,7 +21,8 @@ use crate::transport::roster::{Roster, host_of};
 
 /// The TLS settings for both ends of a node's connections, with the certificates that it allows.
 pub(crate) struct Security {
-    acceptor: Acceptor,
+    /// `None` if the process only makes connections, and has no certificate.
+    acceptor: Option<Acceptor>,
     connector: Connector,
     /// `None` if no certificates are required.
     allowed: Option<AllowedPeers>,
@@ -54,9 +55,25 @@ impl Security {
         let clients = authority.clone().map_or(Clients::Anyone, Clients::CertifiedBy);
         let trust = authority.map_or(Trust::Anyone, Trust::CertifiedBy);
         Ok(Self {
-            acceptor: Acceptor::open_with(pair.clone(), &clients, terms.clone(), &[])?,
+            acceptor: Some(Acceptor::open_with(pair.clone(), &clients, terms.clone(), &[])?),
             connector: Connector::open_with(Some(client_pair.unwrap_or(pair).clone()), &trust, terms, &[])?,
             allowed,
+        })
+    }
+
+    /// Like [`Self::open`], for a process that accepts no connections. It needs no certificate unless peers verify it.
+    pub(crate) fn open_outgoing(tls: &PeerTls, client_pair: Option<&KeyPairFiles>) -> Result<Self, TlsError> {
+        let PeerTls::EncryptedOnly { protocol, .. } = tls else {
+            return Self::open(tls, client_pair);
+        };
+        let terms = TlsPolicy {
+            protocol: protocol.clone(),
+            ..TlsPolicy::default()
+        };
+        Ok(Self {
+            acceptor: None,
+            connector: Connector::open_with(None, &Trust::Anyone, terms, &[])?,
+            allowed: None,
         })
     }
 
@@ -66,7 +83,8 @@ impl Security {
         socket: TcpStream,
         timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
-        self.acceptor.accept_watched(socket, timeout).await
+        let acceptor = self.acceptor.as_ref().expect("a listener uses `Security::open`");
+        acceptor.accept_watched(socket, timeout).await
     }
 
     /// Makes the handshake on a connection to `host`.
@@ -139,7 +157,7 @@ impl Security {
 
     /// The certificates in use, each with its name and its dates in seconds since 1970. Health warns of their expiry.
     pub(crate) fn validities(&self) -> Vec<(&'static str, std::ops::RangeInclusive<i64>)> {
-        let Some(validity) = self.acceptor.validity() else {
+        let Some(validity) = self.acceptor.as_ref().and_then(Acceptor::validity) else {
             return Vec::new();
         };
         let authority = validity.authority.map(|dates| ("peer CA certificate", dates));
@@ -157,6 +175,9 @@ impl Security {
 
     /// Reads changed certificates again. Never returns.
     pub(crate) async fn keep_fresh(&self) {
-        tokio::join!(self.acceptor.keep_fresh(), self.connector.keep_fresh());
+        let Some(acceptor) = &self.acceptor else {
+            return self.connector.keep_fresh().await;
+        };
+        tokio::join!(acceptor.keep_fresh(), self.connector.keep_fresh());
     }
 }

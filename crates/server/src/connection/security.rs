@@ -165,7 +165,8 @@ impl Security {
             clients.map(|(pair, clients, terms)| Acceptor::open_with(pair, &clients, terms, &PROTOCOLS));
         warn_of_other_hosts(config);
         let client_pair = peer_client_pair(config, client_pair, managed)?;
-        let tls = config.resolved_peer_tls()?;
+        config.create_peer_certificate()?;
+        let tls = config.peer_tls_files();
         let entry = |acceptor| Arc::new(ClientTlsAcceptor::new(acceptor, HANDSHAKE));
         Ok(Security {
             clients: acceptor.transpose()?.map(entry),
@@ -175,26 +176,32 @@ impl Security {
 }
 
 impl ServerConfig {
-    /// Returns the TLS settings for peer connections. A self-signed certificate is created if it is missing.
+    /// Returns the TLS settings for peer connections. A self-signed certificate may not exist yet.
+    #[doc(hidden)]
+    pub fn peer_tls_files(&self) -> Option<PeerTls> {
+        Some(match self.peer_tls.as_ref()? {
+            MemberTls::Certificates(tls) => tls.clone(),
+            MemberTls::Automatic(protocol) => PeerTls::EncryptedOnly {
+                pair: quorate_tls::self_signed_files(&self.data_dir.join(DIRECTORY), "peer"),
+                protocol: protocol.clone(),
+            },
+        })
+    }
+
+    /// Creates the self-signed peer certificate, if the member uses one and it is missing.
     ///
     /// # Errors
-    /// If that certificate cannot be written.
+    /// Fails if the certificate cannot be written.
     #[doc(hidden)]
-    pub fn resolved_peer_tls(&self) -> Result<Option<PeerTls>, TlsError> {
-        Ok(match &self.peer_tls {
-            None => None,
-            Some(MemberTls::Certificates(tls)) => Some(tls.clone()),
-            Some(MemberTls::Automatic(protocol)) => {
-                let urls = self.listen_peer_urls.iter();
-                let pair = automatic(
-                    &self.data_dir.join(DIRECTORY),
-                    "peer",
-                    urls.chain(&self.initial_advertise_peer_urls),
-                )?;
-                let protocol = protocol.clone();
-                Some(PeerTls::EncryptedOnly { pair, protocol })
-            }
-        })
+    pub fn create_peer_certificate(&self) -> Result<(), TlsError> {
+        if let Some(MemberTls::Automatic(_)) = &self.peer_tls {
+            let urls = self
+                .listen_peer_urls
+                .iter()
+                .chain(&self.initial_advertise_peer_urls);
+            automatic(&self.data_dir.join(DIRECTORY), "peer", urls)?;
+        }
+        Ok(())
     }
 }
 

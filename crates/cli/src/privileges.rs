@@ -1,0 +1,131 @@
+//! Lets root act on a member's behalf without lending root's permissions to the member's user.
+//!
+//! That user can write `SETTINGS`, and can replace any file in the data directory with a link. Checking those paths
+//! would race with such changes, so the command [becomes that user](act_as) and the kernel checks each access.
+//!
+//! The paths on the command line come from root, and may be private to it. Only the effective IDs change, so one thread
+//! can regain access for them while all others stay restricted. This needs Linux, where each thread has its own
+//! credentials. Elsewhere, those paths must be accessible to the member's user.
+
+#![allow(
+    unsafe_code,
+    reason = "the standard library cannot change the credentials of a process"
+)]
+
+use anyhow::{Context, ensure};
+use rustix::process::{geteuid, getuid};
+use std::process::Command;
+use std::{io, panic, thread};
+
+/// The user and group IDs of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+}
+
+/// Ensures that the process has no permission that `owner` lacks.
+///
+/// # Errors
+/// Fails if the process runs neither as root nor as that user, or if the system refuses the change.
+pub(crate) fn act_as(owner: Owner) -> anyhow::Result<()> {
+    let user = owner.user;
+    if user == 0 || user == geteuid().as_raw() {
+        return Ok(());
+    }
+    ensure!(
+        geteuid().is_root(),
+        "it belongs to user ID {user}; run this command as root or as that user"
+    );
+
+    // The user of a container often has no account.
+    let groups = groups_of(user).unwrap_or_else(|| vec![owner.group]);
+    #[cfg(target_os = "linux")]
+    let count = groups.len();
+    #[cfg(not(target_os = "linux"))]
+    let count = libc::c_int::try_from(groups.len().min(MAX_GROUPS))?;
+    // SAFETY: `groups` has at least `count` elements. The C library applies these calls to all threads.
+    let has_switched = unsafe {
+        libc::setgroups(count, groups.as_ptr()) == 0
+            && libc::setegid(groups[0]) == 0
+            && libc::seteuid(user) == 0
+    };
+    if has_switched {
+        return Ok(());
+    }
+    Err(io::Error::last_os_error())
+        .with_context(|| format!("cannot switch to user ID {user}; run this command as that user"))
+}
+
+/// Runs `work` with the operator's permission to read. It still writes as the member's user.
+///
+/// `work` must not use a path from `SETTINGS`.
+pub(crate) fn read_as_operator<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    on_own_thread(this_thread::allow_reading, work)
+}
+
+/// Runs `work` with all of the operator's permissions. It must use only paths from the command line.
+pub(crate) fn write_as_operator<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    on_own_thread(this_thread::become_root, work)
+}
+
+/// The permissions end with the thread and those that it starts, so they never reach a shared thread pool.
+fn on_own_thread<T: Send>(regain: fn(), work: impl FnOnce() -> T + Send) -> T {
+    let has_switched = getuid().is_root() && !geteuid().is_root();
+    if !has_switched {
+        return work();
+    }
+    thread::scope(|scope| {
+        let worker = scope.spawn(|| {
+            regain();
+            work()
+        });
+        worker
+            .join()
+            .unwrap_or_else(|payload| panic::resume_unwind(payload))
+    })
+}
+
+/// Returns at least one group, the primary one first. A static binary cannot query a directory service itself.
+fn groups_of(user: u32) -> Option<Vec<u32>> {
+    let output = Command::new("/usr/bin/id")
+        .args(["-G", &user.to_string()])
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    text.trim().split(' ').map(|group| group.parse().ok()).collect()
+}
+
+/// Raw system calls affect only the calling thread. If one fails, the file access reports the missing permission.
+#[cfg(target_os = "linux")]
+mod this_thread {
+    pub(super) fn allow_reading() {
+        let mut header = [CAPABILITY_VERSION_3, 0];
+        // The effective, permitted and inheritable sets of capabilities 0 to 31, and then those of 32 to 63.
+        let mut sets = [CAP_DAC_READ_SEARCH, CAP_DAC_READ_SEARCH, 0, 0, 0, 0];
+        // SAFETY: both arrays have the layout that capset(2) specifies for this version.
+        unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_mut_ptr()) };
+    }
+
+    pub(super) fn become_root() {
+        // SAFETY: these calls take no pointers.
+        unsafe {
+            libc::syscall(libc::SYS_setresuid, 0, 0, 0);
+            libc::syscall(libc::SYS_setresgid, 0, 0, 0);
+        }
+    }
+
+    const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
+    const CAP_DAC_READ_SEARCH: u32 = 1 << 2;
+}
+
+#[cfg(not(target_os = "linux"))]
+mod this_thread {
+    pub(super) fn allow_reading() {}
+
+    pub(super) fn become_root() {}
+}
+
+/// The limit of `setgroups` on macOS.
+#[cfg(not(target_os = "linux"))]
+const MAX_GROUPS: usize = 16;

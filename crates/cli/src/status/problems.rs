@@ -1,0 +1,166 @@
+//! Combines the members' findings and the survey's diagnosis into a list of problems, with one entry for each cause.
+
+use super::evidence::Evidence;
+use super::members::{self, Member};
+use super::view::View;
+use crate::recover::next_commands;
+use quorate::health::{Cause, Effect, diagnose};
+use serde::Serialize;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Problem {
+    pub(super) cause: String,
+    member: Option<String>,
+    pub(super) text: String,
+    /// The failures that add up to this problem.
+    pub(super) details: Vec<String>,
+    pub(super) advice: String,
+    /// Alternative commands that follow the advice.
+    pub(super) commands: Vec<Suggestion>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Suggestion {
+    pub(super) purpose: String,
+    pub(super) command: String,
+}
+
+impl Problem {
+    fn new(cause: Cause, member: Option<&str>, text: String) -> Self {
+        Self {
+            cause: cause.name().to_owned(),
+            member: member.map(str::to_owned),
+            text,
+            advice: cause.server_advice().to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_any_of(&self, causes: &[Cause]) -> bool {
+        causes.iter().any(|cause| cause.name() == self.cause)
+    }
+}
+
+/// True for the causes that say that a member is not participating at all.
+pub(super) fn is_absence(cause: &str) -> bool {
+    cause == Cause::Down.name() || cause == Cause::Silent.name()
+}
+
+/// Returns the problems, the most important first.
+pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
+    let mut problems = reported_problems(&evidence.views);
+    for member in members.iter().filter(|member| member.is_absent()) {
+        let name = member.name.as_str();
+        let is_reported = problems
+            .iter()
+            .any(|problem| problem.member.as_deref() == Some(name) && is_absence(&problem.cause));
+        if !is_reported {
+            problems.push(absence(evidence, member));
+        }
+    }
+
+    // The survey sees more than any one member does, so its diagnosis replaces theirs.
+    let diagnosis = Some(&evidence.survey)
+        .filter(|survey| !survey.reports.is_empty())
+        .and_then(diagnose);
+    let is_unexplained = evidence.views.iter().all(|view| {
+        !view.has_quorum
+            && view
+                .findings
+                .iter()
+                .all(|finding| finding.effect != Effect::WritesStop.name())
+    });
+    if let Some(finding) = diagnosis {
+        problems.retain(|problem| !problem.is_any_of(&[finding.cause, Cause::NoMajority]));
+        let mut problem = Problem::new(finding.cause, None, finding.to_string());
+        for (purpose, command) in next_commands(&evidence.survey, &evidence.local_flags) {
+            problem.commands.push(Suggestion { purpose, command });
+        }
+        problems.insert(0, problem);
+    } else if is_unexplained {
+        let text = "no member could confirm that the cluster has a leader with a quorum".to_owned();
+        problems.insert(0, Problem::new(Cause::NoLeader, None, text));
+    }
+    problems.sort_by_key(|problem| !problem.is_any_of(&[Cause::SplitBrain]));
+    merge_symptoms(&mut problems, members);
+    problems
+}
+
+pub(super) fn absence(evidence: &Evidence, member: &Member) -> Problem {
+    let name = &member.name;
+    let reason = members::unreachable_reason(evidence, name).map(|reason| format!(": {reason}"));
+    let text = format!(
+        "member {name:?} is {}{}",
+        member.state,
+        reason.unwrap_or_default()
+    );
+    Problem::new(Cause::Down, Some(name), text)
+}
+
+/// Returns the findings of the best informed member, and what the others know about themselves. Their findings about
+/// the rest of the cluster are left out, because a partitioned member believes that all others have failed.
+fn reported_problems(views: &[View]) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = Vec::new();
+    for (rank, view) in views.iter().enumerate() {
+        for finding in &view.findings {
+            let member = finding.member.as_deref().and_then(|id| view.name_of(id));
+            let is_firsthand =
+                (member.is_some() && finding.member == view.id) || finding.cause == Cause::SplitBrain.name();
+            let is_known = problems
+                .iter()
+                .any(|known| known.cause == finding.cause && known.member.as_deref() == member);
+            if rank == 0 || (is_firsthand && !is_known) {
+                problems.push(Problem {
+                    cause: finding.cause.clone(),
+                    member: member.map(str::to_owned),
+                    text: finding.text.clone(),
+                    advice: finding.advice.clone(),
+                    ..Problem::default()
+                });
+            }
+        }
+    }
+    problems
+}
+
+/// Removes the problems that the first one explains, so that the operator sees one cause and one remedy.
+fn merge_symptoms(problems: &mut Vec<Problem>, members: &[Member]) {
+    let is_outage = |first: &Problem| first.is_any_of(&OUTAGES) || first.is_any_of(&[Cause::NoData]);
+    if !problems.first().is_some_and(is_outage) {
+        return;
+    }
+    let mut outage = problems.remove(0);
+    let lacks_members = outage.is_any_of(&[Cause::NoMajority, Cause::NoData]);
+    problems.retain(|problem| {
+        if lacks_members && problem.is_any_of(&[Cause::Down, Cause::Silent, Cause::LinkCut]) {
+            outage.details.push(problem.text.clone());
+            return false;
+        }
+        // A recovery does not help a member that it cannot reach.
+        let is_unreachable = members
+            .iter()
+            .any(|member| problem.member.as_ref() == Some(&member.name) && member.is_unreachable());
+        let is_symptom = problem.cause == outage.cause || problem.is_any_of(&SYMPTOMS);
+        is_unreachable || !is_symptom
+    });
+    outage.details.sort();
+    problems.insert(0, outage);
+}
+
+/// The causes whose next step is, or may be, `quorate recover`.
+pub(super) const OUTAGES: [Cause; 4] = [
+    Cause::SplitBrain,
+    Cause::NoMajority,
+    Cause::RecoveryUnfinished,
+    Cause::NeedsRecovery,
+];
+
+/// The causes that reachable members report as a consequence of an outage.
+const SYMPTOMS: [Cause; 6] = [
+    Cause::Down,
+    Cause::Silent,
+    Cause::NoLeader,
+    Cause::ListDiffers,
+    Cause::OtherCluster,
+    Cause::HistoryDiffers,
+];
