@@ -5,11 +5,12 @@ import json
 import secrets
 import ssl
 import subprocess
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from launcher import TIMEOUT_SECONDS, Cluster, Json, Node
+from launcher import TIMEOUT_SECONDS, Cluster, Json, Node, Unanswered
 from writer import Writer
 
 ROOT_PASSWORD = "root-password-of-the-test"
@@ -132,9 +133,9 @@ class Deployment(Cluster):
         authority = str(self.folder / "client-ca.pem")
         return ["--endpoints", node.client_url, "--cacert", authority, "--user", f"root:{ROOT_PASSWORD}"]
 
-    def run(self, *arguments: str | Path, code: int | None = 0, stdin: bytes = b"") -> Output:
+    def run(self, *arguments: str | Path, code: int | None = 0, stdin: bytes = b"", wrapper: Sequence[str] = ()) -> Output:
         """Runs the binary, and checks its exit code unless `code` is None."""
-        command = [str(self.binary), *map(str, arguments)]
+        command = [*wrapper, str(self.binary), *map(str, arguments)]
         result = subprocess.run(
             command, env=self.variables(), input=stdin, capture_output=True, timeout=TIMEOUT_SECONDS, check=False
         )
@@ -152,6 +153,17 @@ class Deployment(Cluster):
     def status(self, member: Node, *flags: str | Path, code: int | None = None) -> Output:
         """Runs `quorate status` on the member's machine."""
         return self.run("status", "--data-dir", member.data, *flags, code=code)
+
+    def wait_for_output(self, words: str, *arguments: str | Path, wrapper: Sequence[str] = ()) -> Output:
+        """Repeats a read-only command until it prints the words. On a busy machine, any one run can time out."""
+
+        def attempt() -> Output:
+            output = self.run(*arguments, code=None, wrapper=wrapper)
+            if words not in output.text:
+                raise Unanswered(output.stdout + output.stderr)
+            return output
+
+        return self.wait(f"the output {words!r}", attempt, every=0.3)
 
 
 def create_certificate(stem: Path, *options: str) -> None:

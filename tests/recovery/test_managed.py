@@ -8,6 +8,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
@@ -122,13 +123,13 @@ def test_single_member_returns_to_time(deployment: Deployment) -> None:
     [a] = deployment.bootstrap("a", backup=True)
     target = deployment.write(a)
     deployment.wait_for_backup(target)
-    time = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    timestamp = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     deployment.wait_for_backup(delete_everything(deployment, a))
 
     with unchanged(deployment):
-        assert deployment.recover(a, "--time", time, "--dry-run", "-w", "json").json["target"]["revision"] == target
+        assert deployment.recover(a, "--time", timestamp, "--dry-run", "-w", "json").json["target"]["revision"] == target
     deployment.expect_new_cluster()
-    deployment.recover(a, "--time", time, "--yes")
+    deployment.recover(a, "--time", timestamp, "--yes")
     deployment.verify()
 
 
@@ -211,6 +212,33 @@ def test_repeated_command_keeps_the_writes_of_the_recovered_cluster(deployment: 
     deployment.expect_new_cluster(kept_until=0)
     assert follow_advice(deployment, refusal, "--start-over").json["plan"]["action"] == "rebuild"
     deployment.verify()
+
+
+@pytest.mark.parametrize("stage", ["Creating", "Waiting for"])
+def test_repeated_duration_selects_no_second_target(deployment: Deployment, stage: str) -> None:
+    a, b, _ = deployment.bootstrap(backup=True)
+    deployment.expect_new_cluster(kept_until=deployment.write(a))
+    written = time.monotonic()
+    # The backup must extend beyond the target, which moves with the clock.
+    deployment.writer.follow(a)
+    deployment.wait("the target to be after those writes", lambda: time.monotonic() - written > 10)
+    deployment.wait_for_backup(deployment.write(a))
+    flags = ("--time", "10s", "--yes", "-w", "json")
+
+    with recovery_until(deployment, a, stage, *flags) as process:
+        process.kill()
+    rerun = deployment.recover(a, *flags, code=None)
+    assert rerun.code in (0, NEEDS_DECISION)
+    assert rerun.json.get("plan", {}).get("action") != "rebuild"
+    if "TIMESTAMP" in rerun.text:
+        # The command was killed before it had built the cluster.
+        timestamp = (a.folder / "recover.log").read_text().split("the state at ")[1].split()[0]
+        flags = ("--time", timestamp, "--yes", "-w", "json")
+        deployment.recover(a, *flags)
+    deployment.verify()
+
+    with unchanged(deployment):
+        assert "--start-over" in deployment.recover(b, *flags, code=None).text
 
 
 @pytest.mark.parametrize("majority", ["busy", "idle"])

@@ -2,7 +2,9 @@
 
 import json
 import shutil
+import time
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from deployment import Deployment
@@ -40,6 +42,17 @@ def switch_over(deployment: Deployment, node: Node) -> None:
     assert deployment.leader().is_standby == node.is_standby
 
 
+def standbys_in_dashboard(deployment: Deployment, node: Node) -> list[str]:
+    # This logs in.
+    deployment.write(node, 1)
+    with closing(node.connect(CLIENT_PORT, TIMEOUT_SECONDS)) as connection:
+        headers = {"Authorization": str(node.token), "Content-Type": "application/json"}
+        connection.request("POST", "/dashboard/api/status", "{}", headers)
+        members = json.load(connection.getresponse())["members"]
+    assert all(member["voter"] != member["standby"] for member in members)
+    return [member["name"] for member in members if member["standby"]]
+
+
 def test_standby_serves_clients_without_voting(deployment: Deployment) -> None:
     a, d = bootstrap(deployment, "a", "d")
     for node in (a, d):
@@ -54,6 +67,7 @@ def test_standby_serves_clients_without_voting(deployment: Deployment) -> None:
         deployment.call(a, "kv/put", {"key": encode("watched"), "value": encode("new")})
         assert json.loads(events.readline())["result"]["events"][0]["kv"]["value"] == encode("new")
 
+    assert standbys_in_dashboard(deployment, a) == standbys_in_dashboard(deployment, d) == ["d"]
     assert "no (standby)" in deployment.run("member", "list", *deployment.client_flags(a)).text
     with pytest.raises(Unanswered, match="is a standby"):
         a.call("cluster/member/promote", {"ID": d.status()["header"]["member_id"]})
@@ -130,3 +144,62 @@ def test_sole_voter_stays_ready_while_all_standbys_hang(deployment: Deployment) 
     wait_for_health(deployment, a, "degraded", [("silent", "warning")] * 3)
     deployment.wait("the voter to be ready", a.is_ready)
     deployment.write(a)
+
+
+def test_failover_does_not_wait_for_a_frozen_site(deployment: Deployment) -> None:
+    *primary, d = bootstrap(deployment, "abc", "d")
+    deployment.writer.verify(d)
+    for node in primary:
+        node.freeze()
+    deployment.wait_for_output("would fail over", "status", "--data-dir", d.data)
+
+    def plans_quickly() -> bool:
+        """A busy machine may delay one run, but waiting for the frozen members delays all of them."""
+        started = time.monotonic()
+        assert 'cannot stop members "a", "b", "c"' in deployment.recover(d, "--dry-run").text
+        return time.monotonic() - started < 5
+
+    deployment.wait("a plan within 5 seconds", plans_quickly)
+    deployment.expect_new_cluster()
+    deployment.recover(d, "--yes")
+    deployment.write(d)
+    deployment.writer.verify(d)
+
+
+def test_leader_of_the_previous_release_keeps_the_standby(deployment: Deployment, pytestconfig: pytest.Config) -> None:
+    if not (previous := pytestconfig.getoption("--old-quorate")):
+        pytest.skip("needs the binary of release 0.2.1; pass --old-quorate=PATH")
+    a, b, c = deployment.enlist("abc")
+    current = deployment.binary
+    deployment.binary = Path(previous).resolve()
+    deployment.start_all()
+    deployment.binary = current
+    deployment.settle()
+    deployment.enable_authentication(a)
+
+    def upgrade(node: Node) -> None:
+        node.stop()
+        deployment.start(node)
+        deployment.settle()
+
+    def elect(node: Node) -> None:
+        target = {"targetID": node.status()["header"]["member_id"]}
+        deployment.wait("the transfer", lambda: deployment.leader().call("maintenance/transfer-leadership", target) is not None)
+
+    upgrade(a)
+    upgrade(b)
+    elect(a)
+    d = deployment.add("d")
+    d.is_standby = True
+    deployment.write_file([a, b, c, d])
+    deployment.start(d)
+    ids = deployment.settle()
+    status = deployment.wait_for_output("runs an older release", "status", "--data-dir", d.data, "-w", "json").json
+    assert status["members"][3]["role"] == "standby"
+
+    elect(c)
+    deployment.wait("the old release to reject the keyword", lambda: "the list of members stays as it was" in c.log())
+    deployment.verify()
+    upgrade(c)
+    assert deployment.settle() == ids
+    deployment.verify()

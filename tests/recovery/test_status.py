@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import shlex
 import shutil
 import socket
 import time
@@ -45,8 +46,9 @@ def assert_answers_in_time(deployment: Deployment, *flags: str) -> None:
 
     def is_fast() -> bool:
         started = time.monotonic()
-        deployment.run("status", *flags, code=UNAVAILABLE)
-        return time.monotonic() - started < 3
+        code = deployment.run("status", *flags, code=None).code
+        assert code in (UNAVAILABLE, FAILED)
+        return code == UNAVAILABLE and time.monotonic() - started < 3
 
     deployment.wait("an answer within 3 seconds", is_fast)
 
@@ -61,7 +63,9 @@ def test_quorum_loss_is_diagnosed_by_every_tool(deployment: Deployment) -> None:
     assert {certificate["member"] for certificate in status["certificates"]} == {"a", "b", "c"}
 
     c.kill()
-    assert wait_for_status(deployment, a, DEGRADED, "down")["failures_tolerated"] == 0
+    status = wait_for_status(deployment, a, DEGRADED, "down")
+    assert status["failures_tolerated"] == 0
+    assert [column(status, field)[2] for field in ("role", "lag_entries", "free_bytes")] == ["voter", None, None]
 
     b.kill()
     advice = wait_for_status(deployment, a, UNAVAILABLE, "no_majority")["next_step"]
@@ -70,7 +74,7 @@ def test_quorum_loss_is_diagnosed_by_every_tool(deployment: Deployment) -> None:
     deployment.wait("the line for scripts", lambda: re.search(r"`recover a [0-9a-f]{16} \d+@\d+`", a.log()))
 
     for flags in (deployment.client_flags(a), anonymous_flags(deployment, a)):
-        assert deployment.run("status", *flags, "-w", "json", code=UNAVAILABLE).json["next_step"] == advice
+        assert deployment.wait_for_output(f"Next step: {advice}", "status", *flags).code == UNAVAILABLE
     for command in (["endpoint", "health"], ["top"]):
         text = deployment.run("ctl", *deployment.client_flags(a), *command, code=FAILED).text
         assert advice in text
@@ -86,12 +90,16 @@ def test_quorum_loss_is_diagnosed_by_every_tool(deployment: Deployment) -> None:
 def test_details_need_a_login(deployment: Deployment) -> None:
     a, _, _ = deployment.bootstrap()
     wait_for_status(deployment, a, HEALTHY)
-    full = deployment.run("status", *deployment.client_flags(a), "-w", "json", code=None).json
-    assert None not in column(full, "role") + column(full, "version")
+
+    def is_complete() -> bool:
+        full = deployment.wait_for_output('"members"', "status", *deployment.client_flags(a), "-w", "json").json
+        return None not in column(full, "role") + column(full, "version")
+
+    deployment.wait("the details of all members", is_complete)
 
     for login in ([], ["--user", "root:wrong"]):
-        public = deployment.run("status", *anonymous_flags(deployment, a), *login, "-w", "json", code=None).json
-        assert public["accepts_writes"]
+        flags = [*anonymous_flags(deployment, a), *login, "-w", "json"]
+        public = deployment.wait_for_output('"accepts_writes": true', "status", *flags).json
         assert column(public, "role") == column(public, "lag_entries") == column(public, "data") == [None] * 3
         assert public["certificates"] == []
         assert "Only public information" in public["notes"][0]
@@ -105,8 +113,8 @@ def test_bundle_has_no_keys_values_or_secrets(deployment: Deployment) -> None:
     assert wait_for_status(deployment, a, HEALTHY)["backup"]["lag_seconds"] is not None
 
     local, remote = deployment.folder / "local.json", deployment.folder / "remote.json"
-    deployment.status(a, "--bundle", local)
-    deployment.run("status", *deployment.client_flags(a), "--bundle", remote, code=None)
+    deployment.wait_for_output("Saved", "status", "--data-dir", a.data, "--bundle", local)
+    deployment.wait_for_output("Saved", "status", *deployment.client_flags(a), "--bundle", remote)
     assert json.loads(local.read_text())["settings"]["name"] == "a"
     private_key = (a.folder / "peer.key").read_text().splitlines()[1]
     for file in (local, remote, a.data / "SETTINGS"):
@@ -175,6 +183,7 @@ def test_members_without_data_are_told_to_recover(deployment: Deployment) -> Non
     status = wait_for_status(deployment, b, UNAVAILABLE, "needs_recovery")
     assert [data["condition"] for data in column(status, "data")] == ["intact", "empty", "empty"]
     assert 'member "a" has the newest' in status["problems"][0]["text"]
+    assert "down" not in [problem["cause"] for problem in status["problems"]]
 
     a.destroy()
     deployment.start(a)
@@ -193,3 +202,19 @@ def test_split_brain_has_its_own_exit_code(deployment: Deployment) -> None:
     deployment.wait("the recovery", lambda: deployment.recover(a, "--yes", code=None).code == 0)
     status = wait_for_status(deployment, b, SPLIT_BRAIN, "split_brain")
     assert "quorate recover" in status["next_step"]
+    commands = sorted(suggestion["command"] for suggestion in status["problems"][0]["commands"])
+    assert commands == [f"quorate recover --data-dir {b.data} --keep {name}" for name in "ab"]
+
+
+def test_stray_restore_is_named_and_repaired_from_another_machine(deployment: Deployment) -> None:
+    a, _, c = deployment.bootstrap(backup=True)
+    c.destroy()
+    deployment.run("backup", "restore", deployment.backup_directory, "--key-file", deployment.backup_key, *c.restore_flags())
+    deployment.start(c)
+    problem = wait_for_status(deployment, a, DEGRADED, "needs_recovery")["problems"][0]
+    assert 'member "c", which was restored from a backup' in problem["text"]
+    assert "mount" not in problem["text"] + problem["advice"]
+
+    [suggestion] = problem["commands"]
+    deployment.run(*shlex.split(suggestion["command"])[1:], "--yes")
+    deployment.verify()

@@ -10,6 +10,17 @@ set -uo pipefail
 ctl() { quorate ctl --dial-timeout 60s --command-timeout 60s "$@" 2>&1; }
 value() { ctl get key --print-value-only "$@"; }
 property() { systemctl show --value --property "$1" quorate; }
+recover() { quorate recover --yes --backup-timeout 60s "$@" 2>&1; echo "exit code $?"; }
+
+# status_with PATTERN: prints the first status that matches, or the last one. An emulated machine can miss its deadline.
+status_with() {
+    local output
+    for _ in $(seq 10); do
+        output=$(quorate status 2>&1)
+        [[ $output =~ $1 ]] && break
+    done
+    echo "$output"
+}
 
 # installs PACKAGE STATUS: STATUS is a pattern for the status text that the package's release sends to systemd.
 installs() {
@@ -67,7 +78,29 @@ backs_up() {
     check "the unit's sandbox allows a backup" backup.db "$(ls backup.db)"
     check "the backup's directories are shared with the group" "770 adm" \
         "$(find /srv/backup -mindepth 1 -type d -printf '%m %g\n' | sort -u)"
+}
+
+# Root passes no settings. The commands become the unit's user, who can read the backup only through a group.
+recovers() {
+    local before
+    before=$(property MainPID)
+    chown root /srv/backup
+    check_like "status finds the unit's member" "the cluster accepts writes" "$(status_with "the cluster accepts writes")"
+    check_like "recover reads the backup, and leaves a working cluster alone" "lineage 1.*exit code 3$" "$(recover)"
+
+    install -D -m 600 backup.db /root/private/backup.db
+    ctl put key discarded >/dev/null
+    check_like "recover uses a file that only root can read" "exit code 0$" "$(recover --keep /root/private/backup.db)"
+    await first value
+    check "the same process serves the file's data" "$before first" "$(property MainPID) $(value)"
+
+    systemctl stop quorate
+    check_like "status reads the stopped member" "stopped .* intact" "$(status_with "stopped .* intact")"
+    check_like "recover acts for the stopped member" "exit code 0$" "$(recover --keep /root/private/backup.db --start-over)"
+    check "all files belong to the unit's user" "" "$(find /var/lib/quorate ! -user quorate)"
     sed -i /BACKUP_URL/d /etc/default/quorate
+    systemctl start quorate
+    check "the unit starts on the recovered data" first "$(value)"
 }
 
 mounts_late() {
@@ -129,6 +162,7 @@ upgrades
 installs new.deb "^Serving clients"
 restarts
 backs_up
+recovers
 mounts_late
 keeps_to_its_memory
 follows
