@@ -1,7 +1,7 @@
 //! The inquiries with which a node learns its cluster's ancestry, and finds successors and rivals.
 
 use quorate_node::managed::Stop;
-use quorate_node::succession::Discovery;
+use quorate_node::succession::{Discovery, Provenance};
 use quorate_raft::RoleKind;
 
 use crate::liveness::ServiceRule;
@@ -27,6 +27,8 @@ impl World {
             has_met_other_leader |= is_other && provenance.is_active && node.role() == RoleKind::Leader;
             answers.push((format!("{}:2380", letter(peer)), provenance.clone()));
         }
+
+        self.note_successor(host, &answers);
 
         let disk = self.cluster.server(machine(host)).disk.clone();
         let roster = &self.hosts.peers(host).expect("the node runs").roster;
@@ -55,6 +57,17 @@ impl World {
                     || "met the leader of another cluster, but its health does not report split brain",
                 )
             }
+        }
+    }
+
+    /// G1 lets a node keep running if it had a leader when it first learned of a recovery. An inquiry can precede the
+    /// handshake that tells it.
+    fn note_successor(&mut self, host: usize, answers: &[(String, Provenance)]) {
+        let (cluster, _) = self.cluster.server(machine(host)).owner;
+        let is_replaced = answers.iter().any(|(_, peer)| peer.ancestry.replaces(cluster));
+        if is_replaced && self.cluster.running(machine(host)).view().leader.is_some() {
+            let peers = self.hosts.host_mut(host).peers.as_mut().expect("the node runs");
+            peers.was_led.get_or_insert(true);
         }
     }
 }
