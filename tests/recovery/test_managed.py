@@ -164,7 +164,7 @@ def test_stopped_survivor_is_recovered_and_others_follow(deployment: Deployment)
     output = deployment.recover(a, "--yes").text
     assert 'cannot stop members "b", "c"' in output
     assert 'member "a": start it' in output
-    assert 'member "b": run `quorate recover`' in output
+    assert 'member "b": if its disk is empty' in output
     deployment.start(a)
     deployment.write(a)
     deployment.recover(b, "--yes")
