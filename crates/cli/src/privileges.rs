@@ -7,11 +7,6 @@
 //! can regain access for them while all others stay restricted. This needs Linux, where each thread has its own
 //! credentials. Elsewhere, those paths must be accessible to the member's user.
 
-#![allow(
-    unsafe_code,
-    reason = "the standard library cannot change the credentials of a process"
-)]
-
 use anyhow::{Context, ensure};
 use rustix::process::{geteuid, getuid};
 use std::process::Command;
@@ -45,6 +40,7 @@ pub(crate) fn act_as(owner: Owner) -> anyhow::Result<()> {
     #[cfg(not(target_os = "linux"))]
     let count = libc::c_int::try_from(groups.len().min(MAX_GROUPS))?;
     // SAFETY: `groups` has at least `count` elements. The C library applies these calls to all threads.
+    #[allow(unsafe_code, reason = "rustix changes the credentials of only one thread")]
     let has_switched = unsafe {
         libc::setgroups(count, groups.as_ptr()) == 0
             && libc::setegid(groups[0]) == 0
@@ -96,27 +92,27 @@ fn groups_of(user: u32) -> Option<Vec<u32>> {
     text.trim().split(' ').map(|group| group.parse().ok()).collect()
 }
 
-/// Raw system calls affect only the calling thread. If one fails, the file access reports the missing permission.
+/// These calls affect only the calling thread. If one fails, the file access reports the missing permission.
 #[cfg(target_os = "linux")]
 mod this_thread {
+    use rustix::process::{Gid, Uid};
+    use rustix::thread::{
+        CapabilitySet, CapabilitySets, set_capabilities, set_thread_res_gid, set_thread_res_uid,
+    };
+
     pub(super) fn allow_reading() {
-        let mut header = [CAPABILITY_VERSION_3, 0];
-        // The effective, permitted and inheritable sets of capabilities 0 to 31, and then those of 32 to 63.
-        let mut sets = [CAP_DAC_READ_SEARCH, CAP_DAC_READ_SEARCH, 0, 0, 0, 0];
-        // SAFETY: both arrays have the layout that capset(2) specifies for this version.
-        unsafe { libc::syscall(libc::SYS_capset, header.as_mut_ptr(), sets.as_mut_ptr()) };
+        let sets = CapabilitySets {
+            effective: CapabilitySet::DAC_READ_SEARCH,
+            permitted: CapabilitySet::DAC_READ_SEARCH,
+            inheritable: CapabilitySet::empty(),
+        };
+        let _ = set_capabilities(None, sets);
     }
 
     pub(super) fn become_root() {
-        // SAFETY: these calls take no pointers.
-        unsafe {
-            libc::syscall(libc::SYS_setresuid, 0, 0, 0);
-            libc::syscall(libc::SYS_setresgid, 0, 0, 0);
-        }
+        let _ = set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT);
+        let _ = set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT);
     }
-
-    const CAPABILITY_VERSION_3: u32 = 0x2008_0522;
-    const CAP_DAC_READ_SEARCH: u32 = 1 << 2;
 }
 
 #[cfg(not(target_os = "linux"))]
