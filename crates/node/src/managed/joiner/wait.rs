@@ -113,12 +113,7 @@ impl fmt::Display for Wait {
                  whether the original cluster is still running. If a data volume is not mounted, mount it now",
                 wait.as_secs()
             ),
-            Self::ForPermission => write!(
-                f,
-                "no member has data; refusing to bootstrap an empty cluster because a backup exists. To \
-                 restore it, {RUN_RECOVERY}, or set `--backup-auto-restore` or \
-                 `ArchiveConfig::auto_restore`. To start an empty cluster, configure a different backup location"
-            ),
+            Self::ForPermission => write_restore_disabled(f),
             Self::ForRestore(name) => write!(f, "no member has data, so member {name:?} {RESTORING}"),
             Self::OtherList(differing) => write!(
                 f,
@@ -128,6 +123,15 @@ impl fmt::Display for Wait {
             Self::ForAgreement => f.write_str(AGREEING),
         }
     }
+}
+
+fn write_restore_disabled(f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(
+        f,
+        "no member has data; refusing to bootstrap an empty cluster because a backup exists. To restore it, \
+         {RUN_RECOVERY}, or set `--backup-auto-restore` or `ArchiveConfig::auto_restore`. To start an empty \
+         cluster, configure a different backup location"
+    )
 }
 
 /// Quotes each name, because a member named `a` would otherwise read as an article.
