@@ -36,7 +36,7 @@ impl ArchiveConfig {
         Ok(None)
     }
 
-    pub(crate) fn lookup(&self) -> Result<Lookup, Infallible> {
+    pub(crate) fn lookup(&self) -> Result<Arc<Lookup>, Infallible> {
         match *self {}
     }
 

@@ -21,17 +21,17 @@ pub(crate) struct Lookup {
 }
 
 impl ArchiveConfig {
-    pub(crate) fn lookup(&self) -> Result<Lookup, ArchiveError> {
+    pub(crate) fn lookup(&self) -> Result<Arc<Lookup>, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
         let archive = Archive::new(store, self.keys_for_writing()?);
         let origin = Instant::now();
         let policy = Policy::with_retention(self.retention);
         let takeover = Takeover::new(archive.clone(), policy, Box::new(move || origin.elapsed()));
-        Ok(Lookup {
+        Ok(Arc::new(Lookup {
             archive,
             directory: PathBuf::from(self.url()),
             takeover: self.auto_restore.then(|| Mutex::new(takeover)),
-        })
+        }))
     }
 }
 

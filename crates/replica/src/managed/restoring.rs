@@ -101,7 +101,7 @@ pub(super) fn poll_backup(
     let Some(archive) = &config.archive else {
         return Ok(watch::channel(Backup::Absent).1);
     };
-    let lookup = archive.lookup().map(Arc::new).map_err(StartError::of_archive)?;
+    let lookup = archive.lookup().map_err(StartError::of_archive)?;
     *shared.lookup.lock() = Some(Arc::clone(&lookup));
     let shared = Arc::clone(shared);
     let (sender, receiver) = watch::channel(Backup::Unknown(
