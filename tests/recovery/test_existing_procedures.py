@@ -320,21 +320,25 @@ def test_both_sides_of_a_manual_takeover_report_split_brain(
 
 
 def test_status_reports_no_split_brain_once_the_kept_side_has_all_members(deployment: Deployment) -> None:
-    a, b, c = deployment.bootstrap()
-    a.kill()
-    b.kill()
-    deployment.wait("quorum loss", lambda: has_finding(c, "no_majority"))
+    (primary,) = deployment.bootstrap("a")
+    standby = deployment.add("b")
+    standby.is_standby = True
+    deployment.write_file([primary, standby])
+    deployment.start(standby)
+    deployment.settle()
+    primary.kill()
+    deployment.wait("the loss of the leader", lambda: deployment.status(standby).code == 4)
     deployment.expect_new_cluster()
-    deployment.recover(c, "--yes")
-    c.kill()
-    deployment.start(a)
-    deployment.start(b)
-    deployment.wait("the old cluster", lambda: a.is_ready() and b.is_ready())
-    deployment.start(c)
-    deployment.wait("the finding", lambda: has_finding(c, "split_brain"))
+    deployment.recover(standby, "--yes")
+    deployment.is_standby_site_active = True
+    standby.kill()
+    deployment.start(primary)
+    deployment.wait("the old cluster", primary.is_ready)
+    deployment.start(standby)
+    deployment.wait("the finding", lambda: standby.is_ready() and has_finding(standby, "split_brain"))
 
-    deployment.recover(c, "--keep", "c", "--yes")
-    assert "split brain" not in deployment.status(c).text.lower()
+    assert "Keep cluster" in deployment.recover(standby, "--keep", "b", "--yes").text
+    assert "split brain" not in deployment.status(standby).text.lower()
     deployment.verify()
 
 

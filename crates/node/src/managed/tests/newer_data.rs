@@ -118,7 +118,7 @@ fn member_starts_once_the_backup_no_longer_shows_a_successor() {
 #[test]
 fn member_behind_the_backup_waits_for_a_peer_and_still_obeys_a_recover_line() {
     for (wanted, expected) in [
-        ("a=h:1,b=h:2".parse().unwrap(), Some(Next::Open)),
+        ("a=h:1,b=h:2,c=h:3".parse().unwrap(), Some(Next::Open)),
         (list_with_line(), None),
     ] {
         let disk = MemDisk::new();
