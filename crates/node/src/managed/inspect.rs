@@ -89,9 +89,9 @@ pub fn running(disk: &Arc<dyn Disk>, cluster: ClusterId, status: &Status) -> Res
         ancestry: Ancestry::read(disk.as_ref())?,
         condition: Condition::Intact,
         membership: Some((status.id, Configuration::clone(&status.configuration))),
-        // The file lags. A node that follows a leader has resolved any dispute that it records.
+        // The file lags. Following a leader does not resolve a dispute, because the node still rejects its snapshots.
         is_disputed: status.refuses.is_some()
-            || (status.leader.is_none() && ProgressFile::is_disputed_in(disk.as_ref())),
+            || ProgressFile::is_disputed_at(disk.as_ref(), status.commit_index),
         revision: None,
         required_bytes: required_bytes(disk, &contents(disk)?),
         current_at: None,

@@ -160,7 +160,9 @@ impl MemberReport {
     }
 
     pub(super) fn serves(&self, cluster: ClusterId) -> bool {
-        self.activity == Activity::Serving && self.cluster() == Some(cluster)
+        // A node with disputed data can hear from a leader, but that leader serves the other history.
+        let is_disputed = self.current().is_some_and(|data| data.is_disputed);
+        self.activity == Activity::Serving && self.cluster() == Some(cluster) && !is_disputed
     }
 
     /// Returns the current data, if a node of `cluster` can run on it.

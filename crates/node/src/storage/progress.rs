@@ -227,13 +227,18 @@ impl ProgressFile {
     /// True if the file in a directory that no node uses records such an index, or may do so. A managed member does not
     /// delete such a directory from `set-aside`.
     pub(crate) fn is_disputed_in(disk: &dyn Disk) -> bool {
+        Self::is_disputed_at(disk, Index::ZERO)
+    }
+
+    /// As [`Self::is_disputed_in`], for a running node whose commit index may be ahead of the file.
+    pub(crate) fn is_disputed_at(disk: &dyn Disk, commit_index: Index) -> bool {
         let Ok(text) = whole_file::read(disk, FILE, MAX_BYTES) else {
             return true;
         };
         // A missing file is treated like an empty one, which is corrupt.
         let text = text.unwrap_or_default();
         match parse(&text) {
-            Ok(progress) => progress.dispute().is_some(),
+            Ok(progress) => progress.dispute().is_some_and(|index| commit_index <= index),
             Err(whole_file::ParseError::Newer { .. }) => true,
             // Corruption alone must not count: it is an ordinary reason to replace a member, whose old data would then
             // fill the disk. Release 0.2.1 writes no marker, so the remaining text is searched too.

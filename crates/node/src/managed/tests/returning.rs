@@ -1,4 +1,4 @@
-//! Tests for a member that has missed a recovery, and returns with data on which no node can run.
+//! Tests for a member that returns with writes that the running cluster may lack.
 
 use quorate_raft::{Entry, HardState, Payload, Write, WriteSeq};
 
@@ -40,6 +40,27 @@ fn entries_of_the_previous_member_id_must_be_accounted_for_too() {
     drop(open_storage(&disk, OLD));
     assert!(!asks_to_join(&disk, &recovered_at(EntryId::ZERO)));
     assert!(asks_to_join(&disk, &recovered_at(LAST)));
+}
+
+#[test]
+fn follower_reports_a_dispute_until_it_commits_a_later_entry() {
+    let disk = old_member();
+    open_storage(&disk, OLD)
+        .progress_file()
+        .dispute(LAST.index)
+        .unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    for (commit_index, is_disputed) in [(LAST.index, true), (LAST.index.next(), false)] {
+        let following = Status {
+            leader: Some(NodeId(2)),
+            commit_index,
+            ..status()
+        };
+        assert_eq!(
+            inspect::running(&disk, OLD, &following).unwrap().is_disputed,
+            is_disputed
+        );
+    }
 }
 
 fn old_member() -> MemDisk {
