@@ -77,6 +77,20 @@ def test_command_line_can_name_files_of_root(deployment: Deployment, service: No
     deployment.verify()
 
 
+def test_missing_capability_is_explained(deployment: Deployment, service: Node, private: Path) -> None:
+    key = shutil.copy(deployment.backup_key, private)
+    wrapper = ["setpriv", "--bounding-set=-dac_read_search", "--inh-caps=-all"]
+    refusal = deployment.run("recover", "--data-dir", service.data, "--key-file", key, code=1, wrapper=wrapper)
+    assert "DAC_READ_SEARCH" in refusal.text
+
+
+def test_volume_may_report_another_owner(deployment: Deployment, service: Node) -> None:
+    file = service.data / "SETTINGS"
+    os.chown(file, SERVICE_USER + 1, SERVICE_USER)
+    file.chmod(0o660)
+    deployment.wait_for_output("Nothing was changed", "recover", "--data-dir", service.data, wrapper=service.wrapper)
+
+
 def test_survey_creates_no_self_signed_certificate(deployment: Deployment) -> None:
     a, _, c = deployment.enlist("abc")
     for node in deployment.listed:

@@ -227,6 +227,8 @@ def test_repeated_duration_selects_no_second_target(deployment: Deployment, stag
 
     with recovery_until(deployment, a, stage, *flags) as process:
         process.kill()
+    preview = deployment.recover(a, *flags, "--dry-run", code=None)
+    assert preview.code == NEEDS_DECISION or "--time" not in preview.json["next_commands"][0]
     rerun = deployment.recover(a, *flags, code=None)
     assert rerun.code in (0, NEEDS_DECISION)
     assert rerun.json.get("plan", {}).get("action") != "rebuild"
@@ -239,6 +241,13 @@ def test_repeated_duration_selects_no_second_target(deployment: Deployment, stag
 
     with unchanged(deployment):
         assert "--start-over" in deployment.recover(b, *flags, code=None).text
+
+    if "10s" in flags:
+        # A repair must not pass for the rollback of a later incident.
+        for node in deployment.listed[1:]:
+            node.destroy()
+        deployment.wait("the loss of the leader", lambda: deployment.status(a).code == 4)
+        assert "--start-over" in deployment.recover(a, *flags, code=NEEDS_DECISION).text
 
 
 @pytest.mark.parametrize("majority", ["busy", "idle"])

@@ -15,7 +15,7 @@ use quorate::managed::Managed;
 use quorate::recovery::{self, Peer};
 use quorate_ctl::output::shell_word;
 use quorate_server::{ManagedServer, ServerConfig, StartOptions};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use service::ServiceEnvironment;
@@ -91,7 +91,13 @@ impl Flags {
             Settings::read(&data_dir)?
         };
         let names_member = self.config_file.is_some() || is_set("NAME") || is_set("CONFIG_FILE");
+        let explicit_dir = explicit
+            .as_ref()
+            .and_then(|options| std::path::absolute(options.data_dir()?).ok());
+        let names_this_member = names_member && explicit_dir.as_ref() == Some(&data_dir);
         let options = match (recorded, explicit, of_service) {
+            // The caller's own settings are more trustworthy than a file that another user may have written.
+            (Some((_, owner)), Some(options), _) if owner.is_foreign() && names_this_member => options,
             (Some((settings, owner)), _, _) => adopt_settings(&settings, owner, &data_dir)?,
             (None, Some(options), _) if names_member => options,
             (None, _, Some(options)) if is_service || options.is_err() => options?,
@@ -186,6 +192,11 @@ impl std::error::Error for UnknownSettings {}
 fn adopt_settings(settings: &Settings, owner: Owner, data_dir: &Path) -> anyhow::Result<start::Options> {
     let file = data_dir.join(settings_file::FILE);
     let shown = file.display();
+    ensure!(
+        !owner.is_foreign() || rustix::fs::access(data_dir, Access::WRITE_OK).is_ok(),
+        "cannot use {shown}: it belongs to user ID {}; run this command as root or as that user",
+        owner.user
+    );
     privileges::act_as(owner).with_context(|| format!("cannot use {shown}"))?;
 
     // A later "permission denied" would make no sense to an operator who is root.

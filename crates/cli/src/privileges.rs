@@ -7,7 +7,7 @@
 //! can regain access for them while all others stay restricted. This needs Linux, where each thread has its own
 //! credentials. Elsewhere, those paths must be accessible to the member's user.
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use rustix::process::{geteuid, getuid};
 use std::process::Command;
 use std::{io, panic, thread};
@@ -19,19 +19,22 @@ pub(crate) struct Owner {
     pub(crate) group: u32,
 }
 
-/// Ensures that the process has no permission that `owner` lacks.
+impl Owner {
+    /// True if the process neither is this user nor can become it. That is normal on a volume that maps ownership.
+    pub(crate) fn is_foreign(self) -> bool {
+        self.user != 0 && self.user != geteuid().as_raw() && !geteuid().is_root()
+    }
+}
+
+/// Makes a process of root give up the permissions that `owner` lacks. Other processes are unchanged.
 ///
 /// # Errors
-/// Fails if the process runs neither as root nor as that user, or if the system refuses the change.
+/// Fails if the system refuses the change.
 pub(crate) fn act_as(owner: Owner) -> anyhow::Result<()> {
     let user = owner.user;
-    if user == 0 || user == geteuid().as_raw() {
+    if user == 0 || !geteuid().is_root() {
         return Ok(());
     }
-    ensure!(
-        geteuid().is_root(),
-        "it belongs to user ID {user}; run this command as root or as that user"
-    );
 
     // The user of a container often has no account.
     let groups = groups_of(user).unwrap_or_else(|| vec![owner.group]);
@@ -65,10 +68,24 @@ pub(crate) fn write_as_operator<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     on_own_thread(this_thread::become_root, work)
 }
 
+/// Returns an explanation if [`read_as_operator`] cannot regain root's access, as in a default Docker container.
+pub(crate) fn reading_limit() -> Option<String> {
+    (has_left_root() && !this_thread::can_allow_reading()).then(|| {
+        format!(
+            "Files were read as the member's user (ID {}), because this process lacks the Linux capability \
+             DAC_READ_SEARCH. Make sure that this user can read the paths on the command line.",
+            geteuid().as_raw()
+        )
+    })
+}
+
+fn has_left_root() -> bool {
+    getuid().is_root() && !geteuid().is_root()
+}
+
 /// The permissions end with the thread and those that it starts, so they never reach a shared thread pool.
 fn on_own_thread<T: Send>(regain: fn(), work: impl FnOnce() -> T + Send) -> T {
-    let has_switched = getuid().is_root() && !geteuid().is_root();
-    if !has_switched {
+    if !has_left_root() {
         return work();
     }
     thread::scope(|scope| {
@@ -97,8 +114,12 @@ fn groups_of(user: u32) -> Option<Vec<u32>> {
 mod this_thread {
     use rustix::process::{Gid, Uid};
     use rustix::thread::{
-        CapabilitySet, CapabilitySets, set_capabilities, set_thread_res_gid, set_thread_res_uid,
+        CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid,
     };
+
+    pub(super) fn can_allow_reading() -> bool {
+        capabilities(None).is_ok_and(|sets| sets.permitted.contains(CapabilitySet::DAC_READ_SEARCH))
+    }
 
     pub(super) fn allow_reading() {
         let sets = CapabilitySets {
@@ -117,6 +138,10 @@ mod this_thread {
 
 #[cfg(not(target_os = "linux"))]
 mod this_thread {
+    pub(super) fn can_allow_reading() -> bool {
+        false
+    }
+
     pub(super) fn allow_reading() {}
 
     pub(super) fn become_root() {}

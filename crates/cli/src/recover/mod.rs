@@ -30,7 +30,8 @@ use interruption::Interruption;
 use json::Record;
 use prepare::Prepared;
 use quorate::recovery::{
-    self, Aborted, Activity, Coordinator, ExecuteOptions, Intent, Plan, Progress, SourceId, Stage, Survey,
+    self, Aborted, Activity, Coordinator, ExecuteOptions, Intent, Plan, PlanError, Progress, SourceId, Stage,
+    Survey,
 };
 use quorate_ctl::{interrupt, output};
 use quorate_server::{ServerConfig, cluster_builder};
@@ -55,6 +56,12 @@ pub(crate) async fn run(options: Options) -> ExitCode {
         output::print_to_stderr(&format!("quorate: {ending}"));
     } else {
         say(&options, &format!("\n{ending}"));
+    }
+    if matches!(ending.kind, Kind::Failed)
+        && options.may_name_path()
+        && let Some(note) = crate::privileges::reading_limit()
+    {
+        output::print_to_stderr(&note);
     }
     ExitCode::from(ending.kind.exit_code())
 }
@@ -84,19 +91,28 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
         survey = sources.survey().await?;
     }
 
-    let planned = if options.start_over {
+    let mut planned = if options.start_over {
         recovery::start_over(&survey, &intent)
     } else {
         recovery::plan(&survey, &intent)
     };
+    let is_repeated = planned.as_ref().is_ok_and(|plan| plan.intent != intent);
+    // The same duration may be meant for a new incident, and a repair would then look like a successful rollback.
+    if is_repeated && options.duration().is_some() && !survey.has_unfinished_rebuild() {
+        planned = Err(PlanError::AlreadyDone);
+    }
     let shown = block_in_place(|| revisions::for_display(&survey, data_dir));
     record.set_survey(&shown);
     say(options, &show::survey(&shown, planned.as_ref().ok()));
-    if planned.as_ref().is_ok_and(|plan| plan.intent != intent) {
+    let plan = planned.map_err(|error| Ending::without_plan(&error, &survey, options))?;
+    let options = if is_repeated {
         say(options, REPEATED);
-    }
+        &options.for_repair()
+    } else {
+        options
+    };
     let recovery = Recovery {
-        plan: planned.map_err(|error| Ending::without_plan(&error, &survey, options))?,
+        plan,
         options,
         record,
         member: member.config,

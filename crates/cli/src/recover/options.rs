@@ -119,6 +119,23 @@ impl Options {
         goal
     }
 
+    /// Returns these options without a source or target, so that no suggested command can select another state.
+    pub(super) fn for_repair(&self) -> Self {
+        Self {
+            source: Vec::new(),
+            keep: None,
+            time: None,
+            revision: None,
+            lineage: None,
+            ..self.clone()
+        }
+    }
+
+    /// True if the command line may name a file to read.
+    pub(super) fn may_name_path(&self) -> bool {
+        !self.source.is_empty() || self.keep.is_some() || self.key_file.is_some()
+    }
+
     /// Returns a command for the same member and sources, with other `flags`.
     pub(super) fn command_with(&self, flags: &str) -> String {
         let key_file = self.key_file.iter();

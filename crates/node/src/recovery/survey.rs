@@ -112,6 +112,18 @@ impl Survey {
         self.peers.get(name).map(|peer| peer.site).unwrap_or_default()
     }
 
+    /// True if a recovery has built its cluster, but a member that it fenced has not joined that cluster yet.
+    #[must_use]
+    pub fn has_unfinished_rebuild(&self) -> bool {
+        let reports = || self.reports.values();
+        let mut completed = reports().filter_map(|report| report.current()?.ancestry.recovery);
+        completed.any(|attempt| {
+            reports()
+                .filter_map(|report| report.fence.as_ref())
+                .any(|fence| fence.expects_build_of(attempt))
+        })
+    }
+
     /// True if any member of `cluster` is in contact with a leader.
     #[must_use]
     pub fn is_serving(&self, cluster: ClusterId) -> bool {

@@ -23,7 +23,7 @@ use super::{Action, Activity, Intent, MemberReport, Plan, PlanError, Slot, Sourc
 /// Fails if no recovery is needed or possible, or if the operator has to choose between sources.
 pub fn plan(survey: &Survey, intent: &Intent) -> Result<Plan, PlanError> {
     let is_repeated = repetition::is_repeated(survey, intent);
-    let is_unfinished = repetition::has_unfinished_rebuild(survey);
+    let is_unfinished = survey.has_unfinished_rebuild();
     // Once a member has joined the new cluster, its name stands for that cluster and all its writes.
     let names_member = matches!(intent, Intent::Keep(SourceId::Member(_, Slot::Current)));
     let would_discard_writes = is_repeated && !names_member;

@@ -31,14 +31,3 @@ pub(super) fn is_repeated(survey: &Survey, intent: &Intent) -> bool {
     digest(survey, intent)
         .is_some_and(|digest| copies.any(|data| data.is_restorable() && data.ancestry.intent == Some(digest)))
 }
-
-/// True if a recovery has built its cluster, but a member that it fenced has not joined that cluster yet.
-pub(super) fn has_unfinished_rebuild(survey: &Survey) -> bool {
-    let reports = || survey.reports.values();
-    let mut completed = reports().filter_map(|report| report.current()?.ancestry.recovery);
-    completed.any(|attempt| {
-        reports()
-            .filter_map(|report| report.fence.as_ref())
-            .any(|fence| fence.expects_build_of(attempt))
-    })
-}
