@@ -435,6 +435,49 @@ def test_managed_members_that_are_all_behind_the_backup_do_not_serve(deployment:
     deployment.verify()
 
 
+def test_standby_does_not_release_a_voter_that_is_behind_the_backup(deployment: Deployment) -> None:
+    (voter,) = deployment.bootstrap("a", backup=True)
+    standby = deployment.add("b")
+    standby.is_standby = True
+    deployment.write_file([voter, standby])
+    deployment.start(standby)
+    deployment.settle()
+    voter.kill()
+    shutil.copytree(voter.data, voter.folder / "volume")
+    deployment.start(voter)
+    deployment.wait_for_backup(deployment.write(standby))
+    deployment.kill_all()
+    mount(voter)
+    deployment.start(standby)
+    deployment.wait("the standby", lambda: "opened data directory" in standby.log())
+    deployment.start(voter)
+    wait_for_refusal(deployment, voter, "the continuous backup has writes")
+
+    deployment.expect_new_cluster()
+    deployment.recover(voter, "--yes")
+    deployment.verify()
+
+
+def test_new_backup_location_releases_the_original_of_a_test_restore(deployment: Deployment) -> None:
+    deployment.flags += SHORT_LEASE
+    (node,) = deployment.bootstrap("a", backup=True)
+    original = cluster_id(node)
+    deployment.wait_for_backup(restore_without_volumes(deployment))
+    node.kill()
+    shutil.rmtree(deployment.backup_directory / "lineage-000002")
+    mount(node)
+    deployment.start(node)
+    wait_for_refusal(deployment, node, "with a new backup location")
+
+    node.kill()
+    deployment.backup_directory.rename(deployment.folder / "away")
+    deployment.backup_directory.mkdir()
+    deployment.start(node)
+    deployment.wait("the original cluster", node.is_ready)
+    assert cluster_id(node) == original
+    deployment.wait_for_backup(int(node.status()["header"]["revision"]))
+
+
 def test_member_behind_the_backup_starts_with_an_up_to_date_peer(deployment: Deployment) -> None:
     a, b, c = deployment.bootstrap(backup=True)
     c.kill()

@@ -126,7 +126,14 @@ def test_empty_members_join_the_recovered_cluster(deployment: Deployment) -> Non
     restart_and_verify(deployment)
 
     # A second loss is not part of that recovery, and may be a missing volume.
+    member_id = c.status()["header"]["member_id"]
     c.destroy()
+    deployment.start(c)
+    assert c.wait_for_exit() == 1
+
+    # Removing the member does not renew its invitation.
+    deployment.call(a, "cluster/member/remove", {"ID": member_id})
+    deployment.write(b)
     deployment.start(c)
     assert c.wait_for_exit() == 1
 

@@ -245,6 +245,14 @@ impl Admission {
         is_alone && is_original && (is_member || is_former_member)
     }
 
+    /// True if `address` is that of a member from before a recovery, and a member has been removed since. The addresses
+    /// of removed members are not recorded, so it may have been this one.
+    #[must_use]
+    pub fn may_have_removed(&self, address: &str, roster: &Roster) -> bool {
+        let is_former_member = self.relatives.provenance().ancestry.peers.contains(address);
+        is_former_member && self.known.nodes().iter().any(|node| !roster.admits(*node))
+    }
+
     /// True if the last status had a leader.
     #[must_use]
     pub fn has_leader(&self) -> bool {

@@ -7,6 +7,7 @@
 //!
 //! - An invitation never replaces a member. One that has joined and is empty again may just lack its volume.
 //! - There is no invitation once the cluster has regained its size, or while a peer serves another cluster.
+//! - Removing a member ends all invitations, so that the removed machine cannot add itself again.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,7 @@ impl Invitation {
         let invitation = answers.iter().find_map(|answer| Self::of(address, answer))?;
         let is_contradicted = answers.iter().any(|answer| {
             if answer.cluster == invitation.cluster {
-                answer.node.is_some()
+                answer.node.is_some() || answer.was_here
             } else {
                 Provenance::of(answer).is_none_or(|data| data.is_active)
             }

@@ -9,6 +9,7 @@ use quorate_wal::MemDisk;
 use super::*;
 use crate::codec::frame::ClusterId;
 use crate::codec::{Incarnation, Inquiry, Introduction, StartRecord};
+use crate::golden::check_golden;
 use crate::roster::Roster;
 use crate::storage::ancestry::{Ancestry, Attempt};
 use crate::storage::{Identity, RESTORED, identity};
@@ -200,6 +201,20 @@ fn claim_from(address: &str) -> Option<Claim> {
         claimants: vec![address.to_owned()],
         ..Inquiry::default()
     })
+}
+
+#[test]
+fn claim_keeps_its_encoding() {
+    let inquiry = Inquiry {
+        version: 1,
+        oldest_version: 1,
+        address: String::new(),
+        rival: Some(OLD.0),
+        claimants: vec!["a:1".to_owned(), "b:1".to_owned()],
+    };
+    let encoded = bytes::Bytes::from(inquiry.encode_to_vec());
+    check_golden("claim.hex", [&encoded]);
+    assert_eq!(Inquiry::decode(encoded), Ok(inquiry));
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl LocalMember {
     }
 
     /// Like [`Self::survey`], but waits up to 20 seconds for members that are starting or stopping, because they may
-    /// have the newest data. It does not wait for the other site if no member there answers.
+    /// have the newest data. A standby does not wait for the other site if no member there answers.
     ///
     /// # Errors
     /// Also fails if the local member can be neither reached nor read.
@@ -81,11 +81,14 @@ impl LocalMember {
             .any(|(address, answer)| is_in_transition(answer) && !lost_site.contains(&address))
     }
 
-    /// Returns the addresses of the other site, if none of them has answered.
+    /// Returns the addresses of the other site, if the local member is a standby and none of them has answered.
     ///
     /// That is the outage for which a standby exists, and a proxy in front of a lost site still accepts connections.
     /// The plan lists these members as unreachable, so the operator must confirm that they are down.
     fn silent_site(&self, answers: &Answers) -> Vec<&String> {
+        if !self.is_standby(answers) {
+            return Vec::new();
+        }
         let own_site = self.peers.get(&self.name).map(|own| own.site);
         let remote = self.peers.values().filter(|peer| Some(peer.site) != own_site);
         let addresses = Vec::from_iter(remote.map(|peer| &peer.address));
@@ -93,6 +96,15 @@ impl LocalMember {
             .iter()
             .any(|address| answers.get(*address).is_some_and(Result::is_ok));
         if has_answer { Vec::new() } else { addresses }
+    }
+
+    /// Uses the stored membership, because the members file does not show which site votes after a switchover.
+    fn is_standby(&self, answers: &Answers) -> bool {
+        let report = self
+            .peers
+            .get(&self.name)
+            .and_then(|own| answers.get(&own.address)?.as_ref().ok());
+        report.is_some_and(MemberReport::was_learner)
     }
 
     async fn collect(&self) -> Result<Answers, RecoveryError> {

@@ -380,7 +380,10 @@ impl TransportContext {
             cluster: self.identity.cluster,
             node,
             members: members.as_ref().clone(),
-            was_here: node.is_some_and(|node| admission.known.has_seen(node)),
+            was_here: match node {
+                Some(node) => admission.known.has_seen(node),
+                None => admission.may_have_removed(&inquiry.address, &roster),
+            },
             provenance: Some(admission.relatives.provenance().encode()),
             start: self
                 .start_checks

@@ -136,7 +136,8 @@ pub(super) async fn handle_claim(shared: &TransportContext, inquiry: &Inquiry) {
     }
 
     let reason = format!(
-        "this member {}. If its data volume is not mounted, mount it. Otherwise, run {} on this machine",
+        "this member {}. If its data volume is not mounted, mount it. Otherwise, run {} on this machine. \
+         To create a new cluster, stop the old members and empty this directory",
         claim.problem(),
         shared.host.complete_recovery()
     );

@@ -127,7 +127,7 @@ pub struct Introduction {
     /// The members, as the answering node knows them.
     pub members: Configuration,
     /// True if that member has been in contact with the answering node. If its directory is empty now, it has lost
-    /// its data.
+    /// its data. Without such a member, true if a recovered cluster may have removed one at that address.
     pub was_here: bool,
     /// The answering node, and the name of its present start. `None` from releases that do not report them. A node that
     /// calls a dialer back compares them with the `Hello`, to detect a process on a copy of a member's data.

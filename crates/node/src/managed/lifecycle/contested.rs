@@ -10,14 +10,15 @@
 
 use std::time::Duration;
 
-use quorate_raft::Index;
+use quorate_raft::{Configuration, Index, MemberKind, NodeId};
 
 use super::newer_data::BACKUP_RECHECK_INTERVAL;
 use super::{Inputs, Lifecycle, Next, State, UnusableData};
 use crate::codec::frame::ClusterId;
 use crate::health::RUN_RECOVERY;
 use crate::managed::recovery::has_survivor_bootstrapped;
-use crate::managed::{Answers, Directory};
+use crate::managed::{self, Answers, Directory, Membership, Wanted};
+use crate::roster::address_of;
 use crate::storage::StorageError;
 use crate::succession::{FirstStart, RestoreConflict};
 
@@ -29,6 +30,10 @@ pub(super) struct Contested {
     pub(super) conflict: Option<Conflict>,
     /// The time of the last read of the backup, or of the first round.
     checked_at: Option<Duration>,
+    /// True if a node of the cluster has connected in this round.
+    was_called: bool,
+    /// The number of rounds with a connection that may have come from an unlisted voter.
+    unexplained_calls: u32,
 }
 
 /// The reason why a member does not serve its intact data.
@@ -45,7 +50,7 @@ pub enum Conflict {
          members with a new backup location instead"
     )]
     Succeeded(ClusterId),
-    /// The continuous backup has committed entries that the local log lacks, and no node of the cluster is running.
+    /// The continuous backup has committed entries that the local log lacks, and no running voter has them.
     #[error(
         "its Raft log ends at index {last}, but the continuous backup has writes up to index {backed_up}. \
          Start the other members. If their data is lost or was restored from older copies too, \
@@ -70,14 +75,45 @@ pub enum Conflict {
 }
 
 impl Contested {
-    /// Records that a peer runs a node of `cluster`.
+    /// Records that a node of `cluster` has connected.
+    pub(super) fn on_peer_connection(&mut self, cluster: ClusterId) {
+        self.was_called |= cluster == self.cluster;
+    }
+
+    /// Ends the wait of a member that is behind the backup, if a peer could be elected with the missing entries.
     ///
-    /// Every quorum includes a member with the backup's entries, unless members were rolled back. That member starts
-    /// without waiting and releases the lagging ones, so the wait never blocks an election that would be safe.
-    pub(super) fn on_running_peer(&mut self, cluster: ClusterId) {
-        if cluster == self.cluster {
-            self.conflict
-                .take_if(|conflict| matches!(conflict, Conflict::Behind { .. }));
+    /// Only a full voter with those entries is a safe leader. It starts without waiting, and releases the others.
+    fn release_for_candidate(&mut self, wanted: &Wanted, answers: &Answers) {
+        let Some(Conflict::Behind { backed_up, .. }) = self.conflict else {
+            return;
+        };
+        let mut full_members = wanted
+            .members()
+            .iter()
+            .filter(|listed| listed.kind == MemberKind::Full);
+        let has_candidate = full_members.any(|listed| {
+            let state = answers.0.get(&listed.address).map(|answer| &answer.state);
+            let Some(managed::State::Member(peer)) = state else {
+                return false;
+            };
+            peer.cluster == self.cluster && may_lead_with(peer, backed_up)
+        });
+
+        // An unlisted voter is not polled, so only its connections reveal it. It is assumed to have the entries.
+        let running = Vec::from_iter(answers.members().filter(|peer| peer.cluster == self.cluster));
+        let may_be_unlisted = running.is_empty()
+            || running
+                .iter()
+                .any(|peer| has_unlisted_voter(&peer.members, wanted));
+        let was_called = std::mem::take(&mut self.was_called);
+        if may_be_unlisted {
+            self.unexplained_calls += u32::from(was_called);
+        } else {
+            self.unexplained_calls = 0;
+        }
+
+        if has_candidate || self.unexplained_calls > MAX_UNEXPLAINED_CALLS {
+            self.conflict = None;
         }
     }
 }
@@ -90,6 +126,8 @@ impl Lifecycle {
             first_start: None,
             conflict: Some(conflict),
             checked_at: None,
+            was_called: false,
+            unexplained_calls: 0,
         };
         if self.directory.is_undecided(cluster) {
             return Ok(Some(waiting_with(Conflict::Mounted(cluster))));
@@ -101,6 +139,8 @@ impl Lifecycle {
                 first_start,
                 conflict: None,
                 checked_at: None,
+                was_called: false,
+                unexplained_calls: 0,
             }));
         }
         // An unreadable backup must not cause an outage.
@@ -135,9 +175,7 @@ impl Lifecycle {
                 Vec::from_iter(others.map(|listed| (listed.name.as_str(), answers.data_at(&listed.address))));
             contested.conflict = first_start.check(&peers).err().map(Conflict::Restore);
         }
-        for peer in answers.members() {
-            contested.on_running_peer(peer.cluster);
-        }
+        contested.release_for_candidate(wanted, answers);
         let has_leader = answers
             .members()
             .any(|peer| peer.cluster == cluster && peer.has_leader);
@@ -156,7 +194,8 @@ impl Lifecycle {
             return Ok(Some(Next::Retry));
         }
 
-        // An operator may have deleted the newer lineage. A failed read does not show that.
+        // An operator may have deleted the newer lineage. A failed read does not show that. An automatic restore is
+        // also recorded in this cluster's own lineage, so that wait ends only with an empty or new backup location.
         let checked_at = contested.checked_at.get_or_insert(inputs.now);
         let is_recheck_due = inputs.now >= *checked_at + BACKUP_RECHECK_INTERVAL;
         let is_from_backup = matches!(
@@ -172,3 +211,27 @@ impl Lifecycle {
         Ok(None)
     }
 }
+
+/// False if the peer's status shows that it cannot be elected, or that its log ends before `index`.
+fn may_lead_with(peer: &Membership, index: Index) -> bool {
+    // Release 0.2.0 reports neither a checksum nor the end of its log.
+    let may_have_entries = peer.durable_index >= index || peer.list_checksum.is_none();
+    may_have_entries && (peer.members.is_unknown() || is_full_voter(&peer.members, peer.node))
+}
+
+fn has_unlisted_voter(members: &Configuration, wanted: &Wanted) -> bool {
+    let voters = members
+        .members()
+        .into_iter()
+        .filter(|node| is_full_voter(members, *node));
+    voters
+        .filter_map(|node| address_of(members, node))
+        .any(|address| wanted.members().iter().all(|listed| listed.address != address))
+}
+
+fn is_full_voter(members: &Configuration, node: NodeId) -> bool {
+    members.is_voter(node) && members.kind(node) == MemberKind::Full
+}
+
+/// A listed peer can connect without answering in the round in which it stops, and in the one in which it starts.
+const MAX_UNEXPLAINED_CALLS: u32 = 2;

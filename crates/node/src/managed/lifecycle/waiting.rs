@@ -88,12 +88,12 @@ impl Lifecycle {
     }
 
     /// Records that a node of `cluster` has connected while no node is running here. This delays a bootstrap, and
-    /// releases a member that lags behind the backup, even if its members file does not list that node.
+    /// can release a member that lags behind the backup, if its members file does not list that node.
     pub fn on_peer_connection(&mut self, cluster: ClusterId) {
         if let State::Joining(joining) = &mut self.state {
             joining.joiner.on_peer_connection(cluster);
         } else if let State::Contested(contested) = &mut self.state {
-            contested.on_running_peer(cluster);
+            contested.on_peer_connection(cluster);
         }
     }
 
