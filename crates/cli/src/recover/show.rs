@@ -240,6 +240,10 @@ pub(super) fn losses(plan: &Plan, survey: &Survey, target: Option<&str>) -> Vec<
     if !unknown.is_empty() {
         lines.push(format!("Any later writes that only {} had.", members(&unknown)));
     }
+    let mut current_data = survey.reports.values().filter_map(MemberReport::current);
+    if current_data.any(|data| data.condition == Condition::Retired) {
+        lines.push("If the members were restored from copies, all writes after the newest copy.".to_owned());
+    }
     lines
 }
 

@@ -27,6 +27,8 @@ pub(super) struct Evidence {
     pub(super) local: Option<LocalMember>,
     /// The flags that have selected it.
     pub(super) local_flags: local_member::Flags,
+    /// True if the cluster has no leader, and its continuous backup could not be examined.
+    pub(super) is_backup_unread: bool,
     /// What could not be examined, and why.
     pub(super) notes: Vec<String>,
 }
@@ -116,9 +118,12 @@ async fn through_peer_port(local: LocalMember, deadline: Instant) -> anyhow::Res
         }
         Some(backup) => match read_backup(backup, deadline).await {
             Ok(sources) => evidence.survey.external = sources,
-            Err(error) => evidence
-                .notes
-                .push(format!("The continuous backup could not be examined: {error}")),
+            Err(error) => {
+                evidence.is_backup_unread = true;
+                evidence
+                    .notes
+                    .push(format!("The continuous backup could not be examined: {error}"));
+            }
         },
     }
     evidence.local = Some(local);
@@ -250,5 +255,5 @@ async fn read_disk<T: Send + 'static>(
 
 /// Leaves time to start the process and print the result within 3 seconds.
 const TIMEOUT: Duration = Duration::from_millis(2500);
-const SLOW_DISK: &str = "timed out reading the local member's files; check its disk, or run \
+const SLOW_DISK: &str = "timed out reading the local member's files; check its disk and CPU load, or run \
     `quorate recover --dry-run`, which waits longer";

@@ -73,6 +73,9 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
     if let Some(finding) = diagnosis {
         problems.retain(|problem| !problem.is_any_of(&[finding.cause, Cause::NoMajority]));
         let mut problem = Problem::new(finding.cause, None, finding.to_string());
+        if finding.cause == Cause::NoData && evidence.is_backup_unread {
+            problem = Problem::new(Cause::NeedsRecovery, None, BACKUP_UNREAD.to_owned());
+        }
         for (purpose, command) in next_commands(&evidence.survey, &evidence.local_flags) {
             problem.commands.push(Suggestion { purpose, command });
         }
@@ -146,6 +149,10 @@ fn merge_symptoms(problems: &mut Vec<Problem>, members: &[Member]) {
     outage.details.sort();
     problems.insert(0, outage);
 }
+
+/// `quorate recover` waits longer for the backup than this command can.
+const BACKUP_UNREAD: &str =
+    "no reachable member has usable data, and the continuous backup could not be examined";
 
 /// The causes whose next step is, or may be, `quorate recover`.
 pub(super) const OUTAGES: [Cause; 4] = [

@@ -5,6 +5,7 @@ use super::members::{self, Member};
 use super::problems::{self, OUTAGES, Problem, absence};
 use super::view::View;
 use quorate::health::{Cause, Effect};
+use quorate::recovery::Activity;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -106,6 +107,16 @@ impl State {
 }
 
 fn accepts_writes(evidence: &Evidence) -> Option<bool> {
+    // Overloaded members can report that they have a leader, and then miss the deadline for their diagnosis.
+    let has_leader = evidence
+        .survey
+        .reports
+        .values()
+        .any(|report| report.activity == Activity::Serving);
+    if has_leader && evidence.views.is_empty() {
+        return None;
+    }
+
     let has_older_member = evidence
         .survey
         .unreachable
@@ -259,6 +270,20 @@ mod tests {
             ["no_majority", "disk_full"]
         );
         assert_eq!(problems[0].details, ["b is silent"]);
+    }
+
+    #[test]
+    fn unread_backup_is_not_reported_as_empty() {
+        let mut empty = quorate::recovery::MemberReport::default();
+        empty.name = "a".to_owned();
+        empty.activity = Activity::Waiting;
+        let mut evidence = Evidence::default();
+        evidence.survey.local = "a".to_owned();
+        evidence.survey.reports.insert("a".to_owned(), empty);
+        assert_eq!(problems::list(&evidence, &[])[0].cause, "no_data");
+
+        evidence.is_backup_unread = true;
+        assert_eq!(problems::list(&evidence, &[])[0].cause, "needs_recovery");
     }
 
     #[test]
