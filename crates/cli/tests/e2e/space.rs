@@ -359,15 +359,35 @@ fn fill_up(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Starts a member, and lowers its limit so that it has no free descriptor.
+///
+/// The limit applies to descriptor numbers, so closing a spare descriptor above it would free nothing. A process that
+/// really runs out has no such descriptor. A member whose startup has left a gap below its spares is therefore replaced.
+async fn started_without_free_descriptor(flags: &str) -> anyhow::Result<Cluster> {
+    for _ in 0..100 {
+        let mut cluster = started(1, flags).await?;
+        let process = cluster.process_id(0)?;
+        let descriptor = |number: u32| Path::new(&format!("/proc/{process}/fd")).join(number.to_string());
+        let lowest_free = (0..)
+            .find(|number| !descriptor(*number).is_symlink())
+            .context("all descriptors are in use")?;
+
+        // The spares refer to the data directory.
+        if (lowest_free..1024).any(|number| descriptor(number).is_dir()) {
+            cluster.terminate(0)?;
+            continue;
+        }
+        run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;
+        return Ok(cluster);
+    }
+    anyhow::bail!("every start left a gap below the spare descriptors")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_a_free_descriptor_goes_on_saving_snapshots() -> anyhow::Result<()> {
     let flags = format!("{TIMING} --snapshot-count 10");
-    let mut cluster = started(1, &flags).await?;
+    let mut cluster = started_without_free_descriptor(&flags).await?;
     let client = cluster.client(0);
-    let process = cluster.process_id(0)?;
-    let is_free = |number: &u32| !Path::new(&format!("/proc/{process}/fd/{number}")).is_symlink();
-    let lowest_free = (0..).find(is_free).context("all descriptors are in use")?;
-    run(Command::new("prlimit").args([format!("--pid={process}"), format!("--nofile={lowest_free}")]))?;
     let value = Noise(0).text(5000);
     for number in 0..300 {
         client.put_until_answered(&format!("key{number}"), &value).await?;
