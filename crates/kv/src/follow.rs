@@ -13,7 +13,7 @@ use prost::{Enumeration, Message};
 use crate::{AuthCommand, Command, DecodeError, Error, Keyspace, Revision};
 
 /// The state of two clusters of which one follows the other. The default is that of a cluster without a partner.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Pairing {
     /// Grows with each change of the phase or the follower.
     #[prost(uint64, tag = "1")]
@@ -60,10 +60,44 @@ pub struct Pairing {
     /// The reason why the last switch was not made.
     #[prost(string, optional, tag = "15")]
     pub refusal: Option<String>,
+    /// Present if proxies fence the old cluster. Without it, `quorate ctl follow` fences that cluster from within.
+    #[prost(message, optional, boxed, tag = "16")]
+    pub takeover: Option<Box<Takeover>>,
+}
+
+/// The proxies that have taken over the old cluster's client addresses.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct Takeover {
+    /// One proxy for each member of the old cluster. The list grows only while that cluster is the source.
+    #[prost(message, repeated, tag = "1")]
+    pub proxies: Vec<Proxy>,
+    /// The last epoch in which the old cluster was the source.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// True if the requested cutover may proceed although the old cluster is unreachable.
+    #[prost(bool, tag = "3")]
+    pub is_forced: bool,
+    /// The revisions per second to which the new cluster throttles its clients while a rollback is prepared.
+    #[prost(uint64, optional, tag = "4")]
+    pub write_limit: Option<u64>,
+}
+
+/// A registered proxy.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+pub struct Proxy {
+    /// The name of the old cluster's member behind the proxy.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// A host and port that reach only this proxy.
+    #[prost(string, tag = "2")]
+    pub address: String,
+    /// The client URLs that the member advertises.
+    #[prost(string, repeated, tag = "3")]
+    pub client_urls: Vec<String>,
 }
 
 /// One of the two clusters. A switch does not change these names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration, derive_more::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Enumeration, derive_more::Display)]
 pub enum Side {
     /// The etcd or Quorate that clients used first.
     #[display("old")]
@@ -74,7 +108,7 @@ pub enum Side {
 }
 
 /// The steps of following. A switch goes from `Following` through the next three, and back to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Enumeration)]
 pub enum Phase {
     /// No follower has run yet.
     Unpaired = 0,

@@ -1,0 +1,168 @@
+//! Changes to the pairing that an operator or a proxy requests.
+//!
+//! Each function returns the next pairing, which the caller stores with a compare-and-swap on the current epoch.
+
+use crate::directive::{Directive, Reports};
+use crate::{Contact, Pairing, Phase, Proxy, Side, Takeover, advance};
+
+/// The reason why a request changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The clusters are not paired.
+    #[error("replication has not started; check its progress with `quorate status`")]
+    NotStarted,
+    /// The migration ended with this cluster as the source.
+    #[error("the migration has already ended, with the {0} cluster kept in service")]
+    Ended(Side),
+    /// Another request is in progress.
+    #[error("a cutover or rollback is in progress; wait for it to finish")]
+    Busy,
+    /// The request needs the other cluster to be the source.
+    #[error("the {0} cluster is already the source")]
+    AlreadySource(Side),
+    /// The pairing does not use proxies.
+    #[error(
+        "this migration was started with `quorate ctl follow run`; continue it with `quorate ctl follow`"
+    )]
+    NoTakeover,
+    /// Nothing would fence the old cluster.
+    #[error("no proxy is registered; start `quorate migrate proxy` next to each member of the old cluster")]
+    NoProxies,
+    /// An operator named a proxy that is not registered.
+    #[error("member {0:?} has no registered proxy; `quorate migrate check` lists the proxies")]
+    UnknownProxy(String),
+    /// An operator tried to abandon a proxy that answers.
+    #[error("the proxy of member {0:?} is running, so it cannot be abandoned")]
+    ProxyIsRunning(String),
+    /// Two proxies claim the same member.
+    #[error("member {0:?} already has a proxy at another address; stop that proxy and abandon it first")]
+    DuplicateProxy(String),
+    /// These proxies may be forwarding clients to the wrong cluster.
+    #[error(
+        "the proxies of members {0:?} did not confirm; start them, or pass --abandon if they are down and stay down"
+    )]
+    Unconfirmed(Vec<String>),
+}
+
+/// Requests a cutover to the new cluster, or a rollback to the old one.
+///
+/// # Errors
+/// If that cluster is already the source, or the migration is not ready.
+pub fn switch(current: &Pairing, to: Side) -> Result<Pairing, Refusal> {
+    let next = prepare(current, to)?;
+    let lacks_proxies = next.takeover.as_ref().is_some_and(|it| it.proxies.is_empty());
+    if to == Side::New && lacks_proxies {
+        return Err(Refusal::NoProxies);
+    }
+    Ok(next)
+}
+
+/// Requests a cutover that proceeds even if the old cluster is unreachable, which can lose its last writes.
+///
+/// # Errors
+/// If the new cluster is already the source, or the migration is not ready.
+pub fn force_cutover(current: &Pairing) -> Result<Pairing, Refusal> {
+    let mut next = prepare(current, Side::New)?;
+    takeover_of(&mut next)?.is_forced = true;
+    Ok(next)
+}
+
+/// Adds a proxy. It forwards no client until it has a directive that lists it.
+///
+/// # Errors
+/// After a cutover has begun. A forced rollback could then miss the proxy, because it uses the other proxies' lists.
+pub fn register(current: &Pairing, proxy: Proxy) -> Result<Pairing, Refusal> {
+    let mut next = change_proxies(current)?;
+    let proxies = &mut takeover_of(&mut next)?.proxies;
+    match proxies.iter_mut().find(|known| known.name == proxy.name) {
+        Some(known) if known.address == proxy.address => *known = proxy,
+        Some(_) => return Err(Refusal::DuplicateProxy(proxy.name)),
+        None => proxies.push(proxy),
+    }
+    Ok(next)
+}
+
+/// Removes proxies, so that a cutover does not wait for them. The operator asserts that they are down.
+///
+/// # Errors
+/// If one of them is unknown or answers, or a cutover has begun.
+pub fn abandon(current: &Pairing, names: &[String], reports: &Reports) -> Result<Pairing, Refusal> {
+    let mut next = change_proxies(current)?;
+    let proxies = &mut takeover_of(&mut next)?.proxies;
+    check_abandoned(proxies, names, reports)?;
+    proxies.retain(|proxy| !names.contains(&proxy.name));
+    Ok(next)
+}
+
+/// Ends the migration. The source stays in service, and the replica stays fenced.
+///
+/// # Errors
+/// If a proxy that is not abandoned has a different directive, or a request is in progress.
+pub fn finish(current: &Pairing, abandoned: &[String], reports: &Reports) -> Result<Pairing, Refusal> {
+    check_idle(current)?;
+    if let Some(directive) = Directive::of(current).filter(|_| current.source() == Side::New) {
+        check_confirmed(&directive, abandoned, reports)?;
+    }
+    let mut next = advance(current, Phase::Ended, current.source());
+    next.refusal = None;
+    Ok(next)
+}
+
+pub(crate) fn check_confirmed(
+    directive: &Directive,
+    abandoned: &[String],
+    reports: &Reports,
+) -> Result<(), Refusal> {
+    check_abandoned(&directive.proxies, abandoned, reports)?;
+    let mut unconfirmed = directive.unconfirmed(reports);
+    unconfirmed.retain(|name| !abandoned.contains(name));
+    if unconfirmed.is_empty() {
+        Ok(())
+    } else {
+        Err(Refusal::Unconfirmed(unconfirmed))
+    }
+}
+
+pub(crate) fn check_abandoned(proxies: &[Proxy], names: &[String], reports: &Reports) -> Result<(), Refusal> {
+    for name in names {
+        if !proxies.iter().any(|proxy| proxy.name == *name) {
+            return Err(Refusal::UnknownProxy(name.clone()));
+        }
+        if let Some(Contact::Reached(_)) = reports.get(name) {
+            return Err(Refusal::ProxyIsRunning(name.clone()));
+        }
+    }
+    Ok(())
+}
+
+fn prepare(current: &Pairing, to: Side) -> Result<Pairing, Refusal> {
+    check_idle(current)?;
+    if current.source() == to {
+        return Err(Refusal::AlreadySource(to));
+    }
+    let mut next = advance(current, Phase::Preparing, current.source());
+    next.refusal = None;
+    Ok(next)
+}
+
+fn change_proxies(current: &Pairing) -> Result<Pairing, Refusal> {
+    check_idle(current)?;
+    match current.source() {
+        Side::Old => Ok(advance(current, Phase::Following, Side::Old)),
+        Side::New => Err(Refusal::AlreadySource(Side::New)),
+    }
+}
+
+fn check_idle(current: &Pairing) -> Result<(), Refusal> {
+    match current.phase() {
+        Phase::Following => Ok(()),
+        Phase::Unpaired => Err(Refusal::NotStarted),
+        Phase::Ended => Err(Refusal::Ended(current.source())),
+        Phase::Preparing | Phase::Draining | Phase::Settling => Err(Refusal::Busy),
+    }
+}
+
+fn takeover_of(pairing: &mut Pairing) -> Result<&mut Takeover, Refusal> {
+    pairing.takeover.as_deref_mut().ok_or(Refusal::NoTakeover)
+}
