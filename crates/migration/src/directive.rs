@@ -5,7 +5,7 @@
 //! and closed every connection that the directive forbids, so a report is a confirmation that survives a crash.
 //!
 //! A directive never expires. Until a cutover pauses them, the proxies forward to the old cluster without depending on
-//! the new one. In return, a cutover needs a confirmation from every proxy.
+//! the new one. In return, a cutover or rollback needs a confirmation from every proxy.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use prost::{Enumeration, Message};
 
 use crate::{Contact, Pairing, Phase, Proxy, Side};
 
-/// The part of a committed pairing that proxies need.
+/// The part of a committed pairing that proxies need. A proxy that has never received one has the default.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Directive {
     /// See [`crate::Takeover::generation`].
@@ -48,7 +48,7 @@ pub enum ForcedRollback {
 }
 
 /// What a proxy does with client connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Route {
     /// Forwards them to this cluster.
     To(Side),
@@ -86,7 +86,7 @@ impl Directive {
         rank(self) > rank(current)
     }
 
-    /// Returns true if a proxy may adopt this directive from another proxy.
+    /// Returns true if a running proxy may adopt this directive from another proxy.
     ///
     /// A proxy could return long after an interrupted forced rollback, and must not pause the other proxies then.
     #[must_use]
@@ -94,10 +94,21 @@ impl Directive {
         self.forced_rollback() != ForcedRollback::Fencing
     }
 
-    /// Returns the route of the proxy with this name.
+    /// Returns the directive with which a proxy starts, given the one it stored and the other proxies' answers.
+    ///
+    /// The proxy may have been abandoned while it was down, and a fence may be the only evidence that its directive is
+    /// outdated. It therefore adopts a fence too, unless it already has the pairing's final directive.
     #[must_use]
-    pub fn route(&self, name: &str) -> Route {
-        if !self.proxies.iter().any(|proxy| proxy.name == name) {
+    pub fn at_startup<'a>(&'a self, reports: &'a Reports) -> &'a Directive {
+        let is_final = self.phase() == Phase::Ended;
+        self.newest(reached(reports).filter(|it| it.may_spread() || !is_final))
+    }
+
+    /// Returns the route of this proxy. The address distinguishes an abandoned proxy from its replacement.
+    #[must_use]
+    pub fn route(&self, own: &Proxy) -> Route {
+        let is_own = |proxy: &Proxy| proxy.name == own.name && proxy.address == own.address;
+        if !self.proxies.iter().any(is_own) {
             return Route::Unregistered;
         }
         match self.forced_rollback() {
@@ -121,10 +132,25 @@ impl Directive {
     /// Returns the names of the proxies that have not reported exactly this directive.
     #[must_use]
     pub fn unconfirmed(&self, reports: &Reports) -> Vec<String> {
-        let confirmation = Contact::Reached(self.clone());
+        self.proxies_without(reports, |report| report == self)
+    }
+
+    /// Returns the names of the proxies that may still have an earlier directive.
+    #[must_use]
+    pub fn lagging(&self, reports: &Reports) -> Vec<String> {
+        self.proxies_without(reports, |report| !self.supersedes(report))
+    }
+
+    pub(crate) fn newest<'a>(&'a self, others: impl Iterator<Item = &'a Directive>) -> &'a Directive {
+        others.fold(self, |newest, it| if it.supersedes(newest) { it } else { newest })
+    }
+
+    fn proxies_without(&self, reports: &Reports, is_sufficient: impl Fn(&Directive) -> bool) -> Vec<String> {
         self.proxies
             .iter()
-            .filter(|proxy| reports.get(&proxy.name) != Some(&confirmation))
+            .filter(
+                |proxy| !matches!(reports.get(&proxy.name), Some(Contact::Reached(it)) if is_sufficient(it)),
+            )
             .map(|proxy| proxy.name.clone())
             .collect()
     }

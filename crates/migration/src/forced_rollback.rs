@@ -9,7 +9,8 @@
 //! most one cluster even if the new cluster is only partitioned, or returns. Repeating the command completes an
 //! interrupted run.
 //!
-//! An abandoned proxy confirms nothing. It must be down, and must reach one of the other proxies when it restarts.
+//! An abandoned proxy confirms nothing. It must stay down until the command has succeeded, and must reach one of the
+//! other proxies when it restarts.
 
 use crate::directive::{Directive, ForcedRollback, Reports, reached};
 use crate::requests::{Refusal, check_abandoned, check_confirmed};
@@ -20,10 +21,7 @@ use crate::{Contact, Phase, Side};
 /// # Errors
 /// If the migration has ended, or a proxy is unreachable and not abandoned. No client has been paused in that case.
 pub fn fence(local: &Directive, abandoned: &[String], reports: &Reports) -> Result<Directive, Refusal> {
-    let newest = reached(reports).fold(
-        local,
-        |newest, it| if it.supersedes(newest) { it } else { newest },
-    );
+    let newest = local.newest(reached(reports));
     if newest.forced_rollback() == ForcedRollback::Committed {
         return Ok(newest.clone());
     }

@@ -31,14 +31,16 @@ pub enum Task {
     Replicate,
     /// Runs the preflight check and reduces the lag, while clients still write. Ends with [`Outcome::Prepared`].
     Prepare,
-    /// Sends the directive to the proxies until all have confirmed it or time is up. Ends with [`Outcome::Reported`].
+    /// Sends the directive to the proxies until none is [lagging](Directive::lagging) or time is up. Ends with
+    /// [`Outcome::Reported`]. It must never fail with [`Abort::Unreachable`], which a forced cutover waives.
     PauseClients,
     /// Fences an old cluster that has no proxies, in the name of this epoch. Ends with [`Outcome::Frozen`].
     Freeze,
     /// Tries once to undo [`Task::Freeze`]. Ends with [`Outcome::Unfrozen`], whether or not that succeeds.
     Unfreeze(Abort),
     /// Waits for the fenced source's requests in flight, and replicates and verifies its last revisions, leases and
-    /// users. Ends with [`Outcome::Drained`].
+    /// users. Ends with [`Outcome::Drained`]. It must fail if one of its writes to the old cluster has an unknown
+    /// outcome, because that write could be applied after the rollback.
     Drain,
     /// Lets clients reach the source again. Ends with [`Outcome::Settled`].
     Settle,
@@ -79,9 +81,12 @@ pub enum Abort {
     /// A cluster did not answer a linearizable read.
     #[error("the {0} cluster is unreachable or has no quorum; start its members, and retry")]
     Unreachable(Side),
-    /// These proxies may still forward clients to the old cluster.
-    #[error("the proxies of members {0:?} did not confirm the fence; start them, and retry")]
+    /// These proxies may still forward clients, or an earlier replicator's writes, to the old cluster.
+    #[error("the proxies of members {0:?} did not confirm the fence; start or abandon them, and retry")]
     Unconfirmed(Vec<String>),
+    /// A forced cutover found the old cluster running, and nothing fences it.
+    #[error("the old cluster is running without proxies; start `quorate migrate proxy` next to each member")]
+    NoProxies,
     /// The revisions differ after the drain.
     #[error(
         "a cluster accepted a write while it was fenced; stop any client that bypasses the fence, and retry"
@@ -152,11 +157,13 @@ pub fn is_overridden(pairing: &Pairing, reports: &Reports) -> bool {
 
 fn drain(pairing: &Pairing, outcome: Outcome) -> Decision {
     let is_source_fenced = pairing.source() == Side::New && pairing.is_closed;
+    let lacks_proxies = pairing.takeover.as_ref().is_some_and(|it| it.proxies.is_empty());
     match outcome {
         Outcome::Stored if is_source_fenced => Decision::Run(Task::Drain),
         Outcome::Stored => Decision::Run(Task::PauseClients),
         Outcome::Reported(reports) => fence_source(pairing, &reports),
         Outcome::Frozen => Decision::Run(Task::Drain),
+        Outcome::Drained { .. } if lacks_proxies => abort_drain(pairing, Abort::NoProxies),
         // The source was fenced before its revision was read, so that revision covers every acknowledged write.
         Outcome::Drained {
             verified,
@@ -180,8 +187,12 @@ fn drain(pairing: &Pairing, outcome: Outcome) -> Decision {
 
 fn fence_source(pairing: &Pairing, reports: &Reports) -> Decision {
     if pairing.source() == Side::New {
-        // The new cluster fences itself, so a rollback does not depend on any proxy. Pausing the proxies first only
-        // spares their clients an error.
+        // The new cluster fences its own clients, but only the proxies can stop the delayed writes of earlier epochs
+        // from reaching the old cluster. The fence of an interrupted forced rollback stops those writes too.
+        let lagging = Directive::of(pairing).map_or_else(Vec::new, |directive| directive.lagging(reports));
+        if !lagging.is_empty() {
+            return abort_drain(pairing, Abort::Unconfirmed(lagging));
+        }
         let mut fenced = advance(pairing, Phase::Draining, Side::New);
         fenced.is_closed = true;
         return Decision::Store(fenced);

@@ -35,6 +35,9 @@ pub enum Refusal {
     /// An operator tried to abandon a proxy that answers.
     #[error("the proxy of member {0:?} is running, so it cannot be abandoned")]
     ProxyIsRunning(String),
+    /// An operator tried to abandon every proxy after a cutover, when no other one can register.
+    #[error("a rollback needs at least one proxy; start one of them, or finish the migration")]
+    LastProxy,
     /// Two proxies claim the same member.
     #[error("member {0:?} already has a proxy at another address; stop that proxy and abandon it first")]
     DuplicateProxy(String),
@@ -73,7 +76,11 @@ pub fn force_cutover(current: &Pairing) -> Result<Pairing, Refusal> {
 /// # Errors
 /// After a cutover has begun. A forced rollback could then miss the proxy, because it uses the other proxies' lists.
 pub fn register(current: &Pairing, proxy: Proxy) -> Result<Pairing, Refusal> {
-    let mut next = change_proxies(current)?;
+    check_idle(current)?;
+    if current.source() == Side::New {
+        return Err(Refusal::AlreadySource(Side::New));
+    }
+    let mut next = advance(current, Phase::Following, Side::Old);
     let proxies = &mut takeover_of(&mut next)?.proxies;
     match proxies.iter_mut().find(|known| known.name == proxy.name) {
         Some(known) if known.address == proxy.address => *known = proxy,
@@ -83,15 +90,20 @@ pub fn register(current: &Pairing, proxy: Proxy) -> Result<Pairing, Refusal> {
     Ok(next)
 }
 
-/// Removes proxies, so that a cutover does not wait for them. The operator asserts that they are down.
+/// Removes proxies, so that a cutover or rollback does not wait for them. The operator asserts that they are down, and
+/// stay down until the remaining proxies have confirmed the result.
 ///
 /// # Errors
-/// If one of them is unknown or answers, or a cutover has begun.
+/// If one of them is unknown or answers, a request is in progress, or the replicator would have no proxy to write through.
 pub fn abandon(current: &Pairing, names: &[String], reports: &Reports) -> Result<Pairing, Refusal> {
-    let mut next = change_proxies(current)?;
+    check_idle(current)?;
+    let mut next = advance(current, Phase::Following, current.source());
     let proxies = &mut takeover_of(&mut next)?.proxies;
     check_abandoned(proxies, names, reports)?;
     proxies.retain(|proxy| !names.contains(&proxy.name));
+    if proxies.is_empty() && current.source() == Side::New {
+        return Err(Refusal::LastProxy);
+    }
     Ok(next)
 }
 
@@ -144,14 +156,6 @@ fn prepare(current: &Pairing, to: Side) -> Result<Pairing, Refusal> {
     let mut next = advance(current, Phase::Preparing, current.source());
     next.refusal = None;
     Ok(next)
-}
-
-fn change_proxies(current: &Pairing) -> Result<Pairing, Refusal> {
-    check_idle(current)?;
-    match current.source() {
-        Side::Old => Ok(advance(current, Phase::Following, Side::Old)),
-        Side::New => Err(Refusal::AlreadySource(Side::New)),
-    }
 }
 
 fn check_idle(current: &Pairing) -> Result<(), Refusal> {
