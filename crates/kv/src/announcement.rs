@@ -63,6 +63,9 @@ pub enum Feature {
     /// The member's lease time stops when checkpoints do, which
     /// [`LeaseClock::guaranteed_ttl`](crate::LeaseClock::guaranteed_ttl) relies on.
     BoundedLeaseTime = 3,
+    /// The member stores a pairing's [`Takeover`](crate::follow::Takeover), and loads another cluster's snapshot
+    /// through the log.
+    Takeover = 4,
 }
 
 /// The set of features that a member understands. Bits that this release has no name for are kept.
@@ -78,7 +81,8 @@ impl Features {
         .with(Feature::StateHash)
         .with(Feature::ExpiryBatches)
         .with(Feature::Following)
-        .with(Feature::BoundedLeaseTime);
+        .with(Feature::BoundedLeaseTime)
+        .with(Feature::Takeover);
 
     /// Returns this set with one more feature.
     #[must_use]

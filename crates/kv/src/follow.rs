@@ -80,6 +80,36 @@ pub struct Takeover {
     /// The revisions per second to which the new cluster throttles its clients while a rollback is prepared.
     #[prost(uint64, optional, tag = "4")]
     pub write_limit: Option<u64>,
+    /// Authenticates requests to the proxies.
+    #[prost(message, required, tag = "5")]
+    pub secret: ProxySecret,
+    /// The client URLs of the old cluster from which replication was started.
+    #[prost(string, repeated, tag = "6")]
+    pub old_endpoints: Vec<String>,
+    /// True while verification finds that the clusters have different data.
+    #[prost(bool, tag = "7")]
+    pub is_diverged: bool,
+    /// The revisions per second that clients have recently written to the source.
+    #[prost(uint64, tag = "8")]
+    pub write_rate: u64,
+    /// The revisions per second that can be replicated to the old cluster, once that has been measured.
+    #[prost(uint64, optional, tag = "9")]
+    pub old_capacity: Option<u64>,
+}
+
+/// A random key that the new cluster shares with its proxies. `Debug` does not print it.
+#[derive(Clone, PartialEq, Eq, Hash, Message)]
+#[prost(skip_debug)]
+pub struct ProxySecret {
+    /// The key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+}
+
+impl std::fmt::Debug for ProxySecret {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("ProxySecret(..)")
+    }
 }
 
 /// A registered proxy.

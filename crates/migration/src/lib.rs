@@ -28,7 +28,7 @@ pub mod forced_rollback;
 pub mod replicator;
 pub mod requests;
 
-pub use quorate_kv::follow::{Pairing, Phase, Proxy, Side, Takeover};
+pub use quorate_kv::follow::{Pairing, Phase, Proxy, ProxySecret, Side, Takeover};
 
 /// The result of asking a cluster or a proxy for its state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
