@@ -1,0 +1,38 @@
+//! The options that all of the proxy's TCP connections share.
+
+use std::io;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::time::timeout;
+
+pub(crate) async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    // A connection to an unused local port succeeds if the kernel picks the same port as its source.
+    if stream.local_addr()? == stream.peer_addr()? {
+        reset(stream);
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    configure(&stream)?;
+    Ok(stream)
+}
+
+pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL);
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+/// Closes a connection, and discards the data that the kernel has not sent yet.
+pub(crate) fn reset(stream: TcpStream) {
+    // This fails only if the connection is already broken.
+    let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+}
+
+/// Allows one retransmission of a lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
