@@ -170,7 +170,7 @@ impl Connector {
     }
 }
 
-fn server_name(host: &str) -> Result<ServerName<'static>, HandshakeError> {
+pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, HandshakeError> {
     let name = ServerName::try_from(host.to_owned());
     name.map_err(|_invalid| HandshakeError::Host(host.to_owned()))
 }
@@ -212,7 +212,7 @@ fn make(files: &Files, contents: &Contents, protocols: &[Vec<u8>]) -> Result<Con
 
 /// Accepts any certificate, if the other end has its key.
 #[derive(Debug)]
-struct AcceptAnyServer(Arc<CryptoProvider>);
+pub(crate) struct AcceptAnyServer(pub(crate) Arc<CryptoProvider>);
 
 impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(

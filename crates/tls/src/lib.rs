@@ -21,6 +21,7 @@ mod connect;
 mod files;
 mod handshake;
 mod pem;
+mod profile;
 mod redact;
 mod reloaded;
 mod self_signed;
@@ -41,6 +42,8 @@ pub use connect::{BlockingStream, Connector, Trust};
 pub use files::{KeyPairFiles, TlsError};
 pub use handshake::HandshakeError;
 pub use pem::unreadable_pem;
+#[doc(hidden)]
+pub use profile::ServerProfile;
 pub use redact::without_secrets;
 pub use self_signed::{Issuer, self_signed, self_signed_files};
 pub use stream::Stream;
