@@ -29,10 +29,6 @@ impl Program for Quorate {
         Ok(snapshot::download(stream, to, member).await?.is_some())
     }
 
-    async fn password_hashes(stream: Streaming<SnapshotResponse>) -> anyhow::Result<Vec<(String, String)>> {
-        snapshot::password_hashes(stream).await
-    }
-
     async fn restore(options: Self::Restore) -> anyhow::Result<()> {
         snapshot::restore(options).await
     }

@@ -147,14 +147,13 @@ impl Client {
     }
 
     fn with(endpoints: Vec<String>, settings: Arc<Settings>) -> Result<Self, Failure> {
-        let set_up = |endpoint: Endpoint| {
-            endpoint
-                .connect_timeout(settings.dial_timeout)
-                .tcp_nodelay(true)
-                // Each stream has its own limit. HTTP/2 would end the connection over the small messages of one that waits.
-                .initial_connection_window_size(1 << 30)
-                .http2_keep_alive_interval(settings.keepalive_time)
-                .keep_alive_timeout(settings.keepalive_timeout)
+        let set_up = |endpoint| {
+            set_up(
+                endpoint,
+                settings.dial_timeout,
+                settings.keepalive_time,
+                settings.keepalive_timeout,
+            )
         };
         let endpoints = endpoints.into_iter().map(|text| {
             let target = target(&text, &settings.tls, set_up);
@@ -201,11 +200,6 @@ impl Client {
     /// The endpoints as they were given, without users and passwords.
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.endpoints.iter().map(|(text, _)| text.clone()).collect()
-    }
-
-    /// The endpoints, for a caller that connects by itself.
-    pub(super) fn targets(&self) -> Vec<Target> {
-        self.endpoints.iter().map(|(_, target)| target.clone()).collect()
     }
 
     /// The time limit of a short command.
@@ -445,6 +439,22 @@ impl Client {
         // No holder of the lock can panic.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Applies the transport settings of all commands.
+pub(super) fn set_up(
+    endpoint: Endpoint,
+    dial_timeout: Duration,
+    keepalive_time: Duration,
+    keepalive_timeout: Duration,
+) -> Endpoint {
+    endpoint
+        .connect_timeout(dial_timeout)
+        .tcp_nodelay(true)
+        // Each stream has its own limit. HTTP/2 would end the connection over the small messages of one that waits.
+        .initial_connection_window_size(1 << 30)
+        .http2_keep_alive_interval(keepalive_time)
+        .keep_alive_timeout(keepalive_timeout)
 }
 
 /// True if the request was refused because its token is not valid any more.

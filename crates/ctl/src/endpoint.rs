@@ -9,11 +9,13 @@
 use crate::authorities;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use quorate_etcd_api::etcdserverpb::StatusRequest;
 use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_replicator::Dial;
 use quorate_tls::{Connector, HandshakeError, KeyPairFiles, Stream, Trust};
 use std::error::Error as _;
 use std::io;
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::{self, sleep};
+use tokio::time;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 use tower::service_fn;
@@ -82,13 +84,11 @@ pub fn targets(
     flags: &TlsFlags,
     change: impl Fn(Endpoint) -> Endpoint,
 ) -> anyhow::Result<Vec<Target>> {
-    let is_default = flags.has_files() || flags.insecure_skip_tls_verify;
-    let is_needed = is_default || texts.iter().any(|text| text.starts_with("https://"));
-    let connector = if is_needed { flags.connector(b"h2")? } else { None };
-    let tls = Tls {
-        connector,
-        is_default,
-        name: None,
+    let is_needed = flags.is_default() || texts.iter().any(|text| text.starts_with("https://"));
+    let tls = if is_needed {
+        flags.settings()?
+    } else {
+        Tls::default()
     };
     texts.iter().map(|text| target(text, &tls, &change)).collect()
 }
@@ -146,6 +146,19 @@ pub fn without_user(text: &str) -> String {
 }
 
 impl TlsFlags {
+    /// Returns the TLS settings for gRPC.
+    pub(crate) fn settings(&self) -> anyhow::Result<Tls> {
+        Ok(Tls {
+            connector: self.connector(b"h2")?,
+            is_default: self.is_default(),
+            name: None,
+        })
+    }
+
+    fn is_default(&self) -> bool {
+        self.has_files() || self.insecure_skip_tls_verify
+    }
+
     pub(crate) fn has_files(&self) -> bool {
         self.cacert.is_some() || self.cert.is_some() || self.key.is_some()
     }
@@ -313,6 +326,37 @@ impl Target {
         Ok(dial_tcp(self.endpoint.uri(), port).await?.1)
     }
 
+    /// Opens a connection, over the TCP connection of `dial` if there is one.
+    async fn open_through(self, dial: Option<Dial>) -> io::Result<Box<dyn Socket + Send>> {
+        let stream = match dial {
+            Some(dial) => dial().await?,
+            None => self.open_tcp().await?,
+        };
+        let Some(connector) = &self.connector else {
+            return Ok(Box::new(stream));
+        };
+        let name = self.name.as_deref().unwrap_or(host(self.endpoint.uri()));
+        let stream = connector.connect(name, stream, HANDSHAKE).await;
+        Ok(Box::new(stream.map_err(io::Error::other)?))
+    }
+
+    /// Like [`Self::connect`], over the TCP connections of `dial` if there is one.
+    pub(crate) async fn connect_through(&self, dial: Option<Dial>) -> Result<Channel, Error> {
+        if dial.is_none() {
+            return self.connect().await;
+        }
+        let target = self.clone();
+        let open = service_fn(move |_| target.clone().open_through(dial.clone()).map_ok(TokioIo::new));
+        self.endpoint.connect_with_connector(open).await
+    }
+
+    /// Like [`page`], over the TCP connection of `dial` if there is one.
+    pub(crate) async fn page_through(&self, dial: Option<Dial>, path: &str) -> anyhow::Result<String> {
+        let authority = self.endpoint.uri().authority().map_or("", |it| it.as_str());
+        let page = get(self.clone().open_through(dial).await?, authority, path).await?;
+        Ok(String::from_utf8_lossy(&page).into_owned())
+    }
+
     /// A channel that connects when it is used.
     pub fn connect_lazy(&self) -> Channel {
         match self.connector.clone() {
@@ -346,12 +390,7 @@ pub async fn wait_until_served(channel: &Channel) -> Result<(), Status> {
 pub fn staggered<A: Future>(
     attempts: impl Iterator<Item = A>,
 ) -> FuturesUnordered<impl Future<Output = A::Output>> {
-    let delays = std::iter::successors(Some(Duration::ZERO), |delay| Some(*delay + HEAD_START));
-    let delayed = delays.zip(attempts).map(|(delay, attempt)| async move {
-        sleep(delay).await;
-        attempt.await
-    });
-    delayed.collect()
+    quorate_replicator::staggered(attempts)
 }
 
 /// The reason of a failed request: the message of the server, or the cause of a broken connection.
@@ -371,13 +410,14 @@ pub fn cause(error: &dyn std::error::Error) -> String {
     last.to_string()
 }
 
+/// The host of `uri`, without the brackets of an IPv6 address.
+fn host(uri: &Uri) -> &str {
+    uri.host().unwrap_or_default().trim_matches(['[', ']'])
+}
+
 /// The host of `uri`, and a connection to it.
 async fn dial_tcp(uri: &Uri, default_port: u16) -> io::Result<(&str, TcpStream)> {
-    let host = uri.host().unwrap_or_default();
-    let host = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-        .unwrap_or(host);
+    let host = host(uri);
     let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(default_port))).await?;
     stream.set_nodelay(true)?;
     Ok((host, stream))
@@ -409,22 +449,21 @@ async fn page_bytes(
     let endpoint = &*with_host(endpoint);
     let authority = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let authority = authority.trim_end_matches('/');
-    // HTTP/1.0: the answer comes in one piece, and its end is that of the connection.
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {authority}\r\n\r\n");
-    let mut text = Vec::new();
     match connector {
         Some(connector) => {
             let uri = format!("https://{authority}").parse()?;
-            let mut stream = dial(connector, None, uri).await?.into_inner();
-            stream.write_all(request.as_bytes()).await?;
-            stream.take(MAX_PAGE_BYTES).read_to_end(&mut text).await?;
+            get(dial(connector, None, uri).await?.into_inner(), authority, path).await
         }
-        None => {
-            let mut stream = TcpStream::connect(authority).await?;
-            stream.write_all(request.as_bytes()).await?;
-            stream.take(MAX_PAGE_BYTES).read_to_end(&mut text).await?;
-        }
+        None => get(TcpStream::connect(authority).await?, authority, path).await,
     }
+}
+
+async fn get(mut stream: impl Socket, authority: &str, path: &str) -> anyhow::Result<Vec<u8>> {
+    // With HTTP/1.0, the response is not chunked, and ends when the connection closes.
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {authority}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut text = Vec::new();
+    stream.take(MAX_PAGE_BYTES).read_to_end(&mut text).await?;
     Ok(text)
 }
 
@@ -432,8 +471,6 @@ async fn page_bytes(
 const TLS_ALERT: u8 = 21;
 const TLS_VERSION: u8 = 3;
 const PROBE: Duration = Duration::from_secs(1);
-/// The time for which an endpoint alone is tried before the next one is tried too.
-const HEAD_START: Duration = Duration::from_millis(50);
 const MAX_PAGE_BYTES: u64 = 16 << 20;
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;

@@ -277,7 +277,7 @@ impl Global {
         }
     }
 
-    fn transport(&self) -> TransportFlags {
+    pub(super) fn transport(&self) -> TransportFlags {
         TransportFlags {
             tls: TlsFlags {
                 cacert: self.cacert.clone(),

@@ -24,6 +24,7 @@ mod cluster_flags;
 mod commands;
 pub mod completion;
 mod connection;
+pub mod connector;
 pub mod dashboard;
 pub mod definition;
 pub mod diagnosis;
@@ -99,6 +100,7 @@ pub trait Program {
     }
 
     /// Reads the users that have a password, each with its hash, from the snapshot that a member sends.
+    /// No command calls this method. It exists for compatibility with programs that implement it.
     ///
     /// # Errors
     ///

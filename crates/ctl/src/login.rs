@@ -115,20 +115,7 @@ impl LoginFlags {
         let Some((name, password)) = self.credentials() else {
             return Ok(Token::default());
         };
-        let request = login_request(name.to_owned(), password.to_owned());
-        match AuthClient::new(channel).authenticate(request).await {
-            Ok(answer) => {
-                let token = answer.into_inner().token.parse();
-                let token = token.map_err(|_| {
-                    Status::internal(
-                        "the server returned an authentication token that contains invalid characters",
-                    )
-                })?;
-                Ok(Token(Some(token)))
-            }
-            Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(Token::default()),
-            Err(status) => Err(status),
-        }
+        authenticate(channel, name, password).await.map(Token)
     }
 
     /// Like [`Self::log_in`], with an error to show to the user.
@@ -141,6 +128,28 @@ impl LoginFlags {
         outcome
             .map_err(|status| anyhow!("{}", reason(&status)))
             .context("cannot authenticate")
+    }
+}
+
+/// Exchanges a password for a token. Returns `None` if authentication is disabled.
+pub(crate) async fn authenticate(
+    channel: Channel,
+    name: &str,
+    password: &str,
+) -> Result<Option<AsciiMetadataValue>, Status> {
+    let request = login_request(name.to_owned(), password.to_owned());
+    match AuthClient::new(channel).authenticate(request).await {
+        Ok(answer) => {
+            let token = answer.into_inner().token.parse();
+            let token = token.map_err(|_| {
+                Status::internal(
+                    "the server returned an authentication token that contains invalid characters",
+                )
+            })?;
+            Ok(Some(token))
+        }
+        Err(status) if status.message() == EtcdError::AuthNotEnabled.message() => Ok(None),
+        Err(status) => Err(status),
     }
 }
 

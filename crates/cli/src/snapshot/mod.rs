@@ -12,7 +12,7 @@ mod show;
 
 pub(crate) use pipe::Pipe;
 pub(crate) use restore::{NewMember, Options as RestoreOptions, interruptible, run as restore, shown};
-pub(crate) use save::{TemporaryFile, download, password_hashes, progress};
+pub(crate) use save::{TemporaryFile, download, progress};
 pub(crate) use show::verified;
 
 use anyhow::Context;

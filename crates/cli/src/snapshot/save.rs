@@ -20,8 +20,7 @@ use quorate_etcd_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use quorate_server::{Backup, BackupStatus, HashCheck};
 use serde_json::json;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufWriter, Seek, Write};
-use std::os::fd::AsRawFd;
+use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -106,26 +105,6 @@ pub(crate) async fn download(
         .await
         .context("the snapshot writer terminated unexpectedly")?
         .map(Some)
-}
-
-/// Reads the password hashes in a member's stream. The file for it has no name, so no crash leaves it behind.
-pub(crate) async fn password_hashes(
-    stream: Streaming<SnapshotResponse>,
-) -> anyhow::Result<Vec<(String, String)>> {
-    let no_room = "cannot write a temporary file; set TMPDIR to a directory with enough free space";
-    let mut file = tempfile::tempfile().context(no_room)?;
-    receive(
-        stream,
-        &mut |bytes| file.write_all(bytes).context(no_room),
-        "the member",
-    )
-    .await?;
-    file.rewind()?;
-    let read = move || {
-        let path = format!("/dev/fd/{}", file.as_raw_fd());
-        Backup::open(path.as_ref(), HashCheck::Required)?.password_hashes()
-    };
-    Ok(tokio::task::spawn_blocking(read).await??)
 }
 
 async fn connect(targets: &[Target]) -> anyhow::Result<(String, Channel)> {

@@ -13,6 +13,7 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream;
 use indicatif::ProgressBar;
+use quorate_replicator::metric;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use tokio::time::timeout;
@@ -94,18 +95,10 @@ impl Datascale {
 }
 
 /// Reads a metric of an endpoint, if it has one above 0.
-pub(super) async fn read_metric(flags: &Global, endpoint: &str, name: &str) -> Option<f64> {
+async fn read_metric(flags: &Global, endpoint: &str, name: &str) -> Option<f64> {
     let page = endpoint::page(endpoint, flags.web_connector(endpoint).ok()?, "/metrics");
     let page = timeout(flags.command_timeout, page).await.ok()?.ok()?;
     metric(&page, name).filter(|value| *value > 0.0)
-}
-
-/// Finds a metric without labels in a page of metrics.
-fn metric(page: &str, name: &str) -> Option<f64> {
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
-    value.trim().parse().ok()
 }
 
 const METRIC: &str = "process_resident_memory_bytes";

@@ -1,26 +1,28 @@
-//! Repeats the source's revisions and leases at the target, which counts the same revisions by itself.
+//! Repeats the source's revisions and leases at the replica, which counts the same revisions by itself.
 //!
-//! The target's revision is the only record of progress. After any error a new [`Replay`] reads it again.
+//! The replica's revision is the only record of progress. After any error a new [`Replay`] reads it again.
 
-use super::cluster::{Cluster, MAX_COMMANDS};
+use super::Progress;
 use super::events::Events;
-use super::follower::Follower;
-use super::problem::{RESTORE, Result, fatal, transient};
 use super::revision::{self, MAX_OPERATIONS};
+use crate::cluster::{Cluster, MAX_COMMANDS};
+use crate::error::{Error, RESTORE, Result};
 use futures::FutureExt;
 use prost::Message;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::{Command, LeaseId, Revision, RevokeCause};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) struct Replay<'a, 'p> {
-    follower: &'a Follower<'p>,
+pub(crate) struct Replay<'a> {
+    progress: Rc<RefCell<Progress>>,
     source: &'a Cluster,
-    target: &'a Cluster,
+    replica: &'a Cluster,
     events: Events<'a>,
-    /// The target's revision and leases.
+    /// The replica's revision and leases.
     revision: i64,
     leases: BTreeSet<LeaseId>,
     batch: Batch,
@@ -34,14 +36,17 @@ struct Batch {
     bytes: usize,
 }
 
-impl<'a, 'p> Replay<'a, 'p> {
-    pub(super) async fn begin(follower: &'a Follower<'p>) -> Result<Replay<'a, 'p>> {
-        let (source, target) = follower.source_and_target();
-        let revision = resumable_revision(source, target).await?;
+impl<'a> Replay<'a> {
+    pub(crate) async fn begin(
+        source: &'a Cluster,
+        replica: &'a Cluster,
+        progress: Rc<RefCell<Progress>>,
+    ) -> Result<Replay<'a>> {
+        let revision = resumable_revision(source, replica).await?;
         Ok(Replay {
-            follower,
+            progress,
             source,
-            target,
+            replica,
             events: Events::from(source, revision + 1).await?,
             revision,
             leases: BTreeSet::new(),
@@ -50,7 +55,7 @@ impl<'a, 'p> Replay<'a, 'p> {
     }
 
     /// Follows the source for a moment, after catching up with it.
-    pub(super) async fn round(&mut self) -> Result<()> {
+    pub(crate) async fn round(&mut self) -> Result<()> {
         self.catch_up().await?;
         let end = Instant::now() + ROUND;
         while Instant::now() < end
@@ -61,10 +66,10 @@ impl<'a, 'p> Replay<'a, 'p> {
         Ok(())
     }
 
-    /// Brings the target to the revision and the leases that the source has now.
-    pub(super) async fn catch_up(&mut self) -> Result<()> {
+    /// Brings the replica to the revision and the leases that the source has now.
+    pub(crate) async fn catch_up(&mut self) -> Result<()> {
         // Leases without keys make no events. Those that are gone have lost their keys by the revision that is read next.
-        self.leases = self.target.leases().await?;
+        self.leases = self.replica.leases().await?;
         let living = self.source.leases().await?;
         let gone = &self.leases - &living;
         let goal = self.source.revision().await?;
@@ -77,13 +82,13 @@ impl<'a, 'p> Replay<'a, 'p> {
         let mut revocations = Vec::new();
         for id in &gone & &self.leases {
             // A client may have used the id again.
-            if self.target.lease_keys(id).await?.is_empty() {
+            if self.replica.lease_keys(id).await?.is_empty() {
                 let cause = RevokeCause::Requested;
                 revocations.push(Command::LeaseRevoke { id, cause });
                 self.leases.remove(&id);
             }
         }
-        self.follower.apply(&revocations).await
+        self.apply(&revocations).await
     }
 
     /// Sends this revision, and with it those that have arrived already.
@@ -104,7 +109,7 @@ impl<'a, 'p> Replay<'a, 'p> {
         if changes.len() > MAX_OPERATIONS || self.batch.bytes + bytes > BATCH_BYTES {
             self.flush().await?;
         }
-        let command = revision::command(self.target, changes).await?;
+        let command = revision::command(self.replica, changes).await?;
         if let Command::LeaseRevoke { id, .. } = command {
             // It goes alone, because a later revision may need a new lease with this id.
             self.leases.remove(&id);
@@ -127,44 +132,52 @@ impl<'a, 'p> Replay<'a, 'p> {
             return Ok(());
         }
         self.grant(&leases).await?;
-        let (target, expected) = (self.target, self.revision + commands.len() as i64);
+        let (replica, expected) = (self.replica, self.revision + commands.len() as i64);
         let after = Some(Revision(self.revision));
-        let found = target.apply(self.follower.epoch(), after, &commands).await?;
+        let found = replica.apply(self.epoch(), after, &commands).await?;
         if found != expected {
             // The comparison before the next attempt names the key.
-            return Err(transient!(
-                "unexpected revision after replicating changes: {target} is at revision {found}, expected \
+            return Err(Error::Failed(format!(
+                "unexpected revision after replicating changes: {replica} is at revision {found}, expected \
                  {expected}"
-            ));
+            )));
         }
         self.revision = found;
         self.report_progress();
         Ok(())
     }
 
-    /// Grants those of the leases that the target lacks.
+    /// Grants those of the leases that the replica lacks.
     async fn grant(&mut self, leases: &BTreeSet<LeaseId>) -> Result<()> {
         let lacking = leases - &self.leases;
         let grants = self.source.grants(&lacking).await?;
         self.leases.extend(lacking);
-        self.follower.apply(&grants).await
+        self.apply(&grants).await
+    }
+
+    async fn apply(&self, commands: &[Command]) -> Result<()> {
+        self.replica.apply(self.epoch(), None, commands).await.map(drop)
+    }
+
+    fn epoch(&self) -> u64 {
+        self.progress.borrow().epoch
     }
 
     fn report_progress(&self) {
-        self.follower.pairing.borrow_mut().target_revision = self.revision;
+        self.progress.borrow_mut().replica_revision = self.revision;
     }
 }
 
-/// The target's revision, if the source still has all that came after it.
-pub(super) async fn resumable_revision(source: &Cluster, target: &Cluster) -> Result<i64> {
+/// The replica's revision, if the source still has all that came after it.
+pub(crate) async fn resumable_revision(source: &Cluster, replica: &Cluster) -> Result<i64> {
     // The source is read first, because both can advance meanwhile.
-    let (oldest, revision) = (source.oldest_revision().await?, target.revision().await?);
+    let (oldest, revision) = (source.oldest_revision().await?, replica.revision().await?);
     // etcd can drop the deletions of the compacted revision itself, so a watch must begin after it.
     match revision < oldest {
-        true => Err(fatal!(
-            "cannot resume replication: {source} is compacted up to revision {oldest}, but {target} is \
+        true => Err(Error::HistoryCompacted(format!(
+            "cannot resume replication: {source} is compacted up to revision {oldest}, but {replica} is \
              only at revision {revision}; {RESTORE}"
-        )),
+        ))),
         false => Ok(revision),
     }
 }

@@ -1,8 +1,7 @@
 //! The command that repeats one revision of the source, with the same changes in the same order.
 
-use super::cluster::{Cluster, last_where};
-use super::problem::Result;
-use crate::args::Keys;
+use crate::cluster::{Cluster, last_where};
+use crate::error::Result;
 use bytes::Bytes;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -13,17 +12,17 @@ use quorate_kv::{
 use std::collections::BTreeSet;
 
 /// The operations that servers accept in one transaction by default.
-pub(super) const MAX_OPERATIONS: usize = 128;
+pub(crate) const MAX_OPERATIONS: usize = 128;
 
-/// The command for the changes of one revision. If they are more than [`MAX_OPERATIONS`], `target` is read, and must be
+/// The command for the changes of one revision. If they are more than [`MAX_OPERATIONS`], `replica` is read, and must be
 /// at the revision before.
-pub(super) async fn command(target: &Cluster, changes: &[KeyValue]) -> Result<Command> {
+pub(crate) async fn command(replica: &Cluster, changes: &[KeyValue]) -> Result<Command> {
     let is_large = changes.len() > MAX_OPERATIONS;
     let puts = changes.iter().filter(|change| !is_deletion(change));
     let puts: BTreeSet<&Bytes> = puts.map(|put| &put.key).collect();
     if is_large
         && puts.is_empty()
-        && let Some(id) = lease_of_exactly(target, changes).await?
+        && let Some(id) = lease_of_exactly(replica, changes).await?
     {
         let cause = RevokeCause::Requested;
         return Ok(Command::LeaseRevoke { id, cause });
@@ -45,7 +44,7 @@ pub(super) async fn command(target: &Cluster, changes: &[KeyValue]) -> Result<Co
             // A transaction may put a key that it deletes only if the range has no end.
             (delete(KeyRange::From(key)), ascending_deletions(rest).len())
         } else if is_large {
-            let count = adjacent(target, ascending_deletions(rest), &puts).await?;
+            let count = adjacent(replica, ascending_deletions(rest), &puts).await?;
             (delete(span(&rest[..count])), count)
         } else {
             (delete(KeyRange::Single(key)), 1)
@@ -72,14 +71,17 @@ fn guard(change: &KeyValue) -> Vec<Compare> {
 }
 
 /// The lease whose end deletes these keys in this order, and no others.
-async fn lease_of_exactly(target: &Cluster, deletions: &[KeyValue]) -> Result<Option<LeaseId>> {
-    let first = target
-        .range(Keys::one(deletions[0].key.clone()).request())
+async fn lease_of_exactly(replica: &Cluster, deletions: &[KeyValue]) -> Result<Option<LeaseId>> {
+    let first = replica
+        .range(RangeRequest {
+            key: deletions[0].key.clone(),
+            ..RangeRequest::default()
+        })
         .await?;
     let Some(id) = first.kvs.first().and_then(|kv| LeaseId::from_wire(kv.lease)) else {
         return Ok(None);
     };
-    let mut keys = target.lease_keys(id).await?;
+    let mut keys = replica.lease_keys(id).await?;
     keys.sort();
     Ok(keys.iter().eq(deletions.iter().map(|kv| &kv.key)).then_some(id))
 }
@@ -91,16 +93,18 @@ fn ascending_deletions(changes: &[KeyValue]) -> &[KeyValue] {
 }
 
 /// The number of keys at the beginning of `deletions` that have no other key between them.
-async fn adjacent(target: &Cluster, deletions: &[KeyValue], puts: &BTreeSet<&Bytes>) -> Result<usize> {
+async fn adjacent(replica: &Cluster, deletions: &[KeyValue], puts: &BTreeSet<&Bytes>) -> Result<usize> {
     let length = |count: i64| usize::try_from(count).expect("it is at most a length");
     let are_adjacent = async |count| {
         let keys = span(&deletions[..length(count)]);
         let (key, range_end) = keys.to_pair();
         let request = RangeRequest {
             count_only: true,
-            ..Keys { key, range_end }.request()
+            key,
+            range_end,
+            ..RangeRequest::default()
         };
-        Ok(!puts.iter().any(|put| keys.contains(put)) && target.range(request).await?.count == count)
+        Ok(!puts.iter().any(|put| keys.contains(put)) && replica.range(request).await?.count == count)
     };
     last_where(1, deletions.len() as i64 + 1, are_adjacent)
         .await
@@ -113,7 +117,7 @@ fn span(changes: &[KeyValue]) -> KeyRange {
 }
 
 /// The smallest key after this one.
-pub(super) fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 

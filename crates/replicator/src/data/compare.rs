@@ -2,33 +2,33 @@
 //!
 //! etcd's hash depends on how far it has compacted and names no key, so the data itself is read.
 
-use super::cluster::Cluster;
 use super::events::Events;
-use super::pair::Pair;
-use super::problem::{RESTORE, Result, fatal, transient};
 use super::revision::successor;
-use crate::args::Keys;
-use crate::print::text::quote;
+use crate::cluster::Cluster;
+use crate::error::{Error, RESTORE, Result};
+use crate::pair::Pair;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::follow::Side;
 use tokio::try_join;
 
-impl Pair<'_> {
-    /// Compares all keys at the target's revision. Returns that revision, and the number of keys.
-    pub(super) async fn compare_keys(&self, source: Side) -> Result<(i64, usize)> {
-        let (source, target) = self.source_and_target(source);
-        let revision = common_revision(source, target).await?;
+impl Pair {
+    /// Compares all keys at the replica's revision. Returns that revision, and the number of keys.
+    pub(crate) async fn compare_keys(&self, source: Side) -> Result<(i64, usize)> {
+        let (source, replica) = self.source_and_replica(source);
+        let revision = common_revision(source, replica).await?;
         let mut request = RangeRequest {
             revision,
             limit: PAGE_KEYS,
-            ..Keys::prefixed("").request()
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..RangeRequest::default()
         };
         if revision < source.oldest_revision().await? {
-            return Err(transient!(
+            return Err(Error::Failed(format!(
                 "cannot compare keys: {source} has already compacted the latest revision replicated to \
-                 {target}; reduce the write rate or configure compaction to retain more history"
-            ));
+                 {replica}; reduce the write rate or configure compaction to retain more history"
+            )));
         }
         let mut count = 0;
         loop {
@@ -55,15 +55,15 @@ impl Pair<'_> {
     }
 
     /// Compares the changes since a revision at which the clusters were equal. Returns the last revision that it has
-    /// compared, or `None` if that history is gone or the target is ahead. `kept` has the watches of the last call.
-    pub(super) async fn compare_history<'a>(
+    /// compared, or `None` if that history is gone or the replica is ahead. `kept` has the watches of the last call.
+    pub(crate) async fn compare_history<'a>(
         &'a self,
         source: Side,
         equal: i64,
         kept: &mut Option<(Events<'a>, Events<'a>)>,
     ) -> Result<Option<i64>> {
-        let (source, target) = self.source_and_target(source);
-        let (copied, newest) = (target.revision().await?, source.revision().await?);
+        let (source, replica) = self.source_and_replica(source);
+        let (copied, newest) = (replica.revision().await?, source.revision().await?);
         let last = copied.min(newest);
         let (mut old, mut new) = match kept.take() {
             _ if last < equal => return Ok(None),
@@ -72,7 +72,7 @@ impl Pair<'_> {
                 let oldest = source
                     .oldest_revision()
                     .await?
-                    .max(target.oldest_revision().await?);
+                    .max(replica.oldest_revision().await?);
                 if equal < oldest {
                     return Ok(None);
                 }
@@ -89,38 +89,37 @@ impl Pair<'_> {
     }
 
     /// Compares the times to live of the leases that both have. The replay sees to it that they have the same ones.
-    pub(super) async fn compare_leases(&self) -> Result<()> {
+    pub(crate) async fn compare_leases(&self) -> Result<()> {
         let ids = self.new.leases().await?;
         let (old, new) = try_join!(self.old.times_to_live(&ids), self.new.times_to_live(&ids))?;
         match old
             .iter()
             .find(|(id, ttl)| new.get(id).is_some_and(|other| other != *ttl))
         {
-            Some((id, ttl)) => Err(transient!(
+            Some((id, ttl)) => Err(Error::Failed(format!(
                 "lease {:x} has a TTL of {ttl}s in the old cluster but {}s in the new cluster; revoke the \
                  lease or wait for it to expire",
-                id.0,
-                new[id]
-            )),
+                id.0, new[id]
+            ))),
             None => Ok(()),
         }
     }
 }
 
-/// The target's revision, which the source must have reached.
-async fn common_revision(source: &Cluster, target: &Cluster) -> Result<i64> {
-    let (revision, newest) = (target.revision().await?, source.revision().await?);
+/// The replica's revision, which the source must have reached.
+async fn common_revision(source: &Cluster, replica: &Cluster) -> Result<i64> {
+    let (revision, newest) = (replica.revision().await?, source.revision().await?);
     if revision <= newest {
         return Ok(revision);
     }
-    let first = async { Events::from(target, newest + 1).await?.next().await };
+    let first = async { Events::from(replica, newest + 1).await?.next().await };
     let key = first
         .await
         .map_or("a key".to_owned(), |changes| quote(&changes[0].key));
-    Err(fatal!(
-        "the clusters have diverged at revision {}: {key} was modified only in {target}; {RESTORE}",
+    Err(Error::Diverged(format!(
+        "the clusters have diverged at revision {}: {key} was modified only in {replica}; {RESTORE}",
         newest + 1
-    ))
+    )))
 }
 
 /// Names the first key that differs. Values can be secrets, and are never shown.
@@ -143,9 +142,13 @@ fn check_equal(revision: i64, old: &[KeyValue], new: &[KeyValue]) -> Result<()> 
         [Some(old), Some(new)] if old == new => format!("{old} has a different value in each cluster"),
         [Some(old), Some(new)] => format!("the old cluster has {old}, but the new cluster has {new}"),
     };
-    Err(fatal!(
+    Err(Error::Diverged(format!(
         "the clusters have diverged at revision {revision}: {difference}; {RESTORE}"
-    ))
+    )))
+}
+
+fn quote(key: &[u8]) -> String {
+    format!("\"{}\"", key.escape_ascii())
 }
 
 /// A page has at most 100 MB with values of the largest default size.

@@ -1,41 +1,39 @@
-//! Users and roles, which make no events: both clusters are read, and the target gets the difference.
+//! Users and roles, which make no events: both clusters are read, and the replica gets the difference.
 //!
 //! They also close an etcd, which has no other way to refuse its clients and accept the follower: see [`Users::closed`].
 
-use super::cluster::Cluster;
-use super::problem::{Result, transient};
-use crate::connection::maintenance;
-use futures::future::LocalBoxFuture;
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
 use prost::Message;
+use quorate_backup::{Backup, HashCheck};
 use quorate_etcd_api::EtcdError;
+use quorate_etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_etcd_api::etcdserverpb::*;
 use quorate_kv::{Access, AuthCommand, Command, KeyRange, PasswordHash, Permission, RoleName, UserName};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Seek, Write};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Streaming;
 
-/// [`crate::Program::password_hashes`].
-pub(super) type ReadHashes<'a> =
-    fn(Streaming<SnapshotResponse>) -> LocalBoxFuture<'a, anyhow::Result<Vec<(String, String)>>>;
-
 /// The users and roles of a cluster. No name is empty.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct Users {
+pub(crate) struct Users {
     /// The revision of users and roles. etcd 3.4 does not tell it, and accepts no password hashes either.
-    pub(super) revision: Option<u64>,
-    pub(super) is_enabled: bool,
+    pub(crate) revision: Option<u64>,
+    pub(crate) is_enabled: bool,
     /// The roles of each user.
     users: BTreeMap<String, BTreeSet<String>>,
     roles: BTreeMap<String, BTreeMap<KeyRange, Access>>,
     /// The password hashes, if they were read. That of a user without a password is empty.
-    pub(super) hashes: BTreeMap<String, String>,
+    pub(crate) hashes: BTreeMap<String, String>,
 }
 
 impl Users {
     /// The same users in an etcd that only those with the role root can use. Each other role of a user is replaced by
     /// an empty one that has its name, so that [`Self::opened`] needs nothing else. One more role names the partner.
-    pub(super) fn closed(&self, partner_id: u64) -> Users {
+    pub(crate) fn closed(&self, partner_id: u64) -> Users {
         let mut closed = self.opened();
         closed.roles.entry(partner_role(partner_id)).or_default();
         closed.roles.entry(FOLLOWER.to_owned()).or_default();
@@ -58,13 +56,13 @@ impl Users {
         closed
     }
 
-    pub(super) fn is_closed_for_another(&self, partner_id: u64) -> bool {
+    pub(crate) fn is_closed_for_another(&self, partner_id: u64) -> bool {
         let is_other = |role: &String| role.starts_with(FOLLOWER) && *role != partner_role(partner_id);
         self.roles.keys().filter(|role| *role != FOLLOWER).any(is_other)
     }
 
     /// Undoes [`Self::closed`], also where it or its undoing was interrupted.
-    pub(super) fn opened(&self) -> Users {
+    pub(crate) fn opened(&self) -> Users {
         let mut opened = self.clone();
         opened.is_enabled &= opened.users.remove(FOLLOWER).is_none();
         opened.users.retain(|_, roles| !roles.contains(FOLLOWER));
@@ -82,18 +80,18 @@ impl Users {
     }
 
     /// Refuses a source with a name that [`Self::opened`] would remove.
-    pub(super) fn check_names(&self) -> Result<()> {
+    pub(crate) fn check_names(&self) -> Result<()> {
         match *self == self.opened() {
             true => Ok(()),
-            false => Err(transient!(
+            false => Err(Error::Failed(format!(
                 "the user name {FOLLOWER} and the role names {FOLLOWER}* and {SUSPENDED}* are reserved \
                  for live migration; delete any such users and roles from the writable cluster"
-            )),
+            ))),
         }
     }
 
     /// The commands that turn these users into `goal`. All is added before anything is removed.
-    pub(super) fn changes(&self, goal: &Users) -> Vec<Command> {
+    pub(crate) fn changes(&self, goal: &Users) -> Vec<Command> {
         use AuthCommand::*;
         let user = |name: &String| UserName::parse(name).expect("no name is empty");
         let role = |name: &String| RoleName::parse(name).expect("no name is empty");
@@ -147,7 +145,7 @@ impl Users {
     }
 
     /// The users that have another password in `goal`.
-    pub(super) fn other_passwords<'a>(&self, goal: &'a Users) -> Vec<&'a String> {
+    pub(crate) fn other_passwords<'a>(&self, goal: &'a Users) -> Vec<&'a String> {
         let other = goal
             .hashes
             .iter()
@@ -188,7 +186,7 @@ fn only_in<'a, T>(
 
 impl Cluster {
     /// The users, with their passwords if nothing has changed since those were read.
-    pub(super) async fn users(&self) -> Result<Users> {
+    pub(crate) async fn users(&self) -> Result<Users> {
         let (is_enabled, revision) = self.auth_status().await?;
         let known = self.known_users.borrow().clone().unwrap_or_default();
         if revision.is_some() && (known.is_enabled, known.revision) == (is_enabled, revision) {
@@ -218,22 +216,22 @@ impl Cluster {
     }
 
     /// The users with their passwords. Only a snapshot has those, so one is read after each change.
-    pub(super) async fn users_with_passwords(&self, read_hashes: ReadHashes<'_>) -> Result<Users> {
+    pub(crate) async fn users_with_passwords(&self) -> Result<Users> {
         let mut read = self.users().await?;
         let names = read.opened().users.into_keys();
         if read.hashes.len() < names.len() {
             let connection = self.connection().await?;
-            let mut client = maintenance(connection.service.clone());
+            let mut client =
+                MaintenanceClient::new(connection.service.clone()).max_decoding_message_size(usize::MAX);
             let stream = self
                 .wait(&connection, client.snapshot(SnapshotRequest {}))
                 .await?;
             let hashes = timeout(SNAPSHOT_TIMEOUT, read_hashes(stream.into_inner())).await;
             let hashes = hashes.unwrap_or_else(|elapsed| Err(elapsed.into()));
             let hashes = hashes.map_err(|error| {
-                // The reader quotes etcd's error if the server rejects the credentials in the stream.
-                let status = tonic::Status::unknown(format!("{error:#}"));
-                transient!("cannot read password hashes from a snapshot of {self}: {error:#}")
-                    .caused_by(status)
+                Error::Failed(format!(
+                    "cannot read password hashes from a snapshot of {self}: {error}"
+                ))
             })?;
             let mut hashes = BTreeMap::from_iter(hashes);
             read.hashes = names
@@ -245,14 +243,14 @@ impl Cluster {
     }
 
     /// Makes the next read of etcd 3.4 get the passwords again, because nothing tells that one has changed.
-    pub(super) fn forget_passwords(&self) {
+    pub(crate) fn forget_passwords(&self) {
         self.known_users
             .borrow_mut()
             .take_if(|known| known.revision.is_none());
     }
 
     /// True if this etcd has the users of [`Users::closed`].
-    pub(super) async fn has_closed_users(&self) -> Result<bool> {
+    pub(crate) async fn has_closed_users(&self) -> Result<bool> {
         Ok(self.roles().await?.iter().any(|role| role == FOLLOWER) && self.auth_status().await?.0)
     }
 
@@ -273,21 +271,34 @@ impl Cluster {
 
     async fn auth_status(&self) -> Result<(bool, Option<u64>)> {
         match self.call::<AuthStatusResponse>("Auth/AuthStatus", &()).await {
-            Err(problem) if problem.is_unimplemented() => {}
+            Err(error) if error.is_unimplemented() => {}
             status => return status.map(|status| (status.enabled, Some(status.auth_revision))),
         }
         // etcd 3.4 tells it only by how it refuses a login.
         let (connection, nobody) = (self.connection().await?, SUSPENDED.to_owned().encode_to_vec());
         match self.send(&connection, "Auth/Authenticate", nobody).await {
-            Err(problem) if problem.is(EtcdError::AuthNotEnabled) => Ok((false, None)),
-            Err(problem) if !problem.is(EtcdError::AuthFailed) => Err(problem),
+            Err(error) if error.is(EtcdError::AuthNotEnabled) => Ok((false, None)),
+            Err(error) if !error.is(EtcdError::AuthFailed) => Err(error),
             Ok(_) | Err(_) => Ok((true, None)),
         }
     }
 }
 
+async fn read_hashes(mut stream: Streaming<SnapshotResponse>) -> io::Result<Vec<(String, String)>> {
+    let mut file = tempfile::tempfile()?;
+    while let Some(message) = stream.message().await.map_err(io::Error::other)? {
+        file.write_all(&message.blob)?;
+    }
+    file.rewind()?;
+    let read = move || {
+        let path = format!("/dev/fd/{}", file.as_raw_fd());
+        Backup::open(path.as_ref(), HashCheck::Required)?.password_hashes()
+    };
+    tokio::task::spawn_blocking(read).await?.map_err(io::Error::other)
+}
+
 /// The role that marks a closed etcd. If that had no authentication, it is also the follower's user and password.
-pub(super) const FOLLOWER: &str = "quorate-follower";
+pub(crate) const FOLLOWER: &str = "quorate-follower";
 const SUSPENDED: &str = "quorate-suspended:";
 const ROOT: &str = "root";
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1800);

@@ -1,8 +1,8 @@
 //! The follower's commands as calls of etcd's API.
 
-use super::cluster::Cluster;
-use super::problem::{Result, transient};
 use super::users::FOLLOWER;
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
 use base64::prelude::*;
 use prost::Message;
 use quorate_etcd_api::authpb::Permission;
@@ -21,7 +21,7 @@ macro_rules! call {
 
 /// Applies one command, and returns the revision after it.
 #[allow(clippy::wildcard_enum_match_arm, reason = "the follower makes no others")]
-pub(super) async fn apply(etcd: &Cluster, command: Command) -> Result<i64> {
+pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Result<i64> {
     let (method, request) = match command {
         Command::Txn(txn) => {
             let compare = txn.compares.iter().map(comparison).collect();
@@ -47,7 +47,7 @@ pub(super) async fn apply(etcd: &Cluster, command: Command) -> Result<i64> {
         _ => unreachable!("the follower makes no other command"),
     };
     // Every response begins with its header, and this type has nothing else.
-    let answer: CompactionResponse = etcd.decode(etcd.call_encoded(method, request).await?)?;
+    let answer: CompactionResponse = etcd.decode(etcd.write(epoch, method, request).await?)?;
     Ok(answer.header.unwrap_or_default().revision)
 }
 
@@ -162,7 +162,8 @@ fn first_password(user: &str) -> Result<String> {
         return Ok(FOLLOWER.to_owned());
     }
     let mut random = [0; 24];
-    getrandom::fill(&mut random).map_err(|error| transient!("cannot generate a random password: {error}"))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| Error::Failed(format!("cannot generate a random password: {error}")))?;
     Ok(BASE64_STANDARD.encode(random))
 }
 

@@ -5,16 +5,16 @@
 //!
 //! Each alarm has the epoch that raised it in place of a member's id, so a late request cannot lift a later one.
 
-use super::cluster::Cluster;
-use super::problem::{Result, fatal, transient};
 use super::relay_lease;
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
 use quorate_etcd_api::etcdserverpb::alarm_request::AlarmAction;
-use quorate_etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
+use quorate_etcd_api::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_kv::follow::{Pairing, Side};
 
 impl Cluster {
     /// True if no follower has frozen or closed this cluster.
-    pub(super) async fn is_open(&self) -> Result<bool> {
+    pub(crate) async fn is_open(&self) -> Result<bool> {
         match self.is_etcd().await? {
             // The users are closed before the alarm is lifted, so they are read after it.
             true => Ok(self.freezes().await?.is_empty() && !self.has_closed_users().await?),
@@ -23,7 +23,7 @@ impl Cluster {
     }
 
     /// Stops all writes of clients, and the expiry of leases.
-    pub(super) async fn freeze(&self, pairing: &Pairing) -> Result<()> {
+    pub(crate) async fn freeze(&self, pairing: &Pairing) -> Result<()> {
         match self.is_etcd().await? {
             true => self.alarm(AlarmAction::Activate, alarm_id(pairing)).await,
             false => self.copy_pairing(pairing, Side::New).await,
@@ -31,7 +31,7 @@ impl Cluster {
     }
 
     /// Undoes [`Self::freeze`] for this epoch and all earlier ones, and gives a Quorate the current pairing.
-    pub(super) async fn unfreeze(&self, pairing: &Pairing) -> Result<()> {
+    pub(crate) async fn unfreeze(&self, pairing: &Pairing) -> Result<()> {
         if !self.is_etcd().await? {
             return self.copy_pairing(pairing, pairing.source()).await;
         }
@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     /// Opens the cluster if it is the source, and otherwise closes it to all but the follower.
-    pub(super) async fn settle(&self, pairing: &Pairing) -> Result<()> {
+    pub(crate) async fn settle(&self, pairing: &Pairing) -> Result<()> {
         self.check_not_forced_open(pairing).await?;
         // A switch that was refused has changed no users. They may be closed for a third cluster.
         if pairing.refusal.is_none() && self.is_etcd().await? {
@@ -54,7 +54,9 @@ impl Cluster {
             let is_taken =
                 users.is_closed_for_another(pairing.new_id) || self.freezes().await?.iter().any(is_foreign);
             let goal = match pairing.source() {
-                Side::Old if is_taken && has_partner(pairing) => return Err(transient!("{self} {TAKEN}")),
+                Side::Old if is_taken && has_partner(pairing) => {
+                    return Err(Error::Failed(format!("{self} {TAKEN}")));
+                }
                 Side::Old => users.opened(),
                 Side::New => users.closed(pairing.new_id),
             };
@@ -68,27 +70,23 @@ impl Cluster {
     }
 
     /// Checks that the cluster is still open or closed as the pairing says. It lifts a freeze that has come late.
-    pub(super) async fn check_settled(&self, pairing: &Pairing) -> Result<()> {
+    pub(crate) async fn check_settled(&self, pairing: &Pairing) -> Result<()> {
         self.check_not_forced_open(pairing).await?;
         self.unfreeze(pairing).await?;
         match pairing.source() == Side::Old && !self.is_open().await? {
-            true => Err(transient!(
+            true => Err(Error::Failed(format!(
                 "{self} should be writable but is fenced (rejecting client writes); another migration may \
                  have fenced it during a cutover to a different cluster"
-            )),
+            ))),
             false => Ok(()),
         }
     }
 
     async fn check_not_forced_open(&self, pairing: &Pairing) -> Result<()> {
         match pairing.source() == Side::New && self.is_open().await? {
-            true => Err(fatal!("{self} {FORCED_OPEN}")),
+            true => Err(Error::Configuration(format!("{self} {FORCED_OPEN}"))),
             false => Ok(()),
         }
-    }
-
-    pub(super) async fn alarms(&self) -> Result<Vec<AlarmMember>> {
-        Ok(self.call::<AlarmResponse>("Maintenance/Alarm", &()).await?.alarms)
     }
 
     /// The ids of the alarms that followers have raised.
@@ -113,16 +111,16 @@ impl Cluster {
         // A cluster that another pair has left closed may follow again, but an end must not open it.
         let is_bound = stored.is_active() || (stored.is_closed && !pairing.is_active());
         if is_bound && has_partner(pairing) && stored.new_id != pairing.new_id {
-            return Err(transient!("{self} {TAKEN}"));
+            return Err(Error::Failed(format!("{self} {TAKEN}")));
         } else if !pairing.is_active() {
             // The end overrules every follower, even one whose epoch the operator could not read.
             copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
         } else if stored.epoch > pairing.epoch {
-            return Err(transient!(
+            return Err(Error::Failed(format!(
                 "cannot update the migration state of {self}: another replicator has taken over, or the \
                  migration was ended on that cluster; if this error persists, run \
                  `quorate ctl follow end --force`"
-            ));
+            )));
         }
         self.store(stored.epoch, copy).await
     }
@@ -130,7 +128,7 @@ impl Cluster {
 
 /// True if the pairing names two clusters. That of a forced end names none if the new cluster does not answer or was
 /// never paired. Only such an end overrules the followers of all pairs.
-pub(super) fn has_partner(pairing: &Pairing) -> bool {
+pub(crate) fn has_partner(pairing: &Pairing) -> bool {
     pairing.old_id != pairing.new_id
 }
 
@@ -138,9 +136,9 @@ fn alarm_id(pairing: &Pairing) -> u64 {
     ALARM_PREFIX << 48 | (pairing.new_id & 0xffff) << 32 | pairing.epoch & EPOCH_BITS
 }
 
-pub(super) const FORCED_OPEN: &str = "was forcibly made writable, so both clusters now accept writes \
+pub(crate) const FORCED_OPEN: &str = "was forcibly made writable, so both clusters now accept writes \
      (split brain); choose the cluster to keep with `quorate ctl follow end --force --keep CLUSTER`";
-pub(super) const TAKEN: &str = "belongs to another migration with a different Quorate cluster; set \
+pub(crate) const TAKEN: &str = "belongs to another migration with a different Quorate cluster; set \
      --endpoints to that Quorate cluster. If that cluster is permanently lost, see \
      `quorate docs migration troubleshooting-a-live-migration`";
 const ALARM_PREFIX: u64 = 0xf011;

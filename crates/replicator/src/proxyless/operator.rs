@@ -1,20 +1,18 @@
 //! The commands that an operator runs beside the follower. Each returns the sentence that it prints.
 
-use super::cluster::Cluster;
 use super::fence::{FORCED_OPEN, has_partner};
-use super::follower::{Follower, TAKEOVER_TIMEOUT, is_stale};
-use super::pair::Pair;
-use super::problem::{Result, date, fatal, log};
 use super::relay::POLL;
-use crate::failure::{Failure, code};
-use crate::output;
-use crate::print::{Format, Printer};
+use crate::cluster::Cluster;
+use crate::driver::{Follower, TAKEOVER_TIMEOUT};
+use crate::error::{Error, Result};
+use crate::pair::Pair;
 use quorate_kv::follow::{Pairing, Phase, Side};
-use serde_json::json;
+
 use std::collections::BTreeSet;
 use tokio::time::{Instant, sleep};
 
-pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failure> {
+/// Runs the command of this name.
+pub async fn status(new: &Cluster) -> Result<Pairing> {
     let (first, begun) = (active(new.pairing().await?)?, Instant::now());
     let mut now = first.clone();
     while now.heartbeats == first.heartbeats {
@@ -29,56 +27,15 @@ pub(super) async fn status(new: &Cluster, printer: Printer) -> Result<(), Failur
         // This keeps the lag true while no replicator runs.
         now.source_revision = new.revision().await?;
     }
-    let (source, target, lag) = (now.source(), now.source().other(), now.lag());
-    let is_switching = now.phase() != Phase::Following;
-    let mut lines = vec![match is_switching {
-        true => format!(
-            "A cutover is in progress, so client requests may be delayed. The {source} cluster is the \
-             replication source."
-        ),
-        false if !now.problems.is_empty() => {
-            format!("The {source} cluster accepts writes. Replication lag is unknown.")
-        }
-        false => {
-            format!("The {source} cluster accepts writes. The {target} cluster lags by {lag} revisions.")
-        }
-    }];
-    if let (Some(since), revision) = (now.equal_since.map(date), now.equal_revision) {
-        lines.push(format!(
-            "The data in both clusters has matched since {since} (verified up to revision {revision})."
-        ));
-        lines.push(format!(
-            "The last full comparison of all keys was at {}.",
-            date(now.compared_at)
-        ));
-    }
-    lines.extend(now.problems.iter().map(|problem| format!("Problem: {problem}")));
-    let json = json!({
-        "source": source.to_string(),
-        "switching": is_switching,
-        "lag": lag,
-        "equalSince": now.equal_since,
-        "equalRevision": now.equal_revision,
-        "comparedAt": now.compared_at,
-        "problems": now.problems,
-    });
-    let text = if printer.format == Format::Json {
-        json.to_string()
-    } else {
-        lines.join("\n")
-    };
-    output::print(&format!("{text}\n"))?;
-    match now.problems.is_empty() && now.equal_since.is_some() {
-        true => Ok(()),
-        false => Err(Failure::Silent(code::ERROR)),
-    }
+    Ok(now)
 }
 
-pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
-    let (source, _) = pair.source_and_target(pair.pairing().await?.source());
+/// Runs the command of this name.
+pub async fn compare(pair: &Pair) -> Result<String> {
+    let (source, _) = pair.source_and_replica(pair.pairing().await?.source());
     let compared = pair.compare_keys(source.side).await;
     let mut now = pair.pairing().await?;
-    if now.phase() == Phase::Following && compared.as_ref().is_err_and(|problem| problem.is_fatal) {
+    if now.phase() == Phase::Following && compared.as_ref().is_err_and(|error| error.needs_operator()) {
         // The follower must compare all keys before it calls them equal again, or switches.
         (now.epoch, now.equal_since) = (now.epoch + 1, None);
         pair.new.store(now.epoch - 1, now).await?;
@@ -92,7 +49,8 @@ pub(super) async fn compare(pair: &Pair<'_>) -> Result<String> {
     ))
 }
 
-pub(super) async fn switch(pair: &Pair<'_>, to: Side) -> Result<String> {
+/// Runs the command of this name.
+pub async fn switch(pair: &Pair, to: Side) -> Result<String> {
     let first = active(pair.pairing().await?)?;
     pair.begin(first.source()).await?;
     let substitute = Follower::new(pair);
@@ -100,7 +58,7 @@ pub(super) async fn switch(pair: &Pair<'_>, to: Side) -> Result<String> {
         outcome = request_switch(&substitute, first, to) => outcome?,
         // It waits longer than a follower, which would stay afterwards.
         outcome = substitute.stand_by(2 * TAKEOVER_TIMEOUT) => {
-            return outcome.and(Err(fatal!("cannot complete the cutover because the migration was ended")));
+            return outcome.and(Err(Error::Configuration("cannot complete the cutover because the migration was ended".to_owned())));
         }
     }
     Ok(format!(
@@ -121,53 +79,56 @@ async fn request_switch(substitute: &Follower<'_>, first: Pairing, to: Side) -> 
         now.problems
             .iter()
             .filter(|text| logged.insert((*text).clone()))
-            .for_each(|text| log(text));
+            .for_each(|text| pair.warn(text));
         let source = now.source();
         if now.phase() != Phase::Following || now.heartbeats == first.heartbeats {
             continue;
         } else if now.follower == substitute.id {
-            return Err(fatal!("the {source} cluster accepts writes, but {NO_FOLLOWER}"));
+            return Err(Error::Configuration(format!(
+                "the {source} cluster accepts writes, but {NO_FOLLOWER}"
+            )));
         } else if source == to {
             return Ok(());
         } else if is_requested {
             let reason = now
                 .refusal
                 .unwrap_or("a later `quorate ctl follow switch` command reversed this cutover".to_owned());
-            return Err(fatal!(
+            return Err(Error::Configuration(format!(
                 "cutover failed, and the {source} cluster still accepts writes: {reason}"
-            ));
+            )));
         }
         now.set_phase(Phase::Preparing);
         (now.epoch, now.refusal) = (now.epoch + 1, None);
         match pair.new.store(now.epoch - 1, now).await {
             Ok(()) => is_requested = true,
-            Err(problem) if is_stale(&problem) => {}
-            Err(problem) => {
-                return Err(fatal!(
-                    "{problem}; the cutover may have started, so run this command again"
-                ));
+            Err(Error::Stale) => {}
+            Err(error) => {
+                return Err(Error::Configuration(format!(
+                    "{error}; the cutover may have started, so run this command again"
+                )));
             }
         }
     }
 }
 
-pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
+/// Runs the command of this name.
+pub async fn end(pair: &Pair, keep: Side) -> Result<String> {
     let stored = active(pair.pairing().await?)?;
     if stored.source() != keep || stored.phase() != Phase::Following {
-        return Err(fatal!(
+        return Err(Error::Configuration(format!(
             "cannot end the migration: the {keep} cluster may be missing writes; run \
              `quorate ctl follow switch --to {keep}` first, or add --force if the other cluster is \
              permanently lost"
-        ));
+        )));
     }
     // A lost copy does not prevent the end.
     if keep == Side::New && pair.old.is_open().await.unwrap_or(false) {
-        return Err(fatal!("{} {FORCED_OPEN}", pair.old));
+        return Err(Error::Configuration(format!("{} {FORCED_OPEN}", pair.old)));
     }
     pair.new.store(stored.epoch, ended(&stored, keep)).await?;
-    if let Err(problem) = pair.old.unfreeze(&ended(&stored, keep)).await {
-        log(&format!(
-            "failed to record the end of the migration on the old cluster: {problem}"
+    if let Err(error) = pair.old.unfreeze(&ended(&stored, keep)).await {
+        pair.warn(&format!(
+            "failed to record the end of the migration on the old cluster: {error}"
         ));
     }
     Ok(format!(
@@ -178,14 +139,15 @@ pub(super) async fn end(pair: &Pair<'_>, keep: Side) -> Result<String> {
 }
 
 /// Opens one cluster, after an attempt to close the other.
-pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
+/// Runs the command of this name.
+pub async fn force(pair: &Pair, keep: Side) -> Result<String> {
     let mut stored = match pair.pairing().await {
-        Err(problem) if problem.is_fatal || problem.is_of_login() || keep == Side::New => {
-            return Err(problem);
+        Err(error) if error.needs_operator() || matches!(error, Error::Login { .. }) || keep == Side::New => {
+            return Err(error);
         }
         stored => stored.unwrap_or_default(),
     };
-    let (kept, other) = pair.source_and_target(keep);
+    let (kept, other) = pair.source_and_replica(keep);
     if has_partner(&stored) {
         pair.new.expect_id(stored.new_id)?;
         pair.old.expect_id(stored.old_id)?;
@@ -197,9 +159,9 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
         let is_copy = stored.source() == keep;
         let is_alone = if stored.is_active() { is_copy } else { !is_copy };
         if newest > revision || (is_alone && other.is_open().await?) {
-            return Err(fatal!("{other} {HAS_LATER_WRITES}"));
+            return Err(Error::Configuration(format!("{other} {HAS_LATER_WRITES}")));
         } else if was_open && other.is_open().await.unwrap_or(false) {
-            log(&format!(
+            pair.warn(&format!(
                 "{other} is also writable and may have writes that are missing from the cluster you are \
                  keeping"
             ));
@@ -211,21 +173,21 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
     }
     let end = ended(&stored, keep);
     let closed = match keep {
-        _ if !has_partner(&stored) => Err(fatal!(
-            "the new cluster is unreachable, or replication was never started"
+        _ if !has_partner(&stored) => Err(Error::Configuration(
+            "the new cluster is unreachable, or replication was never started".to_owned(),
         )),
         Side::Old => pair.new.store(stored.epoch, end.clone()).await,
         Side::New => pair.old.freeze(&end).await,
     };
     let final_revision = match closed {
-        Err(problem) if is_stale(&problem) => {
-            return Err(fatal!(
-                "the replicator changed the migration state concurrently; run this command again"
+        Err(Error::Stale) => {
+            return Err(Error::Configuration(
+                "the replicator changed the migration state concurrently; run this command again".to_owned(),
             ));
         }
-        Err(problem) => {
-            log(&format!(
-                "failed to fence {other} against writes: {problem}; keep its members stopped, and run \
+        Err(error) => {
+            pair.warn(&format!(
+                "failed to fence {other} against writes: {error}; keep its members stopped, and run \
                  this command again if they come back online"
             ));
             None
@@ -234,7 +196,7 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
     };
     let revision = kept.revision().await?;
     if !was_open {
-        warn_of_missing_writes(&end, revision, final_revision);
+        warn_of_missing_writes(pair, &end, revision, final_revision);
     }
     match keep {
         Side::Old => pair.old.settle(&end).await?,
@@ -250,8 +212,8 @@ pub(super) async fn force(pair: &Pair<'_>, keep: Side) -> Result<String> {
 /// write, it reopens the source and fails. Only a comparison after the fence can show that nothing is missing.
 ///
 /// To a replicator this is the cutover of another one, which it undoes if this process dies.
-async fn fence_source_if_copied(pair: &Pair<'_>, stored: Pairing) -> Result<Pairing> {
-    let (source, target) = pair.source_and_target(stored.source());
+async fn fence_source_if_copied(pair: &Pair, stored: Pairing) -> Result<Pairing> {
+    let (source, replica) = pair.source_and_replica(stored.source());
     let fenced = Pairing {
         epoch: stored.epoch + 1,
         is_closed: true,
@@ -265,12 +227,12 @@ async fn fence_source_if_copied(pair: &Pair<'_>, stored: Pairing) -> Result<Pair
         if source.side == Side::Old {
             source.freeze(&fenced).await?;
         }
-        if source.revision().await? > target.revision().await? {
-            return Err(fatal!("{source} {HAS_LATER_WRITES}"));
+        if source.revision().await? > replica.revision().await? {
+            return Err(Error::Configuration(format!("{source} {HAS_LATER_WRITES}")));
         }
         Ok(())
     };
-    let Err(problem) = check.await else {
+    let Err(error) = check.await else {
         return Ok(fenced);
     };
     let reopened = Pairing {
@@ -280,12 +242,12 @@ async fn fence_source_if_copied(pair: &Pair<'_>, stored: Pairing) -> Result<Pair
     // Neither cluster stays fenced because the other one has failed meanwhile.
     let unfrozen = pair.old.unfreeze(&fenced).await;
     pair.new.store(fenced.epoch, reopened).await?;
-    unfrozen.and(Err(problem))
+    unfrozen.and(Err(error))
 }
 
 /// Says which writes a forced end gives up by opening a copy at `revision`. `final_revision` is that of the other
 /// cluster after it was fenced. Without it, the last measured lag is only a lower bound.
-fn warn_of_missing_writes(end: &Pairing, revision: i64, final_revision: Option<i64>) {
+fn warn_of_missing_writes(pair: &Pair, end: &Pairing, revision: i64, final_revision: Option<i64>) {
     let loss = match final_revision {
         Some(last) if last <= revision => return,
         Some(last) => format!("is missing {} revisions", last - revision),
@@ -296,7 +258,7 @@ fn warn_of_missing_writes(end: &Pairing, revision: i64, final_revision: Option<i
     };
     let kept = end.source();
     let other = kept.other();
-    log(&format!(
+    pair.warn(&format!(
         "warning: the {kept} cluster {loss}; writes that the {other} cluster acknowledged after revision \
          {revision} were not replicated, so keep that cluster's data directories to recover those writes; \
          see `quorate docs migration if-a-lost-cluster-returns`"
@@ -316,14 +278,15 @@ fn ended(stored: &Pairing, keep: Side) -> Pairing {
 
 fn active(pairing: Pairing) -> Result<Pairing> {
     match pairing.phase() {
-        Phase::Unpaired => Err(fatal!(
+        Phase::Unpaired => Err(Error::Configuration(
             "replication has not started; start `quorate ctl follow run`, or check its log if it is \
              already running"
+                .to_owned(),
         )),
-        Phase::Ended => Err(fatal!(
+        Phase::Ended => Err(Error::Configuration(format!(
             "the migration has already ended, with the {} cluster kept in service",
             pairing.source()
-        )),
+        ))),
         Phase::Following | Phase::Preparing | Phase::Draining | Phase::Settling => Ok(pairing),
     }
 }

@@ -12,8 +12,7 @@
 //!
 //! This assumes that monotonic clocks run at about the same rate. They need not be synchronized.
 
-use super::cluster::Cluster;
-use super::problem::log;
+use crate::Pair;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -22,26 +21,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The lease of one relay, shared by its connections.
 #[derive(Clone)]
-pub(super) struct RelayLease {
+pub(crate) struct RelayLease {
     expiry: watch::Sender<Instant>,
 }
 
 impl RelayLease {
-    pub(super) fn expired() -> RelayLease {
+    pub(crate) fn expired() -> RelayLease {
         RelayLease {
             expiry: watch::Sender::new(Instant::now()),
         }
     }
 
     /// Records that a read which started at `read_start` has shown the old cluster to be the source.
-    pub(super) fn renew(&self, read_start: Instant) {
+    pub(crate) fn renew(&self, read_start: Instant) {
         self.expiry
             .send_modify(|expiry| *expiry = (*expiry).max(read_start + DURATION));
     }
 
     /// Renews the lease at the old cluster whenever the pairing has not renewed it, so that clients do not depend on the
     /// new cluster. Returns once the old cluster is fenced. This is only the fallback, because it costs etcd two proposals.
-    pub(super) async fn renew_until_fenced(&self, old: &Cluster) {
+    pub(crate) async fn renew_until_fenced(&self, pair: &Pair) {
         let mut logged = String::new();
         loop {
             sleep(RENEWAL_INTERVAL).await;
@@ -50,13 +49,13 @@ impl RelayLease {
             if is_fresh {
                 continue;
             }
-            match old.is_open().await {
+            match pair.old.is_open().await {
                 Ok(true) => self.renew(read_start),
                 Ok(false) => return,
                 // The lease expires unless a later attempt succeeds.
-                Err(problem) if problem.text != logged => {
-                    logged = problem.text;
-                    log(&format!(
+                Err(error) if error.to_string() != logged => {
+                    logged = error.to_string();
+                    pair.warn(&format!(
                         "holding client traffic until the old cluster confirms that it still accepts \
                          writes: {logged}"
                     ));
@@ -67,7 +66,7 @@ impl RelayLease {
     }
 
     /// Copies one direction of a connection to its end, and holds the bytes back while the lease is expired.
-    pub(super) async fn copy(
+    pub(crate) async fn copy(
         &self,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
@@ -87,7 +86,7 @@ impl RelayLease {
 }
 
 /// Waits until every lease that started before this call has expired.
-pub(super) async fn wait_for_expiry() {
+pub(crate) async fn wait_for_expiry() {
     sleep(DURATION + CLOCK_DRIFT_MARGIN).await;
 }
 

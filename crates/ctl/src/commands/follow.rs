@@ -1,41 +1,16 @@
-//! `follow`: keeps two clusters equal, revision by revision, and switches clients between them (ADR 0072).
-//!
-//! The *old* cluster is an etcd or a Quorate, and the *new* one is a Quorate. Clients write to the *source*, and the
-//! *target* is its copy. A switch exchanges source and target.
-//!
-//! - All state is the new cluster's [`quorate_kv::follow::Pairing`]. No process keeps a file, and any may die.
-//! - One follower acts at a time. `switch` only asks it, and takes its place if it is gone.
-//! - One cluster is closed to clients before the other is opened.
-//!
-//! Reading order: `follower` has the phases and `jobs` their work, by `replay`, `compare`, `users` and `fence`.
+//! `follow`: the flags and output of a live migration without proxies (ADR 0072).
 
-mod cluster;
-mod compare;
-mod etcd;
-mod events;
-mod fence;
-mod follower;
-mod jobs;
-mod leases;
-mod operator;
-mod pair;
-mod problem;
-mod relay;
-mod relay_lease;
-mod replay;
-mod revision;
-mod users;
-
-use crate::failure::Failure;
+use crate::failure::{Failure, code};
 use crate::flags::Global;
-use crate::print::Printer;
-use crate::{Program, list};
+use crate::print::{Format, Printer};
+use crate::{connector, list, output};
+use chrono::DateTime;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use cluster::Cluster;
-use follower::Follower;
-use pair::Pair;
-use quorate_kv::follow::Side;
+use quorate_kv::follow::{Pairing, Phase, Side};
+use quorate_replicator::proxyless::{self, operator, relay};
+use quorate_replicator::{Error, unix_time};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -117,30 +92,26 @@ pub(crate) struct Old {
 }
 
 impl Follow {
-    pub(super) async fn run<P: Program>(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
+    pub(super) async fn run(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
         let login = flags.credentials()?;
-        let new = || Cluster::new(Side::New, flags.clone(), login.clone());
+        let new = || connector::of_global(Side::New, flags, login.clone());
         let pair = |old: Old| {
-            let old = Cluster::new(Side::Old, old.over(flags.clone()), login.clone())?;
-            Ok::<_, Failure>(Pair {
-                old,
-                new: new()?,
-                hashes: |stream| Box::pin(P::password_hashes(stream)),
-            })
+            let old = connector::of_global(Side::Old, &old.over(flags.clone()), login.clone())?;
+            Ok::<_, Failure>(proxyless::pair(old, new()?, log))
         };
         let outcome = match self {
             Follow::Run { old, reverse } => {
                 let source = if reverse { Side::New } else { Side::Old };
-                Follower::new(&pair(old)?).run(source).await
+                proxyless::run(&pair(old)?, source).await
             }
-            Follow::Status => return operator::status(&new()?, printer).await,
+            Follow::Status => return print_status(&operator::status(&new()?).await?, printer),
             Follow::Compare(old) => operator::compare(&pair(old)?).await,
             Follow::Relay { old, listen } => relay::run(&pair(old)?, listen).await,
             Follow::Switch { old, to } => operator::switch(&pair(old)?, to).await,
             Follow::End { old, keep, force } if force => operator::force(&pair(old)?, keep).await,
             Follow::End { old, keep, .. } => operator::end(&pair(old)?, keep).await,
         };
-        Ok(crate::output::print(&format!("{}\n", outcome?))?)
+        Ok(output::print(&format!("{}\n", outcome?))?)
     }
 }
 
@@ -157,4 +128,64 @@ impl Old {
 
 fn side() -> impl TypedValueParser<Value = Side> {
     PossibleValuesParser::new(["old", "new"]).map(|name| if name == "old" { Side::Old } else { Side::New })
+}
+
+fn print_status(now: &Pairing, printer: Printer) -> Result<(), Failure> {
+    let (source, replica, lag) = (now.source(), now.source().other(), now.lag());
+    let is_switching = now.phase() != Phase::Following;
+    let mut lines = vec![match is_switching {
+        true => format!(
+            "A cutover is in progress, so client requests may be delayed. The {source} cluster is the \
+             replication source."
+        ),
+        false if !now.problems.is_empty() => {
+            format!("The {source} cluster accepts writes. Replication lag is unknown.")
+        }
+        false => {
+            format!("The {source} cluster accepts writes. The {replica} cluster lags by {lag} revisions.")
+        }
+    }];
+    if let (Some(since), revision) = (now.equal_since.map(date), now.equal_revision) {
+        lines.push(format!(
+            "The data in both clusters has matched since {since} (verified up to revision {revision})."
+        ));
+        lines.push(format!(
+            "The last full comparison of all keys was at {}.",
+            date(now.compared_at)
+        ));
+    }
+    lines.extend(now.problems.iter().map(|error| format!("Problem: {error}")));
+    let json = json!({
+        "source": source.to_string(),
+        "switching": is_switching,
+        "lag": lag,
+        "equalSince": now.equal_since,
+        "equalRevision": now.equal_revision,
+        "comparedAt": now.compared_at,
+        "problems": now.problems,
+    });
+    let text = if printer.format == Format::Json {
+        json.to_string()
+    } else {
+        lines.join("\n")
+    };
+    output::print(&format!("{text}\n"))?;
+    match now.problems.is_empty() && now.equal_since.is_some() {
+        true => Ok(()),
+        false => Err(Failure::Silent(code::ERROR)),
+    }
+}
+
+fn log(text: &str) {
+    output::print_to_stderr(&format!("{} {text}", date(unix_time())));
+}
+
+fn date(unix_time: i64) -> String {
+    format!("{:?}", DateTime::from_timestamp(unix_time, 0).unwrap_or_default())
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::error(error.to_string())
+    }
 }

@@ -1,9 +1,9 @@
 //! The history of a cluster as whole revisions, each one after the one before it.
 
-use super::cluster::{Cluster, Connection};
-use super::problem::{RESTORE, Result, fatal, transient};
-use crate::connection::watch;
+use crate::cluster::{Cluster, Connection};
+use crate::error::{Error, RESTORE, Result};
 use futures::stream;
+use quorate_etcd_api::etcdserverpb::watch_client::WatchClient;
 use quorate_etcd_api::etcdserverpb::watch_request::RequestUnion;
 use quorate_etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_etcd_api::mvccpb::KeyValue;
@@ -14,18 +14,18 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 /// A watch of all keys. It holds one message of the server, or one revision if that is larger.
-pub(super) struct Events<'a> {
+pub(crate) struct Events<'a> {
     cluster: &'a Cluster,
     connection: Rc<Connection>,
     stream: Streaming<WatchResponse>,
     received: VecDeque<KeyValue>,
     /// True if the last received revision may go on in the next message.
     is_fragment: bool,
-    pub(super) next: i64,
+    pub(crate) next: i64,
 }
 
 impl<'a> Events<'a> {
-    pub(super) async fn from(cluster: &'a Cluster, first: i64) -> Result<Events<'a>> {
+    pub(crate) async fn from(cluster: &'a Cluster, first: i64) -> Result<Events<'a>> {
         let request_union = Some(RequestUnion::CreateRequest(WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
@@ -36,7 +36,7 @@ impl<'a> Events<'a> {
         // The requests end here. Otherwise the watch would live on after it is dropped.
         let requests = stream::iter([WatchRequest { request_union }]);
         let connection = cluster.connection().await?;
-        let mut client = watch(connection.service.clone());
+        let mut client = WatchClient::new(connection.service.clone()).max_decoding_message_size(usize::MAX);
         Ok(Events {
             stream: cluster
                 .wait(&connection, client.watch(requests))
@@ -51,7 +51,7 @@ impl<'a> Events<'a> {
     }
 
     /// The changes of the next revision, in order. A deletion has the version 0. Dropping the future loses nothing.
-    pub(super) async fn next(&mut self) -> Result<Vec<KeyValue>> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<KeyValue>> {
         let (cluster, next) = (self.cluster, self.next);
         while self
             .received
@@ -69,8 +69,8 @@ impl<'a> Events<'a> {
                 } else {
                     &message.cancel_reason
                 };
-                let problem = transient!("cannot watch {cluster} from revision {next}: {reason}");
-                return Err(problem.caused_by(Status::cancelled(message.cancel_reason)));
+                let error = Error::Failed(format!("cannot watch {cluster} from revision {next}: {reason}"));
+                return Err(error);
             }
             self.is_fragment = message.fragment;
             self.received
@@ -82,9 +82,9 @@ impl<'a> Events<'a> {
             .take_while(|change| change.mod_revision == next)
             .count();
         if count == 0 {
-            return Err(fatal!(
+            return Err(Error::HistoryCompacted(format!(
                 "revision {next} is missing from the event history of {cluster}; {RESTORE}"
-            ));
+            )));
         }
         self.next += 1;
         Ok(self.received.drain(..count).collect())

@@ -5,26 +5,32 @@
 //! - If it misses a cutover, a Quorate refuses the writes. An etcd would accept those of root, so traffic to and from the
 //!   old cluster needs a [`RelayLease`].
 
-use super::pair::Pair;
-use super::problem::{Result, fatal, log};
 use super::relay_lease::RelayLease;
-use crate::endpoint::{Target, staggered};
+use crate::error::{Error, Result};
+use crate::pair::Pair;
+use crate::staggered;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use quorate_kv::follow::{Phase, Side};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio::{select, try_join};
 
-pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> {
+/// Runs a relay until the process is stopped.
+///
+/// # Errors
+/// If it cannot listen on the address, or the clusters are not those of the pairing.
+pub async fn run(pair: &Pair, address: SocketAddr) -> Result<String> {
     let listener = listen(address).map_err(|error| {
-        fatal!("cannot listen on {address}: {error}; choose another address with --listen")
+        Error::Configuration(format!(
+            "cannot listen on {address}: {error}; choose another address with --listen"
+        ))
     })?;
-    log(
+    pair.warn(
         "relay started; client connections are queued until the new cluster is set up for replication and \
          exactly one cluster accepts writes",
     );
@@ -35,9 +41,9 @@ pub(super) async fn run(pair: &Pair<'_>, address: SocketAddr) -> Result<String> 
         route = select! {
             next = next_route(pair, &lease, route, last) => next?,
             () = serve(pair, &lease, route, &listener) => route,
-            () = lease.renew_until_fenced(&pair.old), if route == Some(Side::Old) => None,
+            () = lease.renew_until_fenced(pair), if route == Some(Side::Old) => None,
         };
-        log(&route.map_or(
+        pair.warn(&route.map_or(
             "paused forwarding; client connections are queued until a cluster accepts writes".to_owned(),
             |side| format!("forwarding client connections to the {side} cluster"),
         ));
@@ -60,7 +66,7 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 
 /// Waits until clients must go elsewhere. `None` means that they must wait. `last` is where they went last.
 async fn next_route(
-    pair: &Pair<'_>,
+    pair: &Pair,
     lease: &RelayLease,
     current: Option<Side>,
     last: Option<Side>,
@@ -70,18 +76,18 @@ async fn next_route(
         let route = match route_by_pairing(pair, lease, current, last).await {
             Ok(route) => route,
             // A relay that has clients outlives every error.
-            Err(problem) if problem.is_fatal && current.is_none() => return Err(problem),
-            Err(problem) => {
-                if problem.text != logged {
-                    logged = problem.text;
-                    log(&logged);
+            Err(error) if error.needs_operator() && current.is_none() => return Err(error),
+            Err(error) => {
+                if error.to_string() != logged {
+                    logged = error.to_string();
+                    pair.warn(&logged);
                 }
                 sleep(RETRY_PAUSE).await;
                 // The old cluster's clients must not depend on the new one. But only the pairing leads back from that.
                 match pair.old.is_open().await {
                     Ok(is_open) if current != Some(Side::New) => is_open.then_some(Side::Old),
                     // A closed etcd accepts the writes of root, so a relay that is locked out must not stay there.
-                    Err(problem) if problem.is_of_login() && current == Some(Side::Old) => None,
+                    Err(error) if matches!(error, Error::Login { .. }) && current == Some(Side::Old) => None,
                     Ok(_) | Err(_) => current,
                 }
             }
@@ -94,7 +100,7 @@ async fn next_route(
 }
 
 async fn route_by_pairing(
-    pair: &Pair<'_>,
+    pair: &Pair,
     lease: &RelayLease,
     current: Option<Side>,
     last: Option<Side>,
@@ -118,32 +124,31 @@ async fn route_by_pairing(
         // The old cluster may have been opened by force, while the new one was taken for lost.
         (_, Side::New) => match pair.old.is_open().await {
             Ok(true) => current,
-            Err(problem) if current.is_some() => return Err(problem),
+            Err(error) if current.is_some() => return Err(error),
             Ok(false) | Err(_) => Some(Side::New),
         },
     })
 }
 
 /// Passes connections on. They all end when the future is dropped.
-async fn serve(pair: &Pair<'_>, lease: &RelayLease, route: Option<Side>, listener: &TcpListener) {
+async fn serve(pair: &Pair, lease: &RelayLease, route: Option<Side>, listener: &TcpListener) {
     let Some(side) = route else {
         return std::future::pending().await;
     };
-    let cluster = pair.source_and_target(side).0;
-    let (members, mut connections) = (Arc::from(cluster.logins[0].targets()), JoinSet::new());
+    let cluster = pair.source_and_replica(side).0;
+    let mut connections = JoinSet::new();
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
                 let lease = (side == Side::Old).then(|| lease.clone());
-                connections.spawn(forward(
-                    client,
-                    Arc::clone(&members),
-                    cluster.flags.dial_timeout,
-                    lease,
-                ));
+                let members = cluster
+                    .endpoints
+                    .iter()
+                    .map(|it| cluster.connector.open_tcp(&it.url));
+                connections.spawn(forward(client, members.collect(), lease));
             }
             Err(error) => {
-                log(&format!("failed to accept a client connection: {error}"));
+                pair.warn(&format!("failed to accept a client connection: {error}"));
                 sleep(RETRY_PAUSE).await;
             }
         }
@@ -154,13 +159,12 @@ async fn serve(pair: &Pair<'_>, lease: &RelayLease, route: Option<Side>, listene
 /// Connects a client to the first member that accepts. If anything fails, the client sees its connection end.
 async fn forward(
     mut client: TcpStream,
-    members: Arc<[Target]>,
-    dial_timeout: Duration,
+    members: Vec<BoxFuture<'static, std::io::Result<TcpStream>>>,
     lease: Option<RelayLease>,
 ) -> Option<()> {
-    let mut attempts = staggered(members.iter().map(Target::open_tcp));
+    let mut attempts = staggered(members.into_iter());
     let mut member = loop {
-        if let Ok(member) = timeout(dial_timeout, attempts.next()).await.ok()?? {
+        if let Ok(member) = attempts.next().await? {
             break member;
         }
     };
@@ -176,7 +180,7 @@ async fn forward(
 }
 
 /// The pause between two reads of the pairing.
-pub(super) const POLL: Duration = Duration::from_millis(50);
+pub(crate) const POLL: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The most connections that the kernel keeps waiting.
 const MAX_WAITING: u32 = 4096;

@@ -5,49 +5,51 @@
 //! - The step from `Draining` to `Settling` decides a switch. One that is interrupted before it is undone, and one that is
 //!   interrupted after it is finished.
 
-use super::cluster::Cluster;
-use super::events::Events;
-use super::leases::Renewals;
-use super::pair::Pair;
-use super::problem::{Problem, Result, log, transient};
+mod tasks;
+
+use crate::Renewals;
+use crate::cluster::Cluster;
+use crate::data::Replication;
+use crate::error::{Error, Result};
+use crate::pair::Pair;
 use quorate_kv::follow::{Pairing, Phase, Side};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::select;
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-pub(super) struct Follower<'a> {
-    pub(super) pair: &'a Pair<'a>,
-    pub(super) id: u64,
+pub(crate) struct Follower<'a> {
+    pub(crate) pair: &'a Pair,
+    pub(crate) id: u64,
     /// The pairing that the next heartbeat stores.
-    pub(super) pairing: RefCell<Pairing>,
+    pub(crate) pairing: RefCell<Pairing>,
     /// The last error of each job that is failing.
     problems: RefCell<BTreeMap<&'static str, String>>,
     /// The watches of the comparison, which one job at a time advances.
-    pub(super) comparing: Mutex<Option<(Events<'a>, Events<'a>)>>,
+    data: RefCell<Rc<Replication<'a>>>,
 }
 
 impl<'a> Follower<'a> {
-    pub(super) fn new(pair: &'a Pair<'a>) -> Follower<'a> {
+    pub(crate) fn new(pair: &'a Pair) -> Follower<'a> {
         Follower {
             pair,
             id: RandomState::new().hash_one(0),
             pairing: RefCell::default(),
             problems: RefCell::default(),
-            comparing: Mutex::default(),
+            data: RefCell::new(Rc::new(Replication::new(pair, &Pairing::default()))),
         }
     }
 
     /// Runs until following is ended. `source` counts only if the clusters are not paired yet.
-    pub(super) async fn run(&self, source: Side) -> Result<String> {
+    pub(crate) async fn run(&self, source: Side) -> Result<String> {
         let begin = async {
             loop {
                 match self.pair.begin(source).await {
-                    Err(problem) if !problem.is_fatal && !problem.is_of_login() => {
-                        self.note("start", Err(problem))?
+                    Err(error) if !error.needs_operator() && !matches!(error, Error::Login { .. }) => {
+                        self.note("start", Err(error))?
                     }
                     outcome => return self.note("start", Ok(())).and(outcome),
                 }
@@ -58,25 +60,25 @@ impl<'a> Follower<'a> {
         let is_copy = async || Ok(source == Side::New || !self.pair.old.is_open().await?);
         select! {
             outcome = begin => outcome?,
-            problem = self.renew_while(is_copy) => return Err(problem),
+            error = self.renew_while(is_copy) => return Err(error),
         }
         self.stand_by(TAKEOVER_TIMEOUT).await?;
         Ok("Replication has stopped because the migration was ended.".to_owned())
     }
 
     /// Acts whenever no other follower has been heard for `timeout`, until following is ended.
-    pub(super) async fn stand_by(&self, timeout: Duration) -> Result<()> {
+    pub(crate) async fn stand_by(&self, timeout: Duration) -> Result<()> {
         let act = async {
             loop {
                 let outcome = match self.wait_for_turn(timeout).await {
                     Ok(pairing) if !pairing.is_active() => return Ok(()),
                     Ok(pairing) => self.act(pairing).await,
-                    Err(problem) => Err(problem),
+                    Err(error) => Err(error),
                 };
-                self.comparing.lock().await.take();
+
                 match outcome {
                     // Somebody else has changed the pairing, as `switch` does.
-                    Err(problem) if is_stale(&problem) => {}
+                    Err(Error::Stale) => {}
                     outcome => {
                         self.note("phase", outcome)?;
                         sleep(HEARTBEAT).await;
@@ -87,11 +89,11 @@ impl<'a> Follower<'a> {
         // Renewals do no harm, so they need neither a turn nor the new cluster.
         select! {
             outcome = act => outcome,
-            problem = self.renew_while(async || Ok(!self.pair.old.is_open().await?)) => Err(problem),
+            error = self.renew_while(async || Ok(!self.pair.old.is_open().await?)) => Err(error),
         }
     }
 
-    async fn renew_while(&self, is_needed: impl AsyncFn() -> Result<bool>) -> Problem {
+    async fn renew_while(&self, is_needed: impl AsyncFn() -> Result<bool>) -> Error {
         let mut renewals = Renewals::default();
         let mut renew = async || match is_needed().await? {
             true => renewals.renew(&self.pair.old).await,
@@ -99,7 +101,7 @@ impl<'a> Follower<'a> {
         };
         // Closing and opening etcd changes the login. The other jobs report one that stays refused.
         let quietly = async || match renew().await {
-            Err(problem) if problem.is_of_login() => Ok(()),
+            Err(Error::Login { .. }) => Ok(()),
             outcome => outcome,
         };
         self.repeat("renewals", HEARTBEAT, quietly).await
@@ -127,8 +129,9 @@ impl<'a> Follower<'a> {
             ..found
         });
         if phase == Phase::Draining || (phase == Phase::Preparing && !was_own) {
-            phase = self.refuse(transient!(
+            phase = self.refuse(Error::Failed(
                 "the replicator was interrupted during the cutover; retry `quorate ctl follow switch`"
+                    .to_owned(),
             ));
         }
         if phase == Phase::Following {
@@ -141,7 +144,7 @@ impl<'a> Follower<'a> {
                 Phase::Following => self.with_heartbeats(entered, self.follow()).await.map(|()| phase),
                 Phase::Preparing => {
                     let prepared = self.with_heartbeats(entered, self.prepare()).await;
-                    Ok(prepared.map_or_else(|problem| self.refuse(problem), |()| Phase::Draining))
+                    Ok(prepared.map_or_else(|error| self.refuse(error), |()| Phase::Draining))
                 }
                 Phase::Draining => self.decide().await,
                 Phase::Settling => self
@@ -150,36 +153,36 @@ impl<'a> Follower<'a> {
                     .map(|()| Phase::Following),
                 Phase::Unpaired | Phase::Ended => return Ok(()),
             };
-            if let Err(problem) = &outcome
-                && problem.is_fatal
+            if let Err(error) = &outcome
+                && error.needs_operator()
             {
-                self.report_last(problem).await;
+                self.report_last(error).await;
             }
             phase = outcome?;
         }
     }
 
-    /// Stops the writes, and exchanges source and target if the target gets all of them.
+    /// Stops the writes, and exchanges source and replica if the replica gets all of them.
     async fn decide(&self) -> Result<Phase> {
         // The relays let go of their clients first, which then wait instead of being refused. Safety does not depend
         // on this pause: a relay that misses it is stopped by its lease.
         sleep(RELEASE_TIME).await;
         self.pairing.borrow_mut().is_closed = true;
         let entered = self.enter(Phase::Draining).await?;
-        if let Err(problem) = self.with_heartbeats(entered, self.drain()).await {
+        if let Err(error) = self.with_heartbeats(entered, self.drain()).await {
             // Nobody else can finish this epoch's switch. So the old cluster need not wait for the new one, which may be down.
             // If this fails, `Settling` does it.
             let _ = self.pair.old.unfreeze(&self.current()).await;
-            return Ok(self.refuse(problem));
+            return Ok(self.refuse(error));
         }
-        let target = self.source().other();
-        self.pairing.borrow_mut().set_source(target);
+        let replica = self.source().other();
+        self.pairing.borrow_mut().set_source(replica);
         Ok(Phase::Settling)
     }
 
-    fn refuse(&self, problem: Problem) -> Phase {
-        log(&format!("cutover aborted: {}", problem.text));
-        self.pairing.borrow_mut().refusal = Some(problem.text);
+    fn refuse(&self, error: Error) -> Phase {
+        self.pair.info(&format!("cutover aborted: {}", error.to_string()));
+        self.pairing.borrow_mut().refusal = Some(error.to_string());
         Phase::Settling
     }
 
@@ -192,13 +195,14 @@ impl<'a> Follower<'a> {
             pairing.is_closed = pairing.source() == Side::Old;
         }
         self.problems.borrow_mut().remove("phase");
+        self.data.replace(Rc::new(Replication::new(self.pair, &pairing)));
         self.heartbeat(self.pairing.replace(pairing).epoch).await
     }
 
-    /// Leaves a fatal problem for `status`. If that fails, `status` still says that no follower runs.
-    async fn report_last(&self, problem: &Problem) {
+    /// Leaves a fatal error for `status`. If that fails, `status` still says that no follower runs.
+    async fn report_last(&self, error: &Error) {
         let mut last = self.current();
-        (last.equal_since, last.problems) = (None, vec![problem.text.clone()]);
+        (last.equal_since, last.problems) = (None, vec![error.to_string()]);
         last.epoch += 1;
         let _ = self.pair.new.store(self.epoch(), last).await;
     }
@@ -209,7 +213,9 @@ impl<'a> Follower<'a> {
             loop {
                 sleep_until(sent + HEARTBEAT).await;
                 let deadline = sent + TAKEOVER_TIMEOUT - 2 * HEARTBEAT;
-                let late = transient!("timed out writing the replicator's heartbeat to the new cluster");
+                let late = Error::Failed(
+                    "timed out writing the replicator's heartbeat to the new cluster".to_owned(),
+                );
                 sent = select! {
                     biased;
                     () = sleep_until(deadline) => return Err(late),
@@ -221,22 +227,22 @@ impl<'a> Follower<'a> {
             biased;
             outcome = heartbeats => outcome,
             outcome = Box::pin(work) => outcome,
-            problem = self.repeat("lag", LAG_INTERVAL, async || self.measure_lag().await) => Err(problem),
+            error = self.repeat("lag", LAG_INTERVAL, async || self.measure_lag().await) => Err(error),
         }
     }
 
-    /// Reads the source's revision for the next heartbeat. Replication cannot supply it: it may be blocked on the target,
+    /// Reads the source's revision for the next heartbeat. Replication cannot supply it: it may be blocked on the replica,
     /// and the headers of the queued watch responses are as old as their events.
     async fn measure_lag(&self) -> Result<()> {
-        let (source, _) = self.source_and_target();
+        let (source, _) = self.source_and_replica();
         let revision = timeout(LAG_TIMEOUT, source.revision())
             .await
             .map_err(|_| {
-                transient!("cannot measure replication lag: {source} did not respond within {LAG_TIMEOUT:?}")
+                Error::Failed(format!(
+                    "cannot measure replication lag: {source} did not respond within {LAG_TIMEOUT:?}"
+                ))
             })?
-            .map_err(|problem| {
-                transient!("cannot measure replication lag: {problem}").caused_by(problem.status)
-            })?;
+            .map_err(|error| Error::Failed(format!("cannot measure replication lag: {error}")))?;
         self.pairing.borrow_mut().source_revision = revision;
         Ok(())
     }
@@ -244,77 +250,90 @@ impl<'a> Follower<'a> {
     async fn heartbeat(&self, epoch: u64) -> Result<Instant> {
         let mut pairing = self.current();
         pairing.heartbeats += 1;
+        let progress = self.data().progress.borrow().clone();
+        pairing.target_revision = progress.replica_revision;
+        pairing.equal_revision = progress.equal_revision;
+        pairing.equal_since = progress.equal_since;
+        pairing.compared_at = progress.compared_at;
         pairing.problems = self.problems.borrow().values().cloned().collect();
         pairing.problems.dedup();
+        pairing.problems.extend(progress.warning);
         self.pairing.replace(pairing.clone());
         let sent = Instant::now();
         self.pair.new.store(epoch, pairing).await.map(|()| sent)
     }
 
-    /// Repeats a job with a pause, until it has a fatal problem.
-    pub(super) async fn repeat(
+    /// Repeats a job with a pause, until it has a fatal error.
+    pub(crate) async fn repeat(
         &self,
         name: &'static str,
         pause: Duration,
         mut job: impl AsyncFnMut() -> Result<()>,
-    ) -> Problem {
+    ) -> Error {
         loop {
-            if let Err(problem) = self.note(name, job().await) {
-                return problem;
+            if let Err(error) = self.note(name, job().await) {
+                return error;
             }
             sleep(pause).await;
         }
     }
 
-    /// Keeps the outcome of a job for the heartbeats, and logs it if it is news. Only a fatal problem is returned.
-    pub(super) fn note(&self, job: &'static str, outcome: Result<()>) -> Result<()> {
+    /// Keeps the outcome of a job for the heartbeats, and logs it if it is news. Only a fatal error is returned.
+    pub(crate) fn note(&self, job: &'static str, outcome: Result<()>) -> Result<()> {
         let mut problems = self.problems.borrow_mut();
         match outcome {
-            Err(problem) if problem.is_fatal => return Err(problem),
-            Err(problem) if is_stale(&problem) => {}
-            Err(Problem { text, .. }) => {
+            Err(error) if error.needs_operator() => return Err(error),
+            Err(Error::Stale) => {}
+            Err(error) => {
+                let text = error.to_string();
                 if !problems.values().any(|known| *known == text) {
-                    log(&text);
+                    self.pair.info(&text);
                 }
                 problems.insert(job, text);
             }
             Ok(()) => {
                 if problems.remove(job).is_some() && problems.is_empty() {
-                    log("all replication errors are resolved");
+                    self.pair.info("all replication errors are resolved");
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn current(&self) -> Pairing {
+    fn data(&self) -> Rc<Replication<'a>> {
+        Rc::clone(&self.data.borrow())
+    }
+
+    pub(crate) fn current(&self) -> Pairing {
         self.pairing.borrow().clone()
     }
 
-    pub(super) fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.pairing.borrow().epoch
     }
 
-    pub(super) fn source(&self) -> Side {
+    pub(crate) fn source(&self) -> Side {
         self.pairing.borrow().source()
     }
 
-    pub(super) fn source_and_target(&self) -> (&'a Cluster, &'a Cluster) {
-        self.pair.source_and_target(self.source())
+    pub(crate) fn source_and_replica(&self) -> (&'a Cluster, &'a Cluster) {
+        self.pair.source_and_replica(self.source())
     }
 }
 
-pub(super) fn is_stale(problem: &Problem) -> bool {
-    problem
-        .server_message()
-        .ends_with(&quorate_kv::Error::StaleFollower.to_string())
+/// Runs the replicator in the leader of the new cluster, until the migration has ended.
+pub async fn host(pair: &Pair) {
+    while let Err(error) = Follower::new(pair).run(Side::Old).await {
+        pair.warn(&error.to_string());
+        sleep(TAKEOVER_TIMEOUT).await;
+    }
 }
 
 /// The time in which a relay reads the pairing several times.
-const RELEASE_TIME: Duration = super::relay::POLL.saturating_mul(4);
+const RELEASE_TIME: Duration = crate::proxyless::relay::POLL.saturating_mul(4);
 const LAG_INTERVAL: Duration = Duration::from_millis(200);
 /// The time without an answer from the source after which the lag is reported as unknown.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
-pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
 /// The silence after which another follower takes over.
-pub(super) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,10 +1,10 @@
 //! Reads the leases of a cluster, and keeps those of a closed etcd from expiring.
 
-use super::cluster::Cluster;
-use super::problem::{Result, transient};
-use crate::connection::lease;
+use crate::cluster::Cluster;
+use crate::error::{Error, Result};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use quorate_etcd_api::etcdserverpb::lease_client::LeaseClient;
 use quorate_etcd_api::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 impl Cluster {
     /// The leases that exist now.
-    pub(super) async fn leases(&self) -> Result<BTreeSet<LeaseId>> {
+    pub(crate) async fn leases(&self) -> Result<BTreeSet<LeaseId>> {
         loop {
             // A member lists what it has applied, so the same member must answer a linearizable read first.
             let connection = self.connection().await?;
@@ -27,12 +27,12 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>> {
+    pub(crate) async fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>> {
         Ok(self.lease(LeaseTimeToLiveRequest { id, keys: true }).await?.keys)
     }
 
     /// The granted times to live, in seconds, of those of the leases that exist.
-    pub(super) async fn times_to_live(&self, ids: &BTreeSet<LeaseId>) -> Result<BTreeMap<LeaseId, i64>> {
+    pub(crate) async fn times_to_live(&self, ids: &BTreeSet<LeaseId>) -> Result<BTreeMap<LeaseId, i64>> {
         let read = async |&LeaseId(id)| {
             let lease = self.lease(LeaseTimeToLiveRequest { id, keys: false }).await?;
             Ok((LeaseId(id), lease.granted_ttl))
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     /// The commands that grant these leases elsewhere. One that has ended is still needed for the history of its keys.
-    pub(super) async fn grants(&self, ids: &BTreeSet<LeaseId>) -> Result<Vec<Command>> {
+    pub(crate) async fn grants(&self, ids: &BTreeSet<LeaseId>) -> Result<Vec<Command>> {
         let times = self.times_to_live(ids).await?;
         // etcd asks its leader, which may apply a grant later than the member that has sent the event.
         if times.len() < ids.len()
@@ -54,9 +54,9 @@ impl Cluster {
                 .intersection(ids)
                 .any(|id| !times.contains_key(id))
         {
-            return Err(transient!(
+            return Err(Error::Failed(format!(
                 "cannot replicate a newly granted lease yet: {self} has not reported its TTL"
-            ));
+            )));
         }
         let grant = |&id| Command::LeaseGrant {
             id,
@@ -72,11 +72,14 @@ impl Cluster {
 
 /// The moments at which the leases of an etcd are renewed next.
 #[derive(Default)]
-pub(super) struct Renewals(BTreeMap<LeaseId, Instant>);
+pub struct Renewals(BTreeMap<LeaseId, Instant>);
 
 impl Renewals {
     /// Renews the leases that are due, which at first is all of them. A Quorate needs no renewals.
-    pub(super) async fn renew(&mut self, cluster: &Cluster) -> Result<()> {
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub async fn renew(&mut self, cluster: &Cluster) -> Result<()> {
         if !cluster.is_etcd().await? {
             return Ok(());
         }
@@ -85,7 +88,7 @@ impl Renewals {
         let due = leases.into_iter().filter(|id| !self.0.contains_key(id));
         let due: Vec<_> = due.map(|LeaseId(id)| LeaseKeepAliveRequest { id }).collect();
         let connection = cluster.connection().await?;
-        let mut client = lease(connection.service.clone());
+        let mut client = LeaseClient::new(connection.service.clone()).max_decoding_message_size(usize::MAX);
         let mut answers = cluster
             .wait(&connection, client.lease_keep_alive(stream::iter(due)))
             .await?;

@@ -1,0 +1,77 @@
+//! The two clusters of a migration.
+
+use crate::{Cluster, Error, Result};
+use quorate_migration::{Pairing, Side};
+
+/// The clients for both clusters.
+pub struct Pair {
+    /// The cluster that clients used first.
+    pub old: Cluster,
+    /// The Quorate cluster that stores the pairing.
+    pub new: Cluster,
+    /// Replaces `tracing` as the destination of log messages.
+    pub(crate) log: Option<fn(&str)>,
+}
+
+impl Pair {
+    /// Combines two clients.
+    pub fn new(old: Cluster, new: Cluster) -> Pair {
+        Pair { old, new, log: None }
+    }
+
+    pub(crate) fn info(&self, message: &str) {
+        match self.log {
+            Some(log) => log(message),
+            None => tracing::info!("{message}"),
+        }
+    }
+
+    pub(crate) fn warn(&self, message: &str) {
+        match self.log {
+            Some(log) => log(message),
+            None => tracing::warn!("{message}"),
+        }
+    }
+
+    /// Returns the source and the replica.
+    pub fn source_and_replica(&self, source: Side) -> (&Cluster, &Cluster) {
+        match source {
+            Side::Old => (&self.old, &self.new),
+            Side::New => (&self.new, &self.old),
+        }
+    }
+
+    /// Reads the pairing. While it is active, both clusters must be the ones that it names.
+    /// Later requests reach the old cluster through its proxies.
+    ///
+    /// # Errors
+    /// If the request fails, or a cluster has another ID.
+    pub async fn pairing(&self) -> Result<Pairing> {
+        let pairing = self.new.pairing().await?;
+        if pairing.is_active() {
+            self.new.expect_id(pairing.new_id)?;
+            self.old.expect_id(pairing.old_id)?;
+        }
+        self.old.route_by(&pairing);
+        Ok(pairing)
+    }
+
+    /// Checks that the data of the source fits into the quota of one cluster.
+    pub(crate) async fn check_quota(&self, source: Side, of: Side) -> Result<()> {
+        let (source, cluster) = (self.source_and_replica(source).0, self.source_and_replica(of).0);
+        let bytes = source.status().await?.db_size_in_use.unsigned_abs();
+        match cluster.quota().await? {
+            Some(quota) if bytes > quota => {
+                return Err(Error::Configuration(format!(
+                    "the data to replicate ({bytes} bytes) exceeds the storage quota of {cluster} ({quota} bytes); \
+                     raise its --quota-backend-bytes"
+                )));
+            }
+            Some(_) => {}
+            None => self.warn(&format!(
+                "cannot determine the storage quota of {cluster}; skipping the quota check"
+            )),
+        }
+        Ok(())
+    }
+}
