@@ -57,6 +57,13 @@ impl Archived {
         };
         let machine = || Replaying::new(Some(until.unwrap_or(u64::MAX)), Losses::Refused);
         let replayed = scratch.replay(archive, goal, machine, watch)?;
+        if replayed.replay.machine().keyspace.is_loading() {
+            return Err(ArchiveError::Local(format!(
+                "cannot restore this state: from revision {} on, the cluster was loading a snapshot of the \
+                 cluster that it replicates; restore an earlier or later state, or a backup of that cluster",
+                replayed.revision()
+            )));
+        }
         // An object that is full can end between two points.
         let is_dated = until.is_none() && replayed.point.revision == replayed.revision();
         let last = replayed.last();

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_kv::{
-    AlarmKind, AuthRevision, AuthSwitch, Import, ImportError, Imported, LeaseId, RevisionBump, Storage,
-    Version,
+    AlarmKind, AuthRevision, AuthSwitch, BackupHead, Import, ImportError, Imported, LeaseId, RevisionBump,
+    Storage, Version,
 };
 
 use crate::file::{Backup, BackupError, HashCheck};
@@ -43,6 +43,44 @@ impl Backup {
             Ok(())
         })?;
         Ok(hashes)
+    }
+
+    /// Reads everything but the keys.
+    ///
+    /// # Errors
+    /// If an entry is malformed.
+    #[doc(hidden)]
+    pub fn head(&self) -> Result<BackupHead, BackupError> {
+        let import = read(self, |import, version| import.reach(version.revision))?;
+        let imported = import
+            .finish(RevisionBump::default())
+            .map_err(|what| self.contradiction(what))?;
+        Ok(imported.keyspace.begin_backup().head().clone())
+    }
+
+    /// Reads the key versions one at a time, in order of revision.
+    ///
+    /// # Errors
+    /// If the database is corrupt.
+    #[doc(hidden)]
+    pub fn versions(&self) -> Result<impl Iterator<Item = Result<Version, BackupError>>, BackupError> {
+        let bucket = self.found(self.database.bucket(KEY))?;
+        let mut entries = self.found(bucket.map(|bucket| self.database.entries(&bucket)).transpose())?;
+        let mut number = 0;
+        let mut next = move || {
+            while let Some(entries) = &mut entries
+                && let Some(entry) = self.found(entries.next_entry())?
+            {
+                number += 1;
+                match parse_version(entry.key, entry.value) {
+                    Ok(Filed::Version(version)) => return Ok(Some(version)),
+                    Ok(Filed::Revision(_)) => {}
+                    Err(what) => return Err(self.wrong(KEY, number, entry.key, what.to_owned())),
+                }
+            }
+            Ok(None)
+        };
+        Ok(std::iter::from_fn(move || next().transpose()))
     }
 }
 

@@ -248,8 +248,9 @@ impl OfflineState {
     /// The keys of a range that `is_wanted` chooses, with their values, in their order.
     ///
     /// # Errors
-    /// If a value cannot be read.
+    /// If a value cannot be read, or the state is that of an incomplete replica.
     pub fn keys(&self, range: RangeRequest, is_wanted: &dyn Fn(&[u8]) -> bool) -> io::Result<Vec<KeyValue>> {
+        self.keyspace.check_complete().map_err(io::Error::other)?;
         let read = |range: Range| {
             self.keyspace
                 .range(&range)
@@ -278,8 +279,9 @@ impl OfflineState {
     /// Writes the state as a backup that etcd's tools can read.
     ///
     /// # Errors
-    /// If `out` cannot be written.
+    /// If `out` cannot be written, or the state is that of an incomplete replica.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
+        self.keyspace.check_complete().map_err(io::Error::other)?;
         let backup = self.keyspace.begin_backup();
         let mut contents = Contents::of(&backup, &self.members, self.last_entry());
         contents.position = self.position();

@@ -9,7 +9,7 @@ use quorate::machine::{ApplyError, EncodeError, Machine, RestoreError, SnapshotE
 use quorate::segments::{self, Segments};
 use quorate::{EntryId, Index};
 use quorate_kv::follow::FollowEntry;
-use quorate_kv::{Error, Keyspace, LogEntry, Storage};
+use quorate_kv::{Error, Keyspace, LogEntry, Revision, Storage};
 
 use crate::offline::Losses;
 
@@ -59,8 +59,20 @@ impl Replaying {
         Ok(())
     }
 
-    fn follow(&mut self, id: EntryId, entry: FollowEntry) -> Result<(), ApplyError> {
-        for command in self.keyspace.admit_follower(entry).unwrap_or_default() {
+    fn follow(&mut self, id: EntryId, mut entry: FollowEntry) -> Result<(), ApplyError> {
+        let load = entry.load.take();
+        let Ok(commands) = self.keyspace.admit_follower(entry) else {
+            return Ok(());
+        };
+        if let Some(mut load) = load {
+            if let Some(until) = self.until.and_then(|until| i64::try_from(until).ok()) {
+                load.truncate(Revision(until));
+            }
+            if let Err(error @ Error::StorageFailed(_)) = self.keyspace.apply_load(&load) {
+                return Err(ApplyError(format!("cannot apply Raft log entry {id}: {error}")));
+            }
+        }
+        for command in commands {
             // The entry has many revisions, and any of them may be the goal.
             if self
                 .until
@@ -153,7 +165,7 @@ impl Machine for Replaying {
     }
 
     fn archived_revision(&self, _applied: Index) -> u64 {
-        self.keyspace.revision().0.unsigned_abs()
+        self.keyspace.complete_revision().0.unsigned_abs()
     }
 }
 

@@ -9,6 +9,9 @@ use crate::{LeaseId, Revision};
 /// including released versions, recognizes the error by this suffix of the gRPC status message.
 const STALE_FOLLOWER: &str = "the follower's request is out of date";
 
+pub(crate) const INCOMPLETE: &str = "this replica's data is incomplete until it has loaded a snapshot of the \
+     cluster that it replicates: use that cluster, or check the progress with `quorate status`";
+
 /// The reason why a request was refused. A refused request has changed nothing, unless its variant says so.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -136,6 +139,15 @@ pub enum Error {
     /// This member cannot apply the command as the others do. The keyspace may be half changed: drop it.
     #[error("fatal storage error in the key-value store: {0}")]
     StorageFailed(String),
+    /// The keyspace is a replica that has loaded only a part of its source's snapshot.
+    #[error("{INCOMPLETE}")]
+    Incomplete,
+    /// A step of loading the source's snapshot is invalid.
+    #[error("cannot load the snapshot: {0}")]
+    InvalidLoad(&'static str),
+    /// The state of a live migration cannot be changed in the requested way.
+    #[error("{0}")]
+    InvalidPairing(&'static str),
 }
 
 impl Error {

@@ -4,13 +4,16 @@
 //! - Each entry names the epoch that its sender knows, so a late or repeated one is refused.
 //! - When the keyspace opens, every lease gets its whole time again, because it has not seen the renewals.
 //!
-//! The keyspace goes by [`Pairing::epoch`] and [`Pairing::is_closed`]. It only stores the other fields, for
-//! `quorate ctl follow`, whose process is the *follower* here. The items of this module may change in any release.
+//! The keyspace enforces the epoch and the fence, and protects a takeover and its [load](crate::load). It only stores the
+//! other fields, for the replicator, which is called the *follower* here. The items of this module may change in any
+//! release.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
-use crate::{AuthCommand, Command, DecodeError, Error, Keyspace, Revision};
+use crate::load::{LoadEntry, LoadState};
+use crate::wire::{FORMAT_OF_FOLLOWER, FORMAT_OF_LOAD};
+use crate::{AuthCommand, Command, DecodeError, Error, Feature, Keyspace, Revision};
 
 /// The state of two clusters of which one follows the other. The default is that of a cluster without a partner.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
@@ -95,6 +98,9 @@ pub struct Takeover {
     /// The revisions per second that can be replicated to the old cluster, once that has been measured.
     #[prost(uint64, optional, tag = "9")]
     pub old_capacity: Option<u64>,
+    /// Present while the new cluster's data is incomplete. The keyspace maintains it, and ignores the value in an entry.
+    #[prost(message, optional, tag = "10")]
+    pub load: Option<LoadState>,
 }
 
 /// A random key that the new cluster shares with its proxies. `Debug` does not print it.
@@ -165,6 +171,8 @@ pub struct FollowEntry {
     pub pairing: Option<Pairing>,
     /// Commands for a closed keyspace. The first that fails ends the entry.
     pub commands: Vec<Command>,
+    /// A step for [`Keyspace::apply_load`]. Such an entry has neither a pairing nor commands.
+    pub load: Option<LoadEntry>,
 }
 
 impl Side {
@@ -190,6 +198,27 @@ impl Pairing {
     pub fn lag(&self) -> i64 {
         self.source_revision.saturating_sub(self.target_revision).max(0)
     }
+
+    /// True while the new cluster has only a part of the old cluster's snapshot.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        self.load().is_some()
+    }
+
+    /// The state of the load, while the new cluster is incomplete.
+    #[must_use]
+    pub fn load(&self) -> Option<LoadState> {
+        self.takeover.as_ref()?.load
+    }
+
+    pub(crate) fn is_switching(&self) -> bool {
+        matches!(self.phase(), Phase::Preparing | Phase::Draining)
+    }
+
+    /// True from the creation of a takeover until it has ended with this cluster in service.
+    pub(crate) fn needs_takeover(&self) -> bool {
+        self.takeover.is_some() && (self.is_closed || self.phase() != Phase::Ended)
+    }
 }
 
 #[doc(hidden)]
@@ -200,6 +229,12 @@ impl Keyspace {
         self.pairing.as_ref()
     }
 
+    /// True if no key was ever written, no user or role was ever changed, and there is no lease.
+    #[must_use]
+    pub fn is_pristine(&self) -> bool {
+        self.revision() == Revision::FIRST && self.leases().next().is_none() && self.auth.is_unchanged()
+    }
+
     /// Closes the first state of a cluster that is to follow another.
     pub fn close(&mut self) {
         self.pairing.get_or_insert_default().is_closed = true;
@@ -208,7 +243,8 @@ impl Keyspace {
     /// Begins to apply an entry. Returns the commands for [`Self::apply_followed`].
     ///
     /// # Errors
-    /// [`Error::StaleFollower`] if the entry was made for another state.
+    /// [`Error::StaleFollower`] if the entry was made for another state. [`Error::InvalidPairing`] and
+    /// [`Error::Incomplete`] if it would damage a takeover.
     pub fn admit_follower(&mut self, entry: FollowEntry) -> Result<Vec<Command>, Error> {
         let was_closed = self.is_closed();
         let is_wrong_epoch = entry.epoch != self.pairing().map_or(0, |pairing| pairing.epoch);
@@ -218,8 +254,17 @@ impl Keyspace {
             return Err(Error::StaleFollower);
         }
 
+        // Only a load may move the position of an incomplete keyspace.
+        if !entry
+            .commands
+            .iter()
+            .all(|command| matches!(command, Command::Auth(_)))
+        {
+            self.check_complete()?;
+        }
+
         if let Some(pairing) = entry.pairing {
-            self.pairing = Some(pairing);
+            self.pairing = Some(self.checked_pairing(pairing)?);
         }
 
         let mut commands = entry.commands;
@@ -228,6 +273,35 @@ impl Keyspace {
             commands.push(Command::LeaseRenew { ids });
         }
         Ok(commands)
+    }
+
+    /// Checks the next pairing, and gives it the keyspace's own state of the load.
+    fn checked_pairing(&self, mut next: Pairing) -> Result<Pairing, Error> {
+        let current = self.pairing().filter(|pairing| pairing.takeover.is_some());
+        let is_active = next.is_active();
+        match (current, &mut next.takeover) {
+            (None, None) => {}
+            // A cluster that was migrated with a takeover may take part in another migration later.
+            (Some(current), None) if is_active && !current.needs_takeover() => {}
+            // Release 0.2.1 drops the fields that it does not know when it rewrites a pairing.
+            (Some(_), None) => return Err(Error::InvalidPairing(TAKEOVER_DROPPED)),
+            (Some(current), Some(takeover)) => takeover.load = current.load(),
+            (None, Some(takeover)) => {
+                if !self.is_pristine() || self.pairing().is_some_and(Pairing::is_active) {
+                    return Err(Error::InvalidPairing(NOT_EMPTY));
+                }
+                takeover.load = Some(LoadState {
+                    complete_revision: self.revision().0,
+                    is_first: true,
+                    ..LoadState::default()
+                });
+            }
+        }
+        let stays_replica = next.is_closed && next.source() == Side::Old && !next.is_switching();
+        if next.is_incomplete() && !stays_replica {
+            return Err(Error::InvalidPairing(crate::error::INCOMPLETE));
+        }
+        Ok(next)
     }
 
     pub(crate) fn check_open(&self, command: &Command) -> Result<(), Error> {
@@ -263,7 +337,24 @@ fn is_followed(command: &Command) -> bool {
 }
 
 impl FollowEntry {
-    /// Encodes the entry. Only members with [`crate::Feature::Following`] can read it.
+    /// True if the entry can add data, so that it counts against the quota.
+    #[must_use]
+    pub fn may_grow(&self) -> bool {
+        self.load.is_some() || self.commands.iter().any(Command::may_grow)
+    }
+
+    /// The feature that a member needs to apply the entry.
+    #[must_use]
+    pub fn required_feature(&self) -> Feature {
+        let has_takeover = self.pairing.as_ref().is_some_and(|it| it.takeover.is_some());
+        if has_takeover || self.load.is_some() {
+            Feature::Takeover
+        } else {
+            Feature::Following
+        }
+    }
+
+    /// Encodes the entry. Only members with [`Self::required_feature`] can read it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let message = EntryMessage {
@@ -271,8 +362,9 @@ impl FollowEntry {
             after: self.after.map(|after| after.0),
             pairing: self.pairing.clone(),
             commands: self.commands.iter().map(Command::encode).collect(),
+            load: self.load.clone(),
         };
-        crate::wire::with_format(crate::wire::FORMAT_OF_FOLLOWER, &message)
+        crate::wire::with_format(message.format(), &message)
     }
 
     /// Decodes an entry of the log. Returns `None` for all that are for [`crate::LogEntry::decode`].
@@ -281,10 +373,14 @@ impl FollowEntry {
     /// If the entry is malformed, or has a command that no follower sends.
     #[inline]
     pub fn decode(bytes: &Bytes) -> Result<Option<Box<FollowEntry>>, DecodeError> {
-        if bytes.first() != Some(&crate::wire::FORMAT_OF_FOLLOWER) {
+        let Some(&format @ (FORMAT_OF_FOLLOWER | FORMAT_OF_LOAD)) = bytes.first() else {
             return Ok(None);
-        }
+        };
         let message = EntryMessage::decode(bytes.slice(1..))?;
+        let has_other_changes = message.pairing.is_some() || !message.commands.is_empty();
+        if format != message.format() || (message.load.is_some() && has_other_changes) {
+            return Err(DecodeError::Field("load"));
+        }
         let command = |bytes| match Command::decode(bytes)? {
             command if is_followed(&command) => Ok(command),
             _ => Err(DecodeError::Field("commands")),
@@ -293,6 +389,7 @@ impl FollowEntry {
             epoch: message.epoch,
             after: message.after.map(Revision),
             pairing: message.pairing,
+            load: message.load,
             commands: message
                 .commands
                 .into_iter()
@@ -312,4 +409,22 @@ struct EntryMessage {
     pairing: Option<Pairing>,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     commands: Vec<Bytes>,
+    #[prost(message, optional, tag = "5")]
+    load: Option<LoadEntry>,
 }
+
+impl EntryMessage {
+    /// A load has its own format, because release 0.2.1 would ignore the field and diverge.
+    fn format(&self) -> u8 {
+        if self.load.is_some() {
+            FORMAT_OF_LOAD
+        } else {
+            FORMAT_OF_FOLLOWER
+        }
+    }
+}
+
+const TAKEOVER_DROPPED: &str =
+    "this migration was started with --replicate-from: manage it with `quorate migrate`";
+const NOT_EMPTY: &str = "cannot replicate into a cluster that has its own data or is part of another \
+     migration: use --replicate-from with empty data directories";

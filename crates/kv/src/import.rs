@@ -43,7 +43,7 @@ pub struct Import {
 /// The reason why a part of a backup is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
-pub struct ImportError(&'static str);
+pub struct ImportError(pub(crate) &'static str);
 
 /// The finished keyspace, with a count of what had to be corrected.
 #[derive(Debug)]
@@ -299,8 +299,11 @@ impl Keyspace {
     /// Makes this the first state of a new cluster, as an import of its backup would: it forgets the old members.
     ///
     /// # Errors
-    /// If the revision would be too high.
+    /// If the revision would be too high, or this is a replica with incomplete data.
     pub fn begin_anew(&mut self, bump: RevisionBump) -> Result<(), ImportError> {
+        if self.is_loading() {
+            return Err(ImportError(crate::error::INCOMPLETE));
+        }
         let by = i64::try_from(bump.by).unwrap_or(i64::MAX);
         let revision = Revision(self.revision().0.saturating_add(by));
         Import::default().reach(revision)?;
@@ -354,7 +357,7 @@ fn indexed(index: &KeyIndex, record: &Record) -> Option<Entry> {
 }
 
 /// Checks a version of a backup.
-fn record_of(version: &Version) -> Result<Record, ImportError> {
+pub(crate) fn record_of(version: &Version) -> Result<Record, ImportError> {
     if version.revision <= Revision::FIRST {
         return Err(ImportError("the key's revision must be greater than 1"));
     }
@@ -406,4 +409,4 @@ fn numbered(leases: BTreeMap<LeaseId, (i64, Option<i64>)>) -> Leases {
 }
 
 /// The highest revision accepted from a backup. The other half of the range is left for later revisions.
-const MAX_REVISION: i64 = i64::MAX / 2;
+pub(crate) const MAX_REVISION: i64 = i64::MAX / 2;

@@ -153,6 +153,14 @@ impl Leases {
         Ok(LeaseEvent::Started { id, ttl_secs, epoch })
     }
 
+    /// Grants a lease. If it exists, it keeps its keys and is renewed with the given time to live.
+    pub(crate) fn grant_or_replace(&mut self, id: LeaseId, ttl_secs: i64) -> Result<LeaseEvent, Error> {
+        if let Some(timed) = self.leases.get_mut(&id) {
+            timed.lease.ttl_secs = ttl_secs;
+        }
+        self.renew(id).map_or_else(|| self.grant(id, ttl_secs), Ok)
+    }
+
     /// Begins a new epoch. Returns `None` if there is no such lease.
     pub(crate) fn renew(&mut self, id: LeaseId) -> Option<LeaseEvent> {
         let epoch = LeaseEpoch(self.last_epoch.0 + 1);

@@ -47,6 +47,8 @@ mod lease;
 mod lease_clock;
 mod lease_time;
 mod listing;
+#[doc(hidden)]
+pub mod load;
 mod log;
 mod log_entry;
 mod lost;

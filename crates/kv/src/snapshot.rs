@@ -83,6 +83,8 @@ pub(crate) enum FrameKind {
     Deletions = 11,
     /// A [`crate::follow::Pairing`], in any format. Releases that cannot follow refuse it, and so never open a copy.
     Pairing = 12,
+    /// The same, if it depends on its takeover. Release 0.2.1 refuses this kind, but would drop the takeover from the other.
+    Takeover = 13,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -303,7 +305,12 @@ impl Keyspace {
             snapshot.write_message(FrameKind::Alarm, &message);
         }
         if let Some(pairing) = &self.pairing {
-            snapshot.write_message(FrameKind::Pairing, pairing);
+            let kind = if pairing.needs_takeover() {
+                FrameKind::Takeover
+            } else {
+                FrameKind::Pairing
+            };
+            snapshot.write_message(kind, pairing);
         }
         if !self.auth.is_unchanged() {
             self.write_auth(snapshot);

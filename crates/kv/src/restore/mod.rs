@@ -141,7 +141,7 @@ impl Building {
             kind if kind == FrameKind::Leases as u8 => self.add_leases(&frame),
             kind if kind == FrameKind::Member as u8 => self.add_member(&frame),
             kind if kind == FrameKind::Alarm as u8 => self.add_alarm(&frame),
-            kind if kind == FrameKind::Pairing as u8 => {
+            kind if kind == FrameKind::Pairing as u8 || kind == FrameKind::Takeover as u8 => {
                 self.pairing = Some(frame.message()?);
                 Ok(())
             }

@@ -10,6 +10,7 @@ fn last_entry(epoch: u64, after: i64) -> FollowEntry {
         after: Some(Revision(after)),
         pairing: Some(Pairing::default()),
         commands: vec![leased_put("a", "1", 1)],
+        load: None,
     }
 }
 

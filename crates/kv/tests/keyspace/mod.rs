@@ -7,6 +7,7 @@ mod lease_outages;
 mod lease_time;
 mod leases;
 mod listings;
+mod loading;
 mod on_files;
 mod prefix_sizes;
 mod ranges;

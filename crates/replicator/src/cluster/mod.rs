@@ -227,6 +227,7 @@ impl Cluster {
                 after,
                 pairing: None,
                 commands: chunk.to_vec(),
+                load: None,
             };
             revision = self.call(PROPOSE, &entry.encode()).await?;
         }

@@ -6,7 +6,10 @@ use std::time::Instant;
 
 use quorate::segments::Segments;
 use quorate::tuning::REMOVED_AT_ONCE;
-use quorate_kv::{Action, Caller, Command, Error, LeaseId, Listing, Range, RangeResponse, ReadTxn, Reader};
+use quorate_kv::{
+    Action, Caller, Command, Error, KeyRange, LeaseId, Listing, Projection, Range, RangeResponse, ReadTxn,
+    Reader,
+};
 
 use super::deletions::deleted_ranges;
 use super::machine::{BackupView, KvMachine};
@@ -20,6 +23,11 @@ use crate::translate::int64;
 
 impl KvMachine {
     pub(super) fn answer(&mut self, query: Query) -> Answer {
+        if self.keyspace.is_loading()
+            && let Some(refusal) = refusal_while_loading(&query)
+        {
+            return refusal;
+        }
         let revision = self.keyspace.revision();
         let auth = self.keyspace.auth();
         match query {
@@ -72,7 +80,7 @@ impl KvMachine {
                 Ok(()) => self.later(move |reader| Answer::Page(reader.page(&page))),
                 Err(error) => Answer::Page(Err(error)),
             },
-            Query::BeginBackup => Answer::Backup(self.begin_backup()),
+            Query::BeginBackup => Answer::Backup(Ok(self.begin_backup())),
             Query::BackupBatch(mut backup, limits) => self.later(move |reader| {
                 let batch = reader.backup_batch(&mut backup, limits);
                 Answer::BackupBatch((backup, batch))
@@ -216,6 +224,51 @@ impl KvMachine {
         catch_up::deliver(&self.shared, request, history);
         CatchUpStep::Delivered
     }
+}
+
+/// The answer to a query that would expose an incomplete replica. Reads that began earlier keep their complete revision.
+fn refusal_while_loading(query: &Query) -> Option<Answer> {
+    let error = Error::Incomplete;
+    match query {
+        Query::Range(_, range) if is_revision_probe(range) => None,
+        Query::Range(..) => Some(Answer::Range(Err(error))),
+        Query::Txn(..) => Some(Answer::Txn(Err(error))),
+        Query::Page(..) => Some(Answer::Page(Err(error))),
+        Query::BeginHash(_) => Some(Answer::BeginHash(Err(error))),
+        Query::Leases(_) => Some(Answer::Leases(Err(error))),
+        Query::Lease(_) | Query::LeaseWithKeys(..) => Some(Answer::Lease(Err(error))),
+        Query::BeginBackup => Some(Answer::Backup(Err(error))),
+        // The watchers stay queued until the keyspace is complete.
+        Query::CatchUp => Some(Answer::CatchUp(CatchUpStep::Done)),
+        Query::Nothing
+        | Query::Reader
+        | Query::DeletionCost(..)
+        | Query::ReadAhead(..)
+        | Query::HashSome(_)
+        | Query::ExpiredLeases
+        | Query::GuaranteedTtl(..)
+        | Query::Password(_)
+        | Query::May(..)
+        | Query::MayWatch(..)
+        | Query::Unwatchable(..)
+        | Query::User(..)
+        | Query::Users(_)
+        | Query::Role(..)
+        | Query::Roles(_)
+        | Query::Members
+        | Query::Alarms
+        | Query::Pairing
+        | Query::Shortage(_)
+        | Query::LostVersions(_)
+        | Query::KeyspaceStats
+        | Query::BackupBatch(..)
+        | Query::RemoveCompacted => None,
+    }
+}
+
+/// True for the read by which the replicator learns a cluster's ID and revision.
+fn is_revision_probe(range: &Range) -> bool {
+    range.projection == Projection::CountOnly && matches!(&range.keys, KeyRange::Single(key) if key == "\0")
 }
 
 /// The listings of all ranges of a read.

@@ -16,6 +16,7 @@ use quorate::segments::{self, Segments};
 use quorate::tuning::CHUNK_BYTES;
 use quorate::{EntryId, Index};
 use quorate_kv::follow::FollowEntry;
+use quorate_kv::load::LoadEntry;
 use quorate_kv::{
     Applied, AuthStatus, Backup, Change, Command, DeferredReads, Error, Keyspace, LeaseCheckpoint,
     LeaseClock, LeaseEpoch, LeaseEvent, LeaseId, LogEntry, Member, Proposal, Response, Revision, Snapshot,
@@ -206,11 +207,7 @@ impl KvMachine {
         let heard = ReceivedAnnouncement::in_command(&proposal.command);
         let (applied, deferred) = apply(&mut self.keyspace, proposal);
         if let Err(error @ Error::StorageFailed(_)) = &applied.result {
-            let failure = self.shared.storage_failure.get_or_init(|| StorageFailure {
-                entry: id,
-                error: error.clone(),
-            });
-            return Err(failure.with_general_advice());
+            return Err(self.storage_failed(id, error));
         }
         self.applied = id;
         // After the command, because all members hash the state right behind it (ADR 0028).
@@ -250,14 +247,18 @@ impl KvMachine {
     fn apply_followed(
         &mut self,
         id: EntryId,
-        entry: FollowEntry,
+        mut entry: FollowEntry,
         bytes: usize,
     ) -> Result<Outcome, ApplyError> {
         self.applied = id;
+        let load = entry.load.take();
         let commands = match self.keyspace.admit_follower(entry) {
             Ok(commands) => commands,
             Err(error) => return Ok(self.plain_outcome(Err(error))),
         };
+        if let Some(load) = load {
+            return self.apply_load(id, &load);
+        }
         self.shared.following.observe(self.keyspace.pairing());
         let bytes = bytes / commands.len().max(1);
         for command in commands {
@@ -267,6 +268,41 @@ impl KvMachine {
             }
         }
         Ok(self.plain_outcome(Ok(())))
+    }
+
+    fn apply_load(&mut self, id: EntryId, load: &LoadEntry) -> Result<Outcome, ApplyError> {
+        // Watchers must have the earlier changes of this batch before their position moves.
+        self.batch_applied();
+        let versions_before = self.keyspace.size().versions;
+        match self.keyspace.apply_load(load) {
+            Ok(events) => self.lease_events.extend(events),
+            Err(error @ Error::StorageFailed(_)) => return Err(self.storage_failed(id, &error)),
+            Err(error) => return Ok(self.plain_outcome(Err(error))),
+        }
+        let written = self.keyspace.size().versions - versions_before;
+        self.shared.written.fetch_add(written, Ordering::Relaxed);
+        self.shared.following.observe(self.keyspace.pairing());
+        self.batch_applied();
+        self.resume_watchers();
+        Ok(self.plain_outcome(Ok(())))
+    }
+
+    /// Makes watchers read the unpublished changes from the history. Those that need compacted history are canceled.
+    fn resume_watchers(&self) {
+        self.shared
+            .watches
+            .lock()
+            .restored(self.keyspace.complete_revision());
+        // The hub does not wake the task again for watchers that were held back during a load.
+        self.shared.catch_ups.notify_one();
+    }
+
+    fn storage_failed(&self, id: EntryId, error: &Error) -> ApplyError {
+        let failure = self.shared.storage_failure.get_or_init(|| StorageFailure {
+            entry: id,
+            error: error.clone(),
+        });
+        failure.with_general_advice()
     }
 
     /// The outcome of an entry whose response nobody reads.
@@ -387,7 +423,7 @@ impl Machine for KvMachine {
     }
 
     fn archived_revision(&self, _applied: Index) -> u64 {
-        self.keyspace.revision().0.unsigned_abs()
+        self.keyspace.complete_revision().0.unsigned_abs()
     }
 
     fn segment_options(&self) -> Option<segments::Options> {
@@ -424,7 +460,7 @@ impl Machine for KvMachine {
     }
 
     fn change_mark(&self) -> Option<u64> {
-        Some(self.keyspace.revision().0.cast_unsigned())
+        Some(self.keyspace.change_mark()?.0.cast_unsigned())
     }
 
     fn begin_changes(&mut self, since: u64) -> Option<View> {
@@ -472,7 +508,7 @@ impl Machine for KvMachine {
         self.publish_size();
         let now = self.shared.now();
         self.shared.leases.lock().restore(&self.keyspace, now);
-        self.shared.watches.lock().restored(revision);
+        self.resume_watchers();
         self.shared.removals.notify_one();
         Ok(())
     }

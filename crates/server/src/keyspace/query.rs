@@ -116,7 +116,7 @@ pub(crate) enum Answer {
     LostVersions(Option<(Vec<Position>, Vec<LostVersion>)>),
     KeyspaceStats(KeyspaceStats),
     Page(Result<Page, Error>),
-    Backup(BackupView),
+    Backup(Result<BackupView, Error>),
     /// `None` if a snapshot has replaced the keyspace since the backup began.
     BackupBatch((Backup, Result<Option<BackupBatch>, Error>)),
     DeferredWork(DeferredWork),

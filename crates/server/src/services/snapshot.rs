@@ -48,6 +48,7 @@ pub(super) async fn begin(
         .into_iter()
         .find(|entry| entry.index <= raft.applied_index);
     let view = answer!(node.read_local(Query::BeginBackup).await?, Backup);
+    let view = view.map_err(crate::translate::refused)?;
     let (outlet, pieces) = mpsc::channel(PIECES_WAITING);
     let scheme = node.config().peer_scheme().prefix();
     let making = BackupStream {

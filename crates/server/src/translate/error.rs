@@ -52,7 +52,10 @@ pub(crate) fn refused(error: Error) -> Status {
             "quorate: {error}; retry on another member, or check this member's log for the affected key \
              and repair instructions"
         )),
-        Error::Closed | Error::StaleFollower => Status::failed_precondition(format!("quorate: {error}")),
+        Error::Incomplete => Status::unavailable(format!("quorate: {error}")),
+        Error::Closed | Error::StaleFollower | Error::InvalidLoad(_) | Error::InvalidPairing(_) => {
+            Status::failed_precondition(format!("quorate: {error}"))
+        }
         // Not a code on which clients repeat a write.
         Error::ResponseLost(_) => Status::data_loss(format!("quorate: {error}")),
         other @ (Error::StorageFailed(_) | _) => Status::unknown(format!("etcdserver: {other}")),
