@@ -150,8 +150,10 @@ def test_members_restored_from_file_level_copies(deployment: Deployment) -> None
     for node in reversed(nodes):
         start_waiting(deployment, node)
 
+    deployment.wait("the warning", lambda: "will reuse their revisions" in nodes[0].log())
+
     deployment.expect_new_cluster(kept_until=revision)
-    deployment.recover(nodes[0], "--yes")
+    assert "all writes after the newest copy" in deployment.recover(nodes[0], "--yes").text
     deployment.verify()
 
 

@@ -108,10 +108,11 @@ pub(super) fn remaining_steps(outcome: &Outcome) -> BTreeMap<&String, &'static s
     let survey = &outcome.survey;
     let step = |name| match survey.reports.get(name) {
         Some(report) => (report.activity == Activity::Stopped).then_some("start it with its usual command."),
-        // The member may have been recovered already, which only its own directory shows.
-        None if outcome.plan.rebuild().is_none() => {
-            Some("start it with its usual command. Its log says so if it needs a recovery.")
-        }
+        // The member may still have a replaced cluster's data, which only its own directory shows.
+        None if outcome.plan.rebuild().is_none() => Some(
+            "if it has missed an earlier recovery, run `quorate recover` on its machine first. Then start it \
+             with its usual command.",
+        ),
         // Returning members could otherwise give the old cluster a quorum.
         None => Some(
             "if its disk is empty, just start it once the recovered cluster is running. Otherwise, run \

@@ -259,6 +259,12 @@ impl TransportContext {
     /// Ends this node because a peer knows that its data directory is outdated, and records that in the directory,
     /// so that it cannot start there again.
     pub(super) fn retire(&self, peer: &str, reason: &str) {
+        // The peers may be copies too, which no member can tell. The cluster would then heal and look healthy.
+        tracing::warn!(
+            "this member's data is outdated. If the other members were restored from copies too, the cluster has \
+             lost all later writes and will reuse their revisions; see \
+             `quorate docs disaster-recovery volume-snapshots-and-file-level-backups`"
+        );
         let reason = self
             .start_checks
             .retire(&format!("peer {peer} reported: {reason}"));
