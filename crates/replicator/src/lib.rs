@@ -22,6 +22,7 @@ mod data;
 mod driver;
 mod error;
 mod pair;
+pub mod preflight;
 pub mod proxyless;
 
 pub use cluster::{Cluster, Connection, metric};
