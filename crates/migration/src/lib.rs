@@ -18,6 +18,7 @@
 //! 2. [`replicator`]: the steps of a cutover or rollback.
 //! 3. [`requests`]: what an operator or a proxy can ask for.
 //! 4. [`forced_rollback`]: returning to the old cluster without the new one.
+//! 5. [`throttle`]: how a rollback catches up under load.
 //!
 //! The items of this crate may change in any release.
 
@@ -27,6 +28,7 @@ pub mod directive;
 pub mod forced_rollback;
 pub mod replicator;
 pub mod requests;
+pub mod throttle;
 
 pub use quorate_kv::follow::{Pairing, Phase, Proxy, ProxySecret, Side, Takeover};
 
