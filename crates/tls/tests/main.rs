@@ -3,4 +3,5 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic anywhere")]
 
 mod made_by_hand;
+mod profile;
 mod tls;
