@@ -4,7 +4,7 @@
 //!   A flag wins over `QUORATE_X`, which wins over `ETCD_X`. An empty variable counts as unset,
 //!   as it does for etcd.
 //! - `quorate ctl` takes its global flags from `ETCDCTL_X`, but not both at once, as etcdctl does not. The other
-//!   clients (`dashboard`, `member`, `snapshot`, `bench`) take some of them too; there a flag wins.
+//!   clients (`dashboard`, `member`, `migrate`, `snapshot`, `bench`) take some of them too; there a flag wins.
 //! - Called `etcd` or `etcdctl`, by a link or a copy, it is `quorate start` or `quorate ctl`. Called `etcdutl`, it has
 //!   that program's commands.
 //! - As in etcd's programs, a flag that is given twice counts the second time.
@@ -17,7 +17,8 @@ use crate::settings_file::Settings;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
 use crate::{
-    backup, called, dev, docs, kubernetes, lab, learn, man, member, recover, sim, snapshot, start, utl,
+    backup, called, dev, docs, kubernetes, lab, learn, man, member, migrate, recover, sim, snapshot, start,
+    utl,
 };
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -52,6 +53,7 @@ Examples:
   quorate recover                                 repair a cluster that has lost quorum or data
   quorate snapshot save backup.db                 save a snapshot in etcd's format
   quorate backup list s3://bucket/prefix          list the restorable revisions in a backup
+  quorate migrate --help                          show how to migrate a running etcd cluster
   quorate ctl put hello world                     write a key, using etcdctl syntax
   quorate dashboard                               inspect a cluster in a browser
   quorate bench put --clients 100 --total 100000  benchmark a running cluster
@@ -76,6 +78,8 @@ pub(crate) enum Command {
     Snapshot(snapshot::Options),
     /// List, verify and restore a continuous backup
     Backup(Box<backup::Options>),
+    /// Migrate a running etcd cluster to Quorate without reconfiguring its clients, or roll back
+    Migrate(Box<migrate::Options>),
     /// Set a new password for the root user, without the old one
     ///
     /// Run this on the machine of a running member, as a user who can write to its data directory. The cluster must have
@@ -417,7 +421,7 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
             snapshot.mut_subcommand("restore", with_go_booleans_everywhere)
         })
         .mut_subcommands(|command| match command.get_name() {
-            "member" | "snapshot" | "status" | "bench" => with_variables(command, &lookup),
+            "member" | "migrate" | "snapshot" | "status" | "bench" => with_variables(command, &lookup),
             _ => command,
         })
 }

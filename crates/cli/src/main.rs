@@ -19,6 +19,7 @@ mod local_member;
 mod logging;
 mod man;
 mod member;
+mod migrate;
 mod privileges;
 mod process;
 mod program;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         Command::Member(options) => block_on(member::run(options)),
         Command::Snapshot(options) => block_on(snapshot::run(options)),
         Command::Backup(options) => block_on(backup::run(*options)),
+        Command::Migrate(options) => block_on(migrate::run(*options)),
         Command::ResetRootPassword(flags) => block_on(reset_root_password::run(flags)),
         Command::Ctl(options) => match block_on(async { Ok(quorate_ctl::run(*options).await) }) {
             Ok(code) => return code,
@@ -84,7 +86,9 @@ fn main() -> ExitCode {
         Err(error) => {
             let complaint = usage_error::one_line(&describe(&error));
             output::print_with_timeout(move || output::print_error(&complaint));
-            ExitCode::FAILURE
+            error
+                .downcast_ref()
+                .map_or(ExitCode::FAILURE, migrate::Failure::exit_code)
         }
     }
 }
