@@ -14,12 +14,13 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Generator, Iterator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 from launcher import STOP_SIGNALS, Cluster, interrupted
+from live_migration import Migration, Security
 from scenario_options import binary_path
 from writer import Writer
 
@@ -80,6 +81,31 @@ def writer(cluster: Cluster) -> Iterator[Writer]:
         yield writer
         # Killing the members first aborts any request that a writer thread is blocked on.
         cluster.close()
+
+
+@pytest.fixture(scope="session")
+def etcd_binary(pytestconfig: pytest.Config) -> Path:
+    """The absolute path that --etcd names."""
+    path = shutil.which(pytestconfig.getoption("--etcd"))
+    if not path:
+        pytest.skip("needs etcd; install it, or pass --etcd=PATH")
+    return Path(path).resolve()
+
+
+@pytest.fixture
+def new_migration(
+    binary: Path, etcd_binary: Path, workdir: Path, reported_clusters: list[Cluster]
+) -> Iterator[Callable[..., Migration]]:
+    """Creates a migration from etcd without starting any process. Teardown kills its processes."""
+    with ExitStack() as cleanup:
+
+        def create(members: int = 1, security: Security = Security.PLAIN, *, managed: bool = False) -> Migration:
+            folder = workdir / f"migration-{len(reported_clusters)}"
+            migration = Migration(binary, etcd_binary, folder, members, security, managed=managed)
+            reported_clusters.extend(migration.clusters)
+            return cleanup.enter_context(closing(migration))
+
+        yield create
 
 
 @pytest.fixture

@@ -103,6 +103,7 @@ class Node:
     # If set, `call` logs in as root whenever it has no valid token.
     root_password: str | None = None
     token: str | None = None
+    client_port: int = CLIENT_PORT
 
     @property
     def data(self) -> Path:
@@ -110,7 +111,7 @@ class Node:
 
     @property
     def client_url(self) -> str:
-        return f"{self.scheme('--cert-file')}://{self.host}:{CLIENT_PORT}"
+        return f"{self.scheme('--cert-file')}://{self.host}:{self.client_port}"
 
     @property
     def peer_url(self) -> str:
@@ -150,7 +151,7 @@ class Node:
 
     def connect(self, port: int, timeout: float) -> http.client.HTTPConnection:
         host = self.host.strip("[]")
-        if self.tls and port == CLIENT_PORT:
+        if self.tls and port == self.client_port:
             return http.client.HTTPSConnection(host, port, timeout=timeout, context=self.tls)
         return http.client.HTTPConnection(host, port, timeout=timeout)
 
@@ -168,12 +169,12 @@ class Node:
             raise Unanswered(f"{self.name} does not answer {path}: {error}") from error
 
     def call(self, method: str, body: Json, timeout: float = 60) -> Json:
-        status, text = self.request(CLIENT_PORT, f"/v3/{method}", body, timeout)
+        status, text = self.request(self.client_port, f"/v3/{method}", body, timeout)
         needs_login = status == 401 or b"user name is empty" in text or b"revision of auth store is old" in text
         if needs_login and self.root_password and method != "auth/authenticate":
             self.token = None
             self.token = self.call("auth/authenticate", {"name": "root", "password": self.root_password}, timeout)["token"]
-            status, text = self.request(CLIENT_PORT, f"/v3/{method}", body, timeout)
+            status, text = self.request(self.client_port, f"/v3/{method}", body, timeout)
         if status != 200:
             raise Unanswered(f"{self.name} answers {method} with {status}: {text[:300]!r}")
         answer: Json = json.loads(text)

@@ -27,6 +27,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--long", action="store_true", help="apply more load and enforce time limits; needs an idle machine")
     add("--restores", type=positive, metavar="N", help="restores per history (default: 6, or 250 with --long)")
 
+    add = parser.getgroup("migration", "migration scenarios").addoption
+    add("--etcd", default="etcd", metavar="PATH", help="etcd binary, next to its etcdctl (default: from PATH)")
+    add("--cutovers", type=positive, default=10, metavar="N", help="cutovers and rollbacks in succession (default: 10)")
+    add("--faults", type=positive, default=200, metavar="N", help="random faults to inject (default: 200)")
+
 
 def binary_path(config: pytest.Config) -> Path:
     return Path(config.getoption("--quorate") or config.rootpath / "target/release/quorate").resolve()

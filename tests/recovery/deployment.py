@@ -1,38 +1,17 @@
 """A cluster that is configured as in production, and the commands that an operator runs on its machines."""
 
 import itertools
-import json
 import secrets
 import ssl
-import subprocess
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from launcher import TIMEOUT_SECONDS, Cluster, Json, Node, Unanswered
+from launcher import Cluster, Node, Unanswered
+from operator_tools import Output, create_authority, issue_certificate, run_command
 from writer import Writer
 
 ROOT_PASSWORD = "root-password-of-the-test"
-
-
-@dataclass
-class Output:
-    """The result of a command."""
-
-    code: int
-    stdout: str
-    stderr: str
-
-    @property
-    def text(self) -> str:
-        """Both streams, with all whitespace reduced to single spaces."""
-        return " ".join(f"{self.stdout} {self.stderr}".split())
-
-    @property
-    def json(self) -> Json:
-        parsed: Json = json.loads(self.stdout)
-        return parsed
 
 
 class Deployment(Cluster):
@@ -48,7 +27,7 @@ class Deployment(Cluster):
         # Flags for all nodes that are added from now on.
         self.flags = ["--bcrypt-cost", "4"]
         for authority in ("client-ca", "peer-ca"):
-            create_certificate(folder / authority, "-addext", "keyUsage=keyCertSign")
+            create_authority(folder / authority)
 
     def close(self) -> None:
         # Killing the members first aborts any request that a writer thread is blocked on.
@@ -60,11 +39,7 @@ class Deployment(Cluster):
         for purpose, prefix in (("client", "--"), ("peer", "--peer-")):
             authority = self.folder / f"{purpose}-ca"
             stem = node.folder / purpose
-            create_certificate(
-                stem,
-                *("-CA", f"{authority}.pem", "-CAkey", f"{authority}.key"),
-                *("-addext", f"subjectAltName=IP:{node.host}", "-addext", "basicConstraints=CA:FALSE"),
-            )
+            issue_certificate(stem, authority, [node.host])
             node.flags += [f"{prefix}cert-file", f"{stem}.pem", f"{prefix}key-file", f"{stem}.key"]
         node.flags += ["--peer-trusted-ca-file", str(self.folder / "peer-ca.pem"), *self.flags]
         node.tls = ssl.create_default_context(cafile=self.folder / "client-ca.pem")
@@ -136,12 +111,7 @@ class Deployment(Cluster):
     def run(self, *arguments: str | Path, code: int | None = 0, stdin: bytes = b"", wrapper: Sequence[str] = ()) -> Output:
         """Runs the binary, and checks its exit code unless `code` is None."""
         command = [*wrapper, str(self.binary), *map(str, arguments)]
-        result = subprocess.run(
-            command, env=self.variables(), input=stdin, capture_output=True, timeout=TIMEOUT_SECONDS, check=False
-        )
-        output = Output(result.returncode, result.stdout.decode(), result.stderr.decode())
-        assert code in (None, output.code), f"{' '.join(command)}\n{output.stdout}{output.stderr}"
-        return output
+        return run_command(command, self.variables(), code=code, stdin=stdin)
 
     def recover(self, member: Node, *flags: str | Path, code: int | None = 0, stdin: bytes = b"") -> Output:
         """Runs `quorate recover` on the member's machine. It changes nothing unless the flags include --yes."""
@@ -164,10 +134,3 @@ class Deployment(Cluster):
             return output
 
         return self.wait(f"the output {words!r}", attempt, every=0.3)
-
-
-def create_certificate(stem: Path, *options: str) -> None:
-    """Writes STEM.pem and STEM.key. Without the option -CA, the certificate is a self-signed authority."""
-    key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{stem}.key"]
-    certificate = ["-x509", "-days", "365", "-subj", f"/CN={stem.name}", "-out", f"{stem}.pem"]
-    subprocess.run(["openssl", "req", *key, *certificate, *options], check=True, capture_output=True)

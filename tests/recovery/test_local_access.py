@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from deployment import ROOT_PASSWORD, Deployment, Output
+from deployment import ROOT_PASSWORD, Deployment
 from launcher import PEER_PORT, TIMEOUT_SECONDS, Node
+from operator_tools import Output
 
 SERVICE_USER = 4321
 

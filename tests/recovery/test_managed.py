@@ -15,8 +15,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from deployment import Deployment, Output
+from deployment import Deployment
 from launcher import TIMEOUT_SECONDS, Cluster, Node, Unanswered, encode
+from operator_tools import Output
 
 FAILED = 1
 NOT_NEEDED = 3
