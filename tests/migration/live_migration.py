@@ -75,7 +75,7 @@ class Migration:
             node.root_password = ROOT_PASSWORD
         if self.security.has_tls:
             stem = node.folder / "server"
-            issue_certificate(stem, self.authority, hosts)
+            issue_certificate(stem, self.authority, hosts, subject="/O=server")
             node.flags += ["--cert-file", f"{stem}.pem", "--key-file", f"{stem}.key"]
             node.flags += ["--trusted-ca-file", self.tls_files["cacert"], "--client-cert-auth"]
             node.tls = ssl.create_default_context(cafile=self.tls_files["cacert"])
