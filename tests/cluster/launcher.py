@@ -170,7 +170,8 @@ class Node:
 
     def call(self, method: str, body: Json, timeout: float = 60) -> Json:
         status, text = self.request(self.client_port, f"/v3/{method}", body, timeout)
-        needs_login = status == 401 or b"user name is empty" in text or b"revision of auth store is old" in text
+        # With client certificates, etcd answers 403 to a request without a token.
+        needs_login = status in (401, 403) or b"user name is empty" in text or b"revision of auth store is old" in text
         if needs_login and self.root_password and method != "auth/authenticate":
             self.token = None
             self.token = self.call("auth/authenticate", {"name": "root", "password": self.root_password}, timeout)["token"]
