@@ -1,6 +1,7 @@
 """Scenarios in which a cutover or a forced end could lose acknowledged writes without saying so."""
 
 import base64
+import http.client
 import itertools
 import json
 import signal
@@ -133,6 +134,33 @@ def relay_paused(pair: Pair) -> None:
     same(pair)
 
 
+def bypassing_client(pair: Pair) -> None:
+    """A cutover is refused while root writes to etcd directly, and otherwise warns that it cannot find every client."""
+    if not pair.is_etcd:
+        return
+    begin_as_root(pair)
+    member = pair.old.listed[0]
+    token = pair.old.call(member, "auth/authenticate", {"name": "root", "password": "secret"})["token"]
+    stopped = threading.Event()
+
+    def write() -> None:
+        with closing(http.client.HTTPConnection(member.host, CLIENT_PORT, timeout=TIMEOUT_SECONDS)) as client:
+            while not stopped.wait(0.01):
+                client.request("POST", "/v3/kv/put", json.dumps({"key": encode("direct")}), {"Authorization": token})
+                client.getresponse().read()
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    try:
+        pair.refused("a client bypasses the relays", *pair.words("switch", "--to", "new"))
+    finally:
+        stopped.set()
+        thread.join()
+    pair.ctl("old", "put", "still", "writable")
+    expect("the cutover warns", "cannot verify that every client uses a relay" in pair.switch())
+    same(pair)
+
+
 def status(pair: Pair) -> Json:
     """The output of `follow status`, also if it reports a problem."""
     output = pair.run(*pair.words("status", "-w", "json")).stdout
@@ -241,6 +269,7 @@ DATA_LOSS_SCENARIOS: dict[Callable[[Pair], None], int] = {
     relay_member_down: 3,
     relay_partitioned: 1,
     relay_paused: 1,
+    bypassing_client: 1,
     lag_of_stalled_copy: 1,
     lag_of_full_copy: 1,
     forced_cutover_beside_writes: 1,

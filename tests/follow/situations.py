@@ -257,6 +257,8 @@ def mistakes(pair: Pair) -> None:
     pair.ctl("old", "compaction", "4")
     pair.follow()
     stops(pair, "compacted up to revision 4")
+    pair.follow("--diverged-exit-code", "65")
+    expect("a service manager can tell that a restart is useless", pair.follower.wait_for_exit() == 65)
     expect("the copy is unchanged", pair.revision("new") == 2)
     expect("health knows", "replication is failing" in pair.ctl("new", "endpoint", "health"))
 

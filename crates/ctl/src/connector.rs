@@ -4,13 +4,13 @@ use crate::connection::{Credentials, set_up};
 use crate::endpoint::{self, Socket, Target, Tls, TlsFlags, cause, wait_until_served, without_user};
 use crate::failure::Failure;
 use crate::flags::Global;
-use crate::{ClusterFlags, authorities, login};
+use crate::{ClusterFlags, login};
 use anyhow::ensure;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use quorate_kv::follow::Side;
-use quorate_replicator::{Address, Cluster, Connector, TlsFiles, Token};
+use quorate_replicator::{Address, Cluster, Connector, Token};
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -271,19 +271,6 @@ impl Connector for Dialer {
             .map_err(io::Error::other);
         let limit = self.dial_timeout;
         Box::pin(async move { timeout(limit, target?.open_tcp()).await? })
-    }
-
-    fn tls_files(&self) -> TlsFiles {
-        let TlsFlags {
-            cacert,
-            cert,
-            key,
-            insecure_skip_tls_verify,
-        } = self.files.clone();
-        let cacert = cacert
-            .or_else(authorities::of_system)
-            .filter(|_| !insecure_skip_tls_verify);
-        TlsFiles { cacert, cert, key }
     }
 
     fn request_timeout(&self) -> Duration {

@@ -5,7 +5,6 @@ use futures::stream::FuturesUnordered;
 use quorate_migration::Proxy;
 use quorate_proxy::control::{self, Key, Tunnel};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -34,25 +33,11 @@ pub trait Connector {
     /// Opens a TCP connection to an endpoint without a TLS handshake, within a limited time.
     fn open_tcp(&self, url: &str) -> BoxFuture<'static, io::Result<TcpStream>>;
 
-    /// Returns the files that TLS connections use.
-    fn tls_files(&self) -> TlsFiles;
-
     /// Returns the timeout of one request.
     fn request_timeout(&self) -> Duration;
 
     /// Returns the flags that set the credentials, for error messages.
     fn login_flags(&self) -> &'static str;
-}
-
-/// The PEM files of a TLS client.
-#[derive(Clone, Debug, Default)]
-pub struct TlsFiles {
-    /// The CA bundle, or `None` if server certificates are not verified.
-    pub cacert: Option<PathBuf>,
-    /// The client certificate.
-    pub cert: Option<PathBuf>,
-    /// Its private key.
-    pub key: Option<PathBuf>,
 }
 
 /// A route to one member.

@@ -26,7 +26,7 @@ pub mod preflight;
 pub mod proxyless;
 
 pub use cluster::{Cluster, Connection, metric};
-pub use connector::{Address, Connector, Dial, Service, TlsFiles, Token, staggered};
+pub use connector::{Address, Connector, Dial, Service, Token, staggered};
 pub use data::leases::Renewals;
 pub use driver::host;
 pub use error::{Error, Result};

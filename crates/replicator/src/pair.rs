@@ -50,15 +50,20 @@ impl Pair {
         let pairing = self.new.pairing().await?;
         if pairing.is_active() {
             self.new.expect_id(pairing.new_id)?;
+            if pairing.takeover.is_some() {
+                // The ID changes when the replicator accepts a restored etcd.
+                self.old.adopt_id(pairing.old_id);
+            }
             self.old.expect_id(pairing.old_id)?;
+            self.old.route_by(&pairing);
         }
-        self.old.route_by(&pairing);
         Ok(pairing)
     }
 
     /// Checks that the data of the source fits into the quota of one cluster.
     pub(crate) async fn check_quota(&self, source: Side, of: Side) -> Result<()> {
-        let (source, cluster) = (self.source_and_replica(source).0, self.source_and_replica(of).0);
+        let (source, _) = self.source_and_replica(source);
+        let (cluster, _) = self.source_and_replica(of);
         let bytes = source.status().await?.db_size_in_use.unsigned_abs();
         match cluster.quota().await? {
             Some(quota) if bytes > quota => {

@@ -29,6 +29,10 @@ pub(crate) enum Follow {
         /// been restored from a snapshot of the new cluster
         #[arg(long)]
         reverse: bool,
+        /// Exit code to use if the replica has diverged or needs compacted history, so that a service manager can
+        /// avoid restarting the replicator
+        #[arg(long, value_name = "CODE", env = "QUORATE_DIVERGED_EXIT_CODE", default_value_t = code::ERROR, value_parser = clap::value_parser!(u8).range(1..))]
+        diverged_exit_code: u8,
     },
     /// Show the migration's writable cluster, replication lag and verification status; exit with code 1 if
     /// replication has an error or the copy has not been verified
@@ -100,15 +104,23 @@ impl Follow {
             Ok::<_, Failure>(proxyless::pair(old, new()?, log))
         };
         let outcome = match self {
-            Follow::Run { old, reverse } => {
+            Follow::Run {
+                old,
+                reverse,
+                diverged_exit_code,
+            } => {
                 let source = if reverse { Side::New } else { Side::Old };
-                proxyless::run(&pair(old)?, source).await
+                let outcome = proxyless::run(&pair(old)?, source).await;
+                if let Err(Error::Diverged(reason) | Error::HistoryCompacted(reason)) = outcome {
+                    return Err(Failure::with(diverged_exit_code, reason));
+                }
+                outcome
             }
             Follow::Status => return print_status(&operator::status(&new()?).await?, printer),
             Follow::Compare(old) => operator::compare(&pair(old)?).await,
             Follow::Relay { old, listen } => relay::run(&pair(old)?, listen).await,
             Follow::Switch { old, to } => operator::switch(&pair(old)?, to).await,
-            Follow::End { old, keep, force } if force => operator::force(&pair(old)?, keep).await,
+            Follow::End { old, keep, force } if force => proxyless::force_end(&pair(old)?, keep).await,
             Follow::End { old, keep, .. } => operator::end(&pair(old)?, keep).await,
         };
         Ok(output::print(&format!("{}\n", outcome?))?)
@@ -131,7 +143,9 @@ fn side() -> impl TypedValueParser<Value = Side> {
 }
 
 fn print_status(now: &Pairing, printer: Printer) -> Result<(), Failure> {
-    let (source, replica, lag) = (now.source(), now.source().other(), now.lag());
+    let source = now.source();
+    let replica = source.other();
+    let lag = now.lag();
     let is_switching = now.phase() != Phase::Following;
     let mut lines = vec![match is_switching {
         true => format!(

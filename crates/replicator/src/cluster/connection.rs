@@ -13,7 +13,7 @@ use quorate_migration::Side;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -50,9 +50,20 @@ impl Cluster {
             if let Some(connection) = current.as_ref().filter(|it| self.is_usable(it)) {
                 return Ok(Rc::clone(connection));
             }
+            if let Some((at, error)) = &*self.rejection.borrow()
+                && at.elapsed() < LOGIN_PAUSE
+            {
+                return Err(error.clone());
+            }
             let mut reason = "no member responded".to_owned();
             let connect = Box::pin(self.connect(&mut reason));
             let connected = timeout(self.connector.request_timeout(), connect).await;
+            // A fence without proxies changes the valid credentials, so a rejection may be outdated immediately.
+            if let Ok(Err(error @ Error::Login { .. })) = &connected
+                && !self.may_have_fence_user
+            {
+                self.rejection.replace(Some((Instant::now(), error.clone())));
+            }
             *current = Some(Rc::new(connected.map_err(|_| self.unreachable(reason))??));
         }
     }
@@ -196,4 +207,6 @@ impl Cluster {
     }
 }
 
+/// Keeps retries with a wrong password from occupying a core of the server.
+const LOGIN_PAUSE: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -8,7 +8,7 @@ mod routes;
 pub use connection::Connection;
 
 use crate::data::users::Users;
-use crate::{Address, Connector, Error, Result, TlsFiles, Token, staggered};
+use crate::{Address, Connector, Error, Result, Token, staggered};
 use bytes::Bytes;
 use connection::Admission;
 use futures::StreamExt;
@@ -25,7 +25,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Status};
 
 /// A client for one cluster, which fails over between its members.
@@ -42,6 +42,8 @@ pub struct Cluster {
     admission: Admission,
     token: Rc<RefCell<Option<Token>>>,
     needs_login: Cell<bool>,
+    /// The last rejection of the credentials, with its time.
+    rejection: RefCell<Option<(Instant, Error)>>,
     /// True if a fence without proxies may have enabled authentication, with a user for the replicator.
     pub(crate) may_have_fence_user: bool,
     connection: Mutex<Option<Rc<Connection>>>,
@@ -69,6 +71,7 @@ impl Cluster {
             admission: Admission::Serving,
             token: Rc::default(),
             needs_login: Cell::new(true),
+            rejection: RefCell::default(),
             may_have_fence_user: false,
             connection: Mutex::default(),
             leader: RefCell::default(),
@@ -79,17 +82,27 @@ impl Cluster {
         }
     }
 
-    /// Returns the files that TLS connections to this cluster use.
-    pub fn tls_files(&self) -> TlsFiles {
-        self.connector.tls_files()
+    /// Expects this ID from now on, and discards what is known about a cluster that had another one.
+    pub(crate) fn adopt_id(&self, id: u64) {
+        if self.id.replace(Some(id)).is_some_and(|known| known != id) {
+            self.reset(Some(id));
+        }
     }
 
-    /// Refuses every cluster with another id from now on.
+    /// Discards what is known about the cluster, because it may have been replaced.
+    pub(crate) fn reset(&self, id: Option<u64>) {
+        self.id.set(id);
+        self.oldest.set(1);
+        self.known_users.take();
+        self.reconnect();
+    }
+
+    /// Rejects every cluster with another ID from now on.
     pub(crate) fn expect_id(&self, id: u64) -> Result<()> {
         match self.id.get().filter(|known| *known != id) {
             Some(known) => Err(Error::Configuration(format!(
                 "cluster ID mismatch: {self} is not the cluster that this migration was started with (IDs \
-                 {known:x} and {id:x}); check --old and --endpoints"
+                 {known:x} and {id:x}); check the endpoints of both clusters"
             ))),
             None => {
                 self.id.set(Some(id));

@@ -8,12 +8,12 @@ use quorate_migration::{Pairing, Phase, Side};
 impl Pair {
     /// Pairs the clusters, unless they are paired. Nothing is changed before all checks have passed.
     pub(crate) async fn begin(&self, source: Side) -> Result<()> {
-        let stored = self.pairing().await?;
+        let stored = self.proxyless_pairing().await?;
         let old_id = match self.old.connection().await {
             Err(error) if error.needs_operator() || matches!(error, Error::Login { .. }) => {
                 return Err(error);
             }
-            // An interrupted switch must be undone even if the old cluster is down.
+            // An interrupted cutover must be aborted even if the old cluster is down.
             _ if stored.is_active() => return Ok(()),
             connection => connection?.id,
         };
@@ -57,7 +57,7 @@ impl Pair {
         self.new.store(stored.epoch, pairing).await
     }
 
-    /// Refuses to copy a closed cluster, or to close one that clients may use.
+    /// Refuses to replicate from a fenced cluster, or to fence one that clients may use.
     async fn check_roles(&self, stored: &Pairing, source: Side) -> Result<()> {
         let (from, replica) = self.source_and_replica(source);
         if source == Side::Old && stored.phase() == Phase::Ended {
@@ -76,13 +76,13 @@ impl Pair {
         }
         from.users().await?.check_names()?;
         let is_empty = self.new.revision().await? == 1 && self.new.users().await?.revision == Some(1);
-        match source == Side::New || stored.is_closed || is_empty {
-            true => resumable_revision(from, replica).await.map(drop),
-            false => Err(Error::Configuration(
-                "cannot start replication: the new cluster is writable and already contains data; \
-                 recreate it from a snapshot of the old cluster with `quorate snapshot restore --follow`"
-                    .to_owned(),
-            )),
+        if source == Side::New || stored.is_closed || is_empty {
+            return resumable_revision(from, replica).await.map(drop);
         }
+        Err(Error::Configuration(
+            "cannot start replication: the new cluster is writable and already contains data; \
+                 recreate it from a snapshot of the old cluster with `quorate snapshot restore --follow`"
+                .to_owned(),
+        ))
     }
 }

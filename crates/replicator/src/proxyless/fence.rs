@@ -1,9 +1,10 @@
-//! Closes the old cluster to clients, and opens it again.
+//! Fences the old cluster from within, and unfences it.
 //!
-//! A Quorate gets a copy of the pairing. An etcd is closed in two steps. The alarm CORRUPT *freezes* it at once, with its
-//! leases. Then its users are closed. Once the relays' leases have expired, the alarm is lifted, so that the follower can write.
+//! A Quorate cluster receives a copy of the pairing. An etcd is fenced in two steps. A CORRUPT alarm *freezes* it
+//! immediately, including its leases, and then its users are suspended. Once the relays' leases have expired, the alarm
+//! is disarmed, so that the replicator can write.
 //!
-//! Each alarm has the epoch that raised it in place of a member's id, so a late request cannot lift a later one.
+//! An alarm's member ID holds the epoch that raised it, so a delayed request cannot disarm a later alarm.
 
 use super::relay_lease;
 use crate::cluster::Cluster;
@@ -13,20 +14,22 @@ use quorate_etcd_api::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_kv::follow::{Pairing, Side};
 
 impl Cluster {
-    /// True if no follower has frozen or closed this cluster.
+    /// True if no replicator has fenced this cluster.
     pub(crate) async fn is_open(&self) -> Result<bool> {
-        match self.is_etcd().await? {
-            // The users are closed before the alarm is lifted, so they are read after it.
-            true => Ok(self.freezes().await?.is_empty() && !self.has_closed_users().await?),
-            false => Ok(!self.pairing().await?.is_closed),
+        if self.is_etcd().await? {
+            // The users are suspended before the alarm is lifted, so they are read after it.
+            Ok(self.freezes().await?.is_empty() && !self.has_closed_users().await?)
+        } else {
+            Ok(!self.pairing().await?.is_closed)
         }
     }
 
     /// Stops all writes of clients, and the expiry of leases.
     pub(crate) async fn freeze(&self, pairing: &Pairing) -> Result<()> {
-        match self.is_etcd().await? {
-            true => self.alarm(AlarmAction::Activate, alarm_id(pairing)).await,
-            false => self.copy_pairing(pairing, Side::New).await,
+        if self.is_etcd().await? {
+            self.alarm(AlarmAction::Activate, alarm_id(pairing)).await
+        } else {
+            self.copy_pairing(pairing, Side::New).await
         }
     }
 
@@ -44,10 +47,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Opens the cluster if it is the source, and otherwise closes it to all but the follower.
+    /// Unfences the cluster if it is the source, and otherwise fences it against all clients except the replicator.
     pub(crate) async fn settle(&self, pairing: &Pairing) -> Result<()> {
         self.check_not_forced_open(pairing).await?;
-        // A switch that was refused has changed no users. They may be closed for a third cluster.
+        // An aborted attempt has changed no users. They may be suspended for a third cluster.
         if pairing.refusal.is_none() && self.is_etcd().await? {
             let users = self.users().await?;
             let is_foreign = |id: &u64| id & !EPOCH_BITS != alarm_id(pairing) & !EPOCH_BITS;
@@ -69,51 +72,66 @@ impl Cluster {
         self.unfreeze(pairing).await
     }
 
-    /// Checks that the cluster is still open or closed as the pairing says. It lifts a freeze that has come late.
+    /// Checks that the cluster is fenced exactly if it is the replica, and undoes a delayed freeze.
     pub(crate) async fn check_settled(&self, pairing: &Pairing) -> Result<()> {
         self.check_not_forced_open(pairing).await?;
         self.unfreeze(pairing).await?;
-        match pairing.source() == Side::Old && !self.is_open().await? {
-            true => Err(Error::Failed(format!(
+        if pairing.source() == Side::Old && !self.is_open().await? {
+            Err(Error::Failed(format!(
                 "{self} should be writable but is fenced (rejecting client writes); another migration may \
                  have fenced it during a cutover to a different cluster"
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
+    }
+
+    /// Checks that the fence has held throughout a drain.
+    pub(crate) async fn check_fenced(&self) -> Result<()> {
+        // In etcd 3.5, a second alarm replaces the effect of the first.
+        if !self.is_open().await? && self.alarms().await?.len() <= 1 {
+            return Ok(());
+        }
+        Err(Error::Failed(
+            "cannot confirm that writes have stopped for the cutover; the cutover uses an alarm to \
+             block writes, so check whether an alarm was raised or disarmed on the old cluster, then retry"
+                .to_owned(),
+        ))
     }
 
     async fn check_not_forced_open(&self, pairing: &Pairing) -> Result<()> {
-        match pairing.source() == Side::New && self.is_open().await? {
-            true => Err(Error::Configuration(format!("{self} {FORCED_OPEN}"))),
-            false => Ok(()),
+        if pairing.source() == Side::New && self.is_open().await? {
+            Err(Error::Configuration(format!("{self} {FORCED_OPEN}")))
+        } else {
+            Ok(())
         }
     }
 
-    /// The ids of the alarms that followers have raised.
+    /// The ids of the alarms that replicators have raised.
     async fn freezes(&self) -> Result<Vec<u64>> {
         let ids = self.alarms().await?.into_iter().map(|alarm| alarm.member_id);
         Ok(ids.filter(|id| id >> 48 == ALARM_PREFIX).collect())
     }
 
     async fn alarm(&self, action: AlarmAction, member_id: u64) -> Result<()> {
-        let (action, alarm) = (action.into(), AlarmType::Corrupt.into());
         let request = AlarmRequest {
-            action,
+            action: action.into(),
             member_id,
-            alarm,
+            alarm: AlarmType::Corrupt.into(),
         };
         self.call("Maintenance/Alarm", &request).await
     }
 
     async fn copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {
-        let (stored, mut copy) = (self.pairing().await?, pairing.clone());
+        let stored = self.pairing().await?;
+        let mut copy = pairing.clone();
         copy.is_closed = writable == Side::New;
-        // A cluster that another pair has left closed may follow again, but an end must not open it.
+        // A cluster that another migration left fenced may become a replica again, but an end must not unfence it.
         let is_bound = stored.is_active() || (stored.is_closed && !pairing.is_active());
         if is_bound && has_partner(pairing) && stored.new_id != pairing.new_id {
             return Err(Error::Failed(format!("{self} {TAKEN}")));
         } else if !pairing.is_active() {
-            // The end overrules every follower, even one whose epoch the operator could not read.
+            // The end overrules every replicator, even one whose epoch the operator could not read.
             copy.epoch = stored.epoch.max(pairing.epoch) + END_EPOCHS;
         } else if stored.epoch > pairing.epoch {
             return Err(Error::Failed(format!(
@@ -127,7 +145,7 @@ impl Cluster {
 }
 
 /// True if the pairing names two clusters. That of a forced end names none if the new cluster does not answer or was
-/// never paired. Only such an end overrules the followers of all pairs.
+/// never paired. Only such an end overrules the replicators of all pairs.
 pub(crate) fn has_partner(pairing: &Pairing) -> bool {
     pairing.old_id != pairing.new_id
 }
@@ -143,5 +161,5 @@ pub(crate) const TAKEN: &str = "belongs to another migration with a different Qu
      `quorate docs migration troubleshooting-a-live-migration`";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;
-/// More epochs than a follower goes through before it finds the cluster open.
+/// More epochs than a replicator goes through before it finds the cluster open.
 const END_EPOCHS: u64 = 1 << 16;

@@ -1,7 +1,7 @@
 //! One address for clients, which leads to the cluster that accepts writes.
 //!
-//! - It passes bytes on and reads none, so TLS and logins stay between the client and the member.
-//! - During a switch it closes its connections and lets new ones wait. Clients take that for the restart of a member.
+//! - It forwards bytes without parsing them, so TLS and authentication stay between the client and the member.
+//! - During a cutover it closes its connections and lets new ones wait. To clients, this looks like a member restart.
 //! - If it misses a cutover, a Quorate refuses the writes. An etcd would accept those of root, so traffic to and from the
 //!   old cluster needs a [`RelayLease`].
 
@@ -34,7 +34,8 @@ pub async fn run(pair: &Pair, address: SocketAddr) -> Result<String> {
         "relay started; client connections are queued until the new cluster is set up for replication and \
          exactly one cluster accepts writes",
     );
-    let (mut route, mut last) = (None, None);
+    let mut route = None;
+    let mut last = None;
     let lease = RelayLease::expired();
     loop {
         last = route.or(last);
@@ -48,6 +49,12 @@ pub async fn run(pair: &Pair, address: SocketAddr) -> Result<String> {
             |side| format!("forwarding client connections to the {side} cluster"),
         ));
     }
+}
+
+/// Gives the relays time to see a drain, so that their clients wait instead of being rejected. Relays do not register,
+/// so they cannot confirm. Safety does not depend on this delay: a relay that misses it is stopped by its lease.
+pub(crate) async fn allow_time_to_pause() {
+    sleep(4 * POLL).await;
 }
 
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
@@ -86,7 +93,7 @@ async fn next_route(
                 // The old cluster's clients must not depend on the new one. But only the pairing leads back from that.
                 match pair.old.is_open().await {
                     Ok(is_open) if current != Some(Side::New) => is_open.then_some(Side::Old),
-                    // A closed etcd accepts the writes of root, so a relay that is locked out must not stay there.
+                    // A fenced etcd accepts the writes of root, so a relay that is locked out must not stay there.
                     Err(error) if matches!(error, Error::Login { .. }) && current == Some(Side::Old) => None,
                     Ok(_) | Err(_) => current,
                 }
@@ -106,20 +113,20 @@ async fn route_by_pairing(
     last: Option<Side>,
 ) -> Result<Option<Side>> {
     let read_start = Instant::now();
-    let pairing = pair.pairing().await?;
+    let pairing = pair.proxyless_pairing().await?;
     if pairing.is_active() && pairing.source() == Side::Old {
         lease.renew(read_start);
     }
     let is_switching = current.is_none() && last.is_some();
     Ok(match (pairing.phase(), pairing.source()) {
-        // A cluster that was lost during a switch returns with it, after the old one was opened by force.
+        // A cluster that was lost during a cutover returns with it, after the old one was opened by force.
         (Phase::Draining, Side::New) if current == Some(Side::Old) && pair.old.is_open().await? => current,
         (Phase::Draining, _) => None,
         (_, source) if current == Some(source) => current,
         (Phase::Unpaired, _) if !pairing.is_closed => current,
         (_, Side::Old) => pair.old.is_open().await?.then_some(Side::Old),
         (Phase::Ended, Side::New) => Some(Side::New),
-        // Clients that wait for a switch must not wait for the old cluster too.
+        // Clients that wait for a cutover must not wait for the old cluster too.
         (_, Side::New) if is_switching => Some(Side::New),
         // The old cluster may have been opened by force, while the new one was taken for lost.
         (_, Side::New) => match pair.old.is_open().await {

@@ -1,0 +1,132 @@
+//! Prepares a cutover or rollback. Everything that is slow or likely to fail happens here, while clients still write.
+
+use super::{Driver, Job};
+use crate::{Error, Renewals, Result, preflight};
+use futures::future::join_all;
+use quorate_migration::replicator::{Abort, Outcome, is_overridden};
+use quorate_migration::{Side, throttle};
+use std::time::Duration;
+use tokio::select;
+use tokio::time::{Instant, sleep};
+
+impl Driver<'_> {
+    pub(super) async fn prepare(&self) -> Result<Outcome> {
+        let reports = self.push_directive().await;
+        if is_overridden(&self.current(), &reports) {
+            return Ok(Outcome::Reported(reports));
+        }
+        // The preflight check contacts the proxies itself, and this problem may concern one that was just abandoned.
+        self.problems.clear(Job::Proxies);
+        select! {
+            error = Box::pin(self.replay(|| ())) => Err(error),
+            outcome = Box::pin(self.check_and_catch_up()) => outcome,
+        }
+    }
+
+    async fn check_and_catch_up(&self) -> Result<Outcome> {
+        let (source, replica) = self.source_and_replica();
+        if self.has_takeover() {
+            let findings = preflight::run(self.pair, &self.current(), replica.side).await;
+            match findings.abort() {
+                Some(Abort::Unreachable(Side::Old)) => {
+                    return Err(self
+                        .pair
+                        .old
+                        .unreachable("it has no quorum; start its members, and retry".to_owned()));
+                }
+                Some(reason) => return Ok(Outcome::Failed(reason)),
+                None => self.connect_to_old_voters().await,
+            }
+        } else {
+            self.pair.check_without_proxies(&self.current()).await?;
+        }
+        self.data().verify().await?;
+        source.forget_passwords();
+        self.copy_users().await?;
+        self.pair.compare_leases().await?;
+
+        let plan = throttle::plan(&self.current());
+        self.update_takeover(|takeover| takeover.write_limit = plan.write_limit);
+        self.reduce_lag().await?;
+        // Clients cannot renew their leases during the pause, and an expiry after the drain would make etcd diverge.
+        Renewals::default().renew(&self.pair.old).await?;
+        self.reduce_lag().await?;
+        Ok(Outcome::Prepared)
+    }
+
+    /// Keeps the members that commit a proposal. The preflight check has decided whether the others may be missing.
+    async fn connect_to_old_voters(&self) {
+        let probes = self
+            .old_members()
+            .into_iter()
+            .map(async |member| member.alarms().await.is_ok().then_some(member));
+        self.old_voters
+            .set(join_all(probes).await.into_iter().flatten().collect());
+    }
+
+    /// Waits until replication and verification are only a moment behind. Any backlog is acceptable while it shrinks.
+    async fn reduce_lag(&self) -> Result<()> {
+        let (source, _) = self.source_and_replica();
+        let catch_up = async {
+            loop {
+                let start = Instant::now();
+                let goal = source.revision().await?;
+                while self.data().verify().await? < goal {
+                    sleep(POLL).await;
+                }
+                if start.elapsed() < MAX_LAG {
+                    return Ok(());
+                }
+            }
+        };
+        select! {
+            outcome = catch_up => outcome,
+            error = self.throttle_until_stalled() => Err(error),
+        }
+    }
+
+    async fn throttle_until_stalled(&self) -> Error {
+        let mut before = self.current();
+        let mut smallest_lag = i64::MAX;
+        let mut last_progress = Instant::now();
+        while last_progress.elapsed() < STALL_TIMEOUT {
+            sleep(PROGRESS_INTERVAL).await;
+            let now = self.current();
+            let replicated = now.target_revision - before.target_revision;
+            let written = now.source_revision - before.source_revision;
+            // Throttling cannot help a replica that accepts nothing.
+            let is_outpaced = replicated > 0 && written > replicated * 3 / 4;
+            if is_outpaced && now.source() == Side::New {
+                let rate = replicated.unsigned_abs() / PROGRESS_INTERVAL.as_secs();
+                self.update_takeover(|it| it.write_limit = Some(throttle::tighten(it.write_limit, rate)));
+            }
+            // The lag grows until a lower limit takes effect. The limit only falls, so this ends.
+            let has_tightened = write_limit(&now) != write_limit(&before);
+            if now.lag() < smallest_lag || has_tightened {
+                smallest_lag = now.lag();
+                last_progress = Instant::now();
+            }
+            before = now;
+        }
+        let (_, replica) = self.source_and_replica();
+        let remedy = before
+            .problems
+            .first()
+            .map_or("reduce the write rate, and retry", String::as_str);
+        Error::Failed(format!(
+            "timed out waiting for {replica} to catch up: its lag of {} revisions has not decreased for \
+             {STALL_TIMEOUT:?}; {remedy}",
+            before.lag()
+        ))
+    }
+}
+
+fn write_limit(pairing: &quorate_migration::Pairing) -> Option<u64> {
+    pairing.takeover.as_ref()?.write_limit
+}
+
+const POLL: Duration = Duration::from_millis(20);
+/// Clients are paused only when the replica is less than this far behind.
+const MAX_LAG: Duration = Duration::from_millis(400);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
