@@ -20,6 +20,20 @@ pub use unary::Untyped;
 /// that go through all methods.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptor.bin");
 
+/// The request metadata with which `MemberList` returns the members' own client URLs during a live migration, instead
+/// of those of the proxies.
+#[doc(hidden)]
+pub const OWN_MEMBER_URLS: &str = "quorate-member-urls";
+
+/// Returns a request that has the metadata [`OWN_MEMBER_URLS`].
+#[doc(hidden)]
+pub fn own_member_urls<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    let value = tonic::metadata::MetadataValue::from_static("own");
+    request.metadata_mut().insert(OWN_MEMBER_URLS, value);
+    request
+}
+
 /// Declares a module for a generated package. Our lints are off in it, because generated code has its own style.
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {

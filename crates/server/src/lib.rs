@@ -24,7 +24,6 @@ mod connection;
 mod corruption;
 mod dashboard;
 mod etcd_guard;
-mod following;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -35,6 +34,7 @@ mod log_space;
 mod managed;
 mod member_names;
 mod metrics;
+mod migration;
 mod node;
 mod pages;
 mod process;
@@ -64,6 +64,8 @@ pub use connection::security::{ClientName, ClientTls, CommonNames, MemberTls, Se
 pub use corruption::CorruptionChecks;
 pub use dashboard::DashboardMode;
 pub use managed::ManagedServer;
+#[doc(hidden)]
+pub use migration::hosting::ReplicatorHost;
 pub use pages::web::Web;
 pub use process::ServerProcess;
 pub use quorate::archive;

@@ -137,6 +137,7 @@ impl Node {
             .needs_values()
             .then(|| (caller.clone(), Box::new(command.clone())));
         let may_grow = command.may_grow();
+        let is_throttled = self.is_throttled(&caller, &command);
         // The mark makes the entry unique. So this member can find out whether the entry was committed, even
         // if the leader that received it has died.
         let mark = self.next_mark.fetch_add(1, Ordering::Relaxed);
@@ -144,6 +145,9 @@ impl Node {
         // The mark is not part of the request, so it does not count against the client's limit.
         if bytes.len() - Proposal::NONCE_BYTES > self.config.limits.max_request_bytes {
             return Err(EtcdError::RequestTooLarge.into());
+        }
+        if is_throttled {
+            Box::pin(self.throttle(bytes.len())).await?;
         }
         self.space.log.check_available()?;
         // Commands that cannot grow the keyspace are always accepted: deletions and compactions free space.

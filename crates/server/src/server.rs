@@ -37,6 +37,8 @@ use crate::keyspace::machine::{KvMachine, Shared};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::Meter;
 use crate::metrics::{Metrics, ReplicaObserver};
+use crate::migration::hosting::{self, ReplicatorHost, ReplicatorRequests};
+use crate::migration::{self, Migration};
 use crate::node::{Node, Parts};
 use crate::pages::http::Pages;
 use crate::process::ProcessStart;
@@ -58,6 +60,7 @@ pub struct Server {
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
     markers: MarkerKeeper,
+    replicator_host: Option<ReplicatorHost>,
 }
 
 /// The settings of a member beside its [`ServerConfig`].
@@ -75,6 +78,10 @@ pub struct StartOptions {
     pub peer_client_pair: Option<quorate::KeyPairFiles>,
     /// The leadership moves to the voter with the highest priority that can lead.
     pub leader_priority: u32,
+    /// True if the caller runs a replicator through [`Server::replicator_host`]. An empty cluster then serves no data
+    /// until that replicator has loaded it.
+    #[doc(hidden)]
+    pub hosts_replicator: bool,
 }
 
 /// The bound ports on which a member serves clients and probes.
@@ -167,7 +174,7 @@ impl Server {
 
         let mut registry = Registry::default();
         let methods = Methods::new(&mut registry, config.warn_after.unary);
-        let shared = Arc::new(shared(&config));
+        let shared = Arc::new(shared(&config, &options));
         registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
         let metrics = Arc::new(Metrics::new(registry));
 
@@ -241,6 +248,7 @@ impl Server {
             stop: signals.stop,
             tasks: JoinSet::new(),
             markers,
+            replicator_host: None,
         };
         server.open(ports, Arc::new(router), Arc::new(pages));
         let priority = Priority(options.leader_priority);
@@ -282,6 +290,12 @@ impl Server {
     /// True if the member is the leader.
     pub fn is_leader(&self) -> bool {
         self.node.is_leader()
+    }
+
+    /// The interface for the replicator of a live migration, if [`StartOptions::hosts_replicator`] is set.
+    #[doc(hidden)]
+    pub fn replicator_host(&self) -> Option<&ReplicatorHost> {
+        self.replicator_host.as_ref()
     }
 
     /// Waits for one more turn of the replica's main loop. Never returns if the loop hangs or has ended.
@@ -326,6 +340,9 @@ impl Server {
         let connections = Arc::new(ClientConnections::new(per_address, limits.handshakes(), refused));
         let tls = ports.tls.as_ref();
 
+        if self.node.shared().migration.has_flag {
+            self.host_replicator(Arc::clone(&router), &connections);
+        }
         self.serve(ports.clients, router, &connections, tls, &self.ready.clone());
         // Pages are served from the start, over either version of HTTP: probes must work before the member is
         // ready.
@@ -337,6 +354,20 @@ impl Server {
             self.spawn(health::follow_certificates(node, Arc::clone(&tls)));
             self.spawn(async move { tls.keep_fresh().await });
         }
+    }
+
+    fn host_replicator(&mut self, router: Arc<dyn RequestHandler>, connections: &Arc<ClientConnections>) {
+        let is_chosen = watch::Sender::new(false);
+        let (host, listener) = ReplicatorHost::new(is_chosen.subscribe());
+        self.replicator_host = Some(host);
+        self.spawn(hosting::choose_host(Arc::clone(&self.node), is_chosen));
+
+        let binding = Binding {
+            listener,
+            urls: Vec::new(),
+        };
+        let handler = Arc::new(ReplicatorRequests(router));
+        self.serve(vec![binding], handler, connections, None, &self.ready.clone());
     }
 
     fn serve(
@@ -353,6 +384,7 @@ impl Server {
                 tls: tls.filter(|_| binding.serves(Scheme::Https)).cloned(),
                 is_plain_served: binding.serves(Scheme::Http),
                 connections: Arc::clone(connections),
+                proxies: self.node.shared().migration.proxy_addresses.clone(),
                 budget: Arc::clone(&self.node.shared().budget),
                 max_concurrent_streams: config.limits.max_concurrent_streams,
                 keep_alive: config.keep_alive,
@@ -400,6 +432,9 @@ impl Server {
             Box::pin(space::watch(node())),
             Box::pin(alarms::follow(node())),
             Box::pin(health::follow_alarms(node())),
+            Box::pin(migration::diagnosis::report_findings(node())),
+            Box::pin(migration::proxies::resolve_addresses(node())),
+            Box::pin(migration::retention::complete_compactions(node())),
         ]));
         self.health_task
             .spawn(health::serve_status(node(), self.health.clone()));
@@ -420,13 +455,18 @@ impl Server {
     }
 }
 
-fn shared(config: &ServerConfig) -> Shared {
+fn shared(config: &ServerConfig, options: &StartOptions) -> Shared {
     let watches = WatchConfig {
         stream_bytes: config.limits.watch_buffer_bytes,
         response_bytes: config.limits.watch_fragment_bytes(),
         progress_interval: config.watch_progress_interval,
     };
-    Shared::new(watches, config.auth.simple_ttl, Memory::of(&config.limits))
+    Shared::new(
+        watches,
+        config.auth.simple_ttl,
+        Memory::of(&config.limits),
+        Migration::new(options),
+    )
 }
 
 /// Determines the ids of the member. A new member that joins a cluster asks the other members for them.

@@ -12,6 +12,7 @@ use quorate_etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, StatusRequest, StatusResponse,
 };
+use quorate_etcd_api::own_member_urls;
 use quorate_server::{Scheme, Url};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -194,7 +195,7 @@ impl Cluster {
     async fn list(&self) -> anyhow::Result<(Vec<Member>, UnstartedNames)> {
         let list = async |mut client: ClusterClient<AuthenticatedChannel>| {
             let request = MemberListRequest { linearizable: true };
-            let response = client.member_list(request).await?;
+            let response = client.member_list(own_member_urls(request)).await?;
             self.roles.replace(Roles::of(response.metadata()));
             let names = UnstartedNames::of(response.metadata());
             Ok((response.into_inner().members, names))

@@ -14,6 +14,7 @@ use quorate_etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberRemoveRequest, MemberUpdateRequest, ResponseHeader,
 };
+use quorate_etcd_api::own_member_urls;
 use std::ffi::OsString;
 
 /// The commands of `member`.
@@ -112,7 +113,7 @@ impl Members {
 /// If the server refuses it.
 pub(super) async fn list(client: &Client) -> Result<MemberListResponse, Failure> {
     let request = MemberListRequest { linearizable: true };
-    let list = async |service| cluster(service).member_list(request).await;
+    let list = async |service| cluster(service).member_list(own_member_urls(request)).await;
     client.ask(Idempotency::Idempotent, list).await
 }
 

@@ -269,6 +269,32 @@ causes! {
         "Start all members, and check that their volumes are mounted. If the data is lost, restore a backup.",
         server: "Start all members, and check that their data and backup volumes are mounted. If the data \
          is lost, run `quorate recover --source PATH` with a snapshot file or a backup location.";
+    /// The replica of a live migration is loading a snapshot. Only the server reports this cause and the following five.
+    MigrationLoading = "migration_loading",
+        "Start all members, and wait for the load to complete. The source keeps serving its clients.";
+    /// The replicator of a live migration is not running, or reports a problem.
+    MigrationStalled = "migration_stalled",
+        "The source keeps serving its clients. Start all members, and fix the replicator's problems, which \
+         are in the leader's log and which `quorate status` shows to root. If you use `quorate ctl follow run`, \
+         start it, and check `quorate ctl follow status`.";
+    /// The two clusters of a live migration have different data.
+    MigrationDiverged = "migration_diverged",
+        "The source keeps serving its clients. Stop any client that writes to the replica, and run \
+         `quorate migrate check` to see the difference and how to repair it.";
+    /// A member's flags or release do not suit the state of a live migration.
+    MigrationSettings = "migration_settings",
+        "Until `quorate migrate finish`, run all members with the same release and the same --replicate-from \
+         flags. Otherwise, remove these flags (see `quorate docs migration`).";
+    /// The cluster is configured as a replica, but has its own data.
+    MigrationSkipped = "migration_skipped",
+        "A recovery or restore also has this effect, because it ends a live migration. If this cluster should \
+         serve the clients, stop the other cluster and remove --replicate-from. If the other cluster serves them, \
+         keep clients away from this one, and replace it with a cluster that has empty data directories and a new \
+         backup location.";
+    /// A live migration has ended in favor of the other cluster.
+    MigrationEnded = "migration_ended",
+        "Stop this cluster. After a forced rollback, first save a snapshot of it, because it may have writes that \
+         the other cluster lacks.";
 }
 
 impl Finding {

@@ -44,6 +44,8 @@ pub(crate) enum PresentedCredentials {
     Token(Token),
     /// The common name of the client's certificate.
     Name(ClientName),
+    /// The connection of the replicator in this process, which acts with the member's own permissions.
+    Replicator,
 }
 
 impl PresentedCredentials {
@@ -188,6 +190,9 @@ impl Node {
 
     /// The credentials in a request. A token takes precedence over a certificate.
     pub(crate) fn evidence(&self, headers: &HeaderMap, extensions: &Extensions) -> PresentedCredentials {
+        if self.is_from_replicator(extensions) {
+            return PresentedCredentials::Replicator;
+        }
         if let Some(token) = Token::of(headers) {
             return PresentedCredentials::Token(token);
         }
@@ -258,7 +263,8 @@ impl Node {
         if let PresentedCredentials::Nothing = evidence {
             return Ok(Caller::Anonymous);
         }
-        if self.shared().auth_status().switch == AuthSwitch::Off {
+        let is_replicator = matches!(evidence, PresentedCredentials::Replicator);
+        if !is_replicator && self.shared().auth_status().switch == AuthSwitch::Off {
             if !self.is_catching_up() {
                 return Ok(Caller::Anonymous);
             }
@@ -270,6 +276,7 @@ impl Node {
         }
         match evidence {
             PresentedCredentials::Nothing => Ok(Caller::Anonymous),
+            PresentedCredentials::Replicator => Ok(Caller::Member),
             PresentedCredentials::Token(token) => self.identify_by_token(token).await,
             PresentedCredentials::Name(name) => {
                 let revision = self.shared().auth_status().revision;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_kv::{Caller, Command, Revision};
+use quorate_kv::{Caller, Revision};
 
 use crate::bool_channel::raised;
 use crate::node::Node;
@@ -36,10 +36,11 @@ pub(crate) async fn compact(node: Arc<Node>, policy: AutoCompaction) {
         let Some(revision) = schedule.due(shared.now(), shared.revision()) else {
             continue;
         };
-        if !node.is_leader() || shared.following.is_closed() {
+        let is_replica = shared.migration.is_fenced() || shared.migration.is_in_first_load();
+        if !node.is_leader() || is_replica {
             continue;
         }
-        match node.propose(Caller::Member, Command::Compact { revision }).await {
+        match node.compact(Caller::Member, revision).await {
             Ok(_) => tracing::info!(revision = revision.0, "completed automatic compaction"),
             Err(status) => {
                 let error = status.message();

@@ -38,6 +38,15 @@ impl Node {
         members.collect()
     }
 
+    /// The members that have announced a release without `feature`.
+    pub(crate) fn started_members_without(&self, feature: Feature) -> Vec<NodeId> {
+        let features = self.announced().features.borrow();
+        appliers(&self.raft().configuration)
+            .filter(|member| features.get(member).is_some_and(|known| !known.has(feature)))
+            .map(|member| NodeId(member.0))
+            .collect()
+    }
+
     /// The etcd version of the whole cluster: the lowest among the members that have been started.
     pub(crate) fn cluster_version(&self) -> &'static str {
         let features = self.announced().features.borrow();

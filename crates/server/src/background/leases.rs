@@ -75,7 +75,7 @@ async fn end_expired(node: &Arc<Node>, probed: &Notify) {
 async fn next_batch(node: &Node) -> Option<Vec<(LeaseId, LeaseEpoch)>> {
     let shared = node.shared();
     let is_revocation_due = node.is_leader() && shared.leases.lock().has_expired(shared.now());
-    if !is_revocation_due || shared.following.is_closed() {
+    if !is_revocation_due || shared.migration.is_fenced() {
         return None;
     }
     let expired = answer!(node.read_local(Query::ExpiredLeases).await.ok()?, ExpiredLeases);
@@ -115,7 +115,7 @@ async fn propose_probes(node: &Node, probed: &Notify) {
     let shared = node.shared();
     loop {
         next_beat(POLL_INTERVAL).await;
-        if !node.is_leader() || shared.following.is_closed() {
+        if !node.is_leader() || shared.migration.is_fenced() {
             continue;
         }
         let Some(probe) = shared.leases.lock().probe(shared.now()) else {

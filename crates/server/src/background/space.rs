@@ -346,8 +346,10 @@ impl Watch {
         let is_in_the_way = kept.index_bytes as u64 > space.index.margin() && all > space.index.bytes();
         if is_in_the_way && used.revision() > kept.revision {
             let revision = Revision(kept.revision.0 + 1);
+            let limit = self.node.compaction_limit().await;
+            let is_permitted = limit.is_ok_and(|limit| limit.is_none_or(|limit| revision <= limit));
             // A failure is tried again at the next look, unless a client has compacted further.
-            if self.propose(Command::Compact { revision }).await.is_ok() {
+            if is_permitted && self.propose(Command::Compact { revision }).await.is_ok() {
                 tracing::info!(
                     revision = revision.0,
                     "compacted one additional revision to free the memory used by keys that were deleted at \

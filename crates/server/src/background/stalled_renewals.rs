@@ -35,7 +35,7 @@ async fn ttl_during_stall(node: &Node, caller: &Caller, id: LeaseId) -> i64 {
     loop {
         let is_due = shared.leases.lock().needs_early_answer(id, shared.now());
         if is_due
-            && !shared.following.is_closed()
+            && !shared.migration.is_fenced()
             && node.members_without(Feature::BoundedLeaseTime).is_empty()
             && let Ok(answer) = node.read(Query::GuaranteedTtl(caller.clone(), id)).await
         {

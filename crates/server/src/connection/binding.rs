@@ -13,6 +13,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
+use tokio::sync::{Mutex, mpsc};
 
 use crate::server::StartError;
 use crate::url::{Scheme, Url};
@@ -31,6 +32,8 @@ pub(crate) enum Listener {
         listener: UnixListener,
         _file: SocketFile,
     },
+    /// Receives one end of each socket pair that a client in this process opens.
+    InProcess(Mutex<mpsc::Receiver<UnixStream>>),
 }
 
 /// The file of a Unix socket. Dropping this removes the file.
@@ -58,15 +61,24 @@ impl Listener {
             Listener::Port(listener) => quorate_connections::accept(listener).await,
             Listener::Socket { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
-                // A `TcpStream` only reads and writes its descriptor, which works for Unix sockets too. That
-                // saves a second type of stream.
-                let stream = std::net::TcpStream::from(OwnedFd::from(stream.into_std()?));
-                Ok((TcpStream::from_std(stream)?, HERE))
+                Ok((as_tcp_stream(stream.into_std()?)?, HERE))
             }
+            Listener::InProcess(connections) => match connections.lock().await.recv().await {
+                Some(stream) => Ok((as_tcp_stream(stream)?, IN_PROCESS)),
+                None => std::future::pending().await,
+            },
         }
     }
 }
 
+/// A `TcpStream` only reads and writes its descriptor, which works for Unix sockets too. That saves a second type of
+/// stream.
+fn as_tcp_stream(stream: UnixStream) -> io::Result<TcpStream> {
+    TcpStream::from_std(OwnedFd::from(stream).into())
+}
+
+/// No other client has this address, so none can use up its connection limit.
+const IN_PROCESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 /// The address reported for clients of Unix sockets, which are always on this machine.
 const HERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 

@@ -39,6 +39,7 @@ use crate::connection::first_bytes::FirstBytes;
 use crate::connection::http2_task::CallExecutor;
 use crate::connection::metered::Metered;
 use crate::connection::security::{ClientName, ClientTlsAcceptor};
+use crate::migration::proxies::ProxyAddresses;
 use crate::pages::web::ByTls;
 use crate::routing::read_filter::FilteredStream;
 use crate::routing::request_router::{CountedResponse, RequestRouter};
@@ -52,6 +53,7 @@ pub(crate) struct ListenerSettings {
     pub(crate) is_plain_served: bool,
     /// The connection counts, shared by all listeners.
     pub(crate) connections: Arc<ClientConnections>,
+    pub(crate) proxies: ProxyAddresses,
     pub(crate) budget: Arc<Budget>,
     pub(crate) max_concurrent_streams: u32,
     pub(crate) keep_alive: KeepAlive,
@@ -79,8 +81,8 @@ pub(crate) async fn serve(
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    let ListenerSettings { connections: by_address, budget, .. } = &common.settings;
-                    if let Some(entered) = by_address.enter(peer.ip())
+                    let ListenerSettings { connections: by_address, proxies, budget, .. } = &common.settings;
+                    if let Some(entered) = by_address.enter(proxies.client_of(peer).ip())
                         && let Some(connected) = budget.connect(peer)
                     {
                         let id = connected.id();
@@ -420,6 +422,7 @@ mod tests {
             tls: Some(tls),
             is_plain_served: false,
             connections: Arc::new(ClientConnections::new(3, handshakes, Counter::default())),
+            proxies: ProxyAddresses::default(),
             budget: Budget::for_tests(1024),
             max_concurrent_streams: 10,
             keep_alive: KeepAlive::default(),

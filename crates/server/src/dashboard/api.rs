@@ -19,6 +19,7 @@ use super::{Dashboard, access, compat, status};
 use crate::auth::{Ended, Record, Session, Who, user_of};
 use crate::budget::account;
 use crate::gateway::{BodyLimits, GATEWAY_MARK, read_whole};
+use crate::migration::access::still_loading;
 use crate::node::Node;
 use crate::pages::verdict::{login_outage, unless_stuck};
 use crate::routing::rpc::RequiredRight;
@@ -49,6 +50,10 @@ pub(super) async fn answer(
             "outage": login_outage(&dashboard.node),
         })),
         _ if CALLS.contains(&name) || REPORTS.contains(&name) => {
+            let needs_data = CALLS.contains(&name) && name != "caller";
+            if needs_data && dashboard.node.must_await_first_load(&parts.extensions) {
+                return Err(still_loading());
+            }
             if quorate_dashboard::EDITS.contains(&name) {
                 access::check_edit(dashboard, &parts.extensions)?;
             }

@@ -1,7 +1,8 @@
 //! This member's view of the cluster, for `quorate status`.
 //!
 //! The report extends the verdict of `/health?verbose`. It waits for neither the disk nor the state machine, and
-//! contains no keys, values or user names. On the client port it needs a login, like the other reports.
+//! contains no keys, values or user names, except in the replicator's problems for a caller who may see those. On the
+//! client port it needs a login, like the other reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use quorate::{MemberKind, NodeId, Status};
 use serde_json::{Value, json};
 
 use super::status::{hex, lag};
+use crate::migration::diagnosis::problems_for_peers;
 use crate::node::Node;
 use crate::pages::verdict;
 
@@ -25,12 +27,12 @@ pub(super) fn serve_queries(node: &Arc<Node>) {
         let node = weak.upgrade();
         async move {
             let node = node.ok_or_else(|| "the member is stopping".to_owned())?;
-            Ok(report(&node).await.to_string().into())
+            Ok(report(&node, problems_for_peers(&node)).await.to_string().into())
         }
     });
 }
 
-pub(super) async fn report(node: &Node) -> Value {
+pub(super) async fn report(node: &Node, replicator_problems: Vec<String>) -> Value {
     let has_quorum = confirm_quorum(node).await;
     let raft = node.raft();
     let roles = raft.configuration.members().into_iter().map(|id| {
@@ -48,6 +50,7 @@ pub(super) async fn report(node: &Node) -> Value {
     report["hasQuorum"] = has_quorum.into();
     report["replication"] = roles.collect();
     report["certificates"] = certificates.collect();
+    report["replicatorProblems"] = replicator_problems.into();
     report
 }
 

@@ -17,6 +17,8 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{Dashboard, diagnosis, status};
+use crate::migration::access::still_loading;
+use crate::migration::diagnosis::problems_for;
 use crate::{translate, usage};
 
 /// The names of the reports.
@@ -24,10 +26,12 @@ pub(super) const REPORTS: &[&str] = &["status", "top", "du", "events", "load", d
 
 /// A report of this member.
 async fn own(dashboard: &Dashboard, caller: &Caller, name: &str, request: &Value) -> Result<Value, Status> {
+    let node = &dashboard.node;
     match name {
-        "status" => status::report(dashboard, request).await,
-        diagnosis::NAME => Ok(diagnosis::report(&dashboard.node).await),
-        _ => usage::report(&dashboard.node, caller, name, request).await,
+        "status" => status::report(dashboard, caller, request).await,
+        diagnosis::NAME => Ok(diagnosis::report(node, problems_for(node, caller).await).await),
+        "top" | "du" | "events" if node.shared().migration.is_in_first_load() => Err(still_loading()),
+        _ => usage::report(node, caller, name, request).await,
     }
 }
 

@@ -1,18 +1,19 @@
 //! The report of a member about itself and its view of the others. It needs no majority.
 
 use quorate::{MemberKind, NodeId, Status as RaftStatus};
-use quorate_kv::{Member, Resource};
+use quorate_kv::{Caller, Member, Resource};
 use serde_json::{Value, json};
 use tonic::Status;
 
 use super::{Dashboard, compat};
 use crate::background::alarms::{shortage, source};
+use crate::migration::diagnosis::problems_for;
 use crate::node::Node;
 use crate::pages::verdict::{self, unless_stuck};
 use crate::translate::alarm_name;
 
 /// The report. A request that is `brief` gets it without the fields for earlier pages.
-pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Value, Status> {
+pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Value) -> Result<Value, Status> {
     let node = &dashboard.node;
     let stats = unless_stuck(node, node.keyspace_stats()).await?;
     let published = published(node).await?;
@@ -27,6 +28,7 @@ pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Val
             "isForDisk": is_for_disk,
         }));
     }
+    let replicator_problems = problems_for(node, caller).await;
     let raft = node.raft();
     let members = raft
         .configuration
@@ -52,6 +54,7 @@ pub(super) async fn report(dashboard: &Dashboard, request: &Value) -> Result<Val
         "quota": node.quota_bytes(),
         "alarms": alarms,
         "health": verdict::json(node),
+        "replicatorProblems": replicator_problems,
         "members": members.collect::<Value>(),
         "past": {"uptime": node.shared().now().as_secs()},
     });

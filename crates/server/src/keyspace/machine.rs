@@ -26,10 +26,10 @@ use tokio::sync::{Notify, watch};
 
 use crate::budget::Budget;
 use crate::corruption::{Announcements, ReceivedAnnouncement};
-use crate::following::Following;
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
 pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, Query};
+use crate::migration::Migration;
 use crate::remedy::StorageFailure;
 
 /// The state that the apply thread shares with the tasks that serve clients.
@@ -58,7 +58,7 @@ pub(crate) struct Shared {
     pub(crate) budget: Arc<Budget>,
     /// The announcements of the members.
     pub(crate) announced: Arc<Announcements>,
-    pub(crate) following: Following,
+    pub(crate) migration: Migration,
     /// Notified when watchers need history.
     pub(crate) catch_ups: Arc<Notify>,
     /// Notified when compacted history must be removed.
@@ -70,7 +70,12 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Creates the state for a member that starts.
-    pub(crate) fn new(config: WatchConfig, token_ttl: Duration, memory: Memory) -> Shared {
+    pub(crate) fn new(
+        config: WatchConfig,
+        token_ttl: Duration,
+        memory: Memory,
+        migration: Migration,
+    ) -> Shared {
         let catch_ups = Arc::new(Notify::new());
         let waker = Arc::clone(&catch_ups);
         let catch_up_waker: Waker = Arc::new(move || waker.notify_one());
@@ -90,7 +95,7 @@ impl Shared {
 
             memory,
             announced: Arc::default(),
-            following: Following::default(),
+            migration,
             catch_ups,
             removals: Notify::new(),
             storage_failure: OnceLock::new(),
@@ -259,7 +264,7 @@ impl KvMachine {
         if let Some(load) = load {
             return self.apply_load(id, &load);
         }
-        self.shared.following.observe(self.keyspace.pairing());
+        self.shared.migration.observe(&self.keyspace);
         let bytes = bytes / commands.len().max(1);
         for command in commands {
             let outcome = self.apply_proposal(id, command.into(), bytes, Keyspace::apply_followed)?;
@@ -281,7 +286,7 @@ impl KvMachine {
         }
         let written = self.keyspace.size().versions - versions_before;
         self.shared.written.fetch_add(written, Ordering::Relaxed);
-        self.shared.following.observe(self.keyspace.pairing());
+        self.shared.migration.observe(&self.keyspace);
         self.batch_applied();
         self.resume_watchers();
         Ok(self.plain_outcome(Ok(())))
@@ -406,6 +411,7 @@ impl Machine for KvMachine {
         if self.keyspace.needs_compact_step() {
             self.shared.removals.notify_one();
         }
+        self.shared.migration.batch_applied(&self.keyspace);
         self.meter.batch_applied();
     }
 
@@ -502,7 +508,7 @@ impl Machine for KvMachine {
         self.shared.sessions.lock().clear();
         self.publish_auth();
         self.shared.announced.look_at_members(&self.keyspace);
-        self.shared.following.observe(self.keyspace.pairing());
+        self.shared.migration.observe(&self.keyspace);
         let revision = self.keyspace.revision();
         self.shared.revision.store(revision.0, Ordering::Release);
         self.publish_size();

@@ -14,6 +14,7 @@ use super::register::{Labels, family, gauge};
 use crate::ETCD_VERSION;
 use crate::background::features::minor;
 use crate::keyspace::machine::KeyspaceStats;
+use crate::migration::diagnosis;
 use crate::node::Node;
 use crate::translate::{alarm_name, int64};
 
@@ -131,18 +132,17 @@ const FOLLOWING: &[Row] = &[
     (
         "quorate_follow_closed",
         "1 if this cluster is a read-only replica of another cluster during live migration, 0 otherwise",
-        Member(|node| node.shared().following.is_closed().into()),
+        Member(|node| node.shared().migration.is_fenced().into()),
     ),
     (
         "quorate_follow_lag_revisions",
-        "Replication lag during live migration, in revisions",
-        Member(|node| node.shared().following.report().unwrap_or_default().0.lag()),
+        "Replication lag during live migration, in revisions, or -1 if it is unknown",
+        Member(diagnosis::lag_gauge),
     ),
     (
         "quorate_follow_failing",
-        "1 if the live migration replicator (`quorate ctl follow run`) is unresponsive or reports an \
-         error, 0 otherwise",
-        Member(|node| node.shared().following.is_failing().into()),
+        "1 if the live migration replicator is unresponsive or reports an error, 0 otherwise",
+        Member(|node| diagnosis::is_failing(node).into()),
     ),
 ];
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
+use crate::migration::diagnosis;
 use crate::node::Node;
 
 /// The troubles, in one line, if writes through this member fail.
@@ -160,7 +161,7 @@ pub(crate) fn with_troubles<T>(node: &Node, mut response: Response<T>) -> Respon
     for line in troubles(node, &verdict)
         .into_iter()
         .chain(unknown)
-        .chain(node.shared().following.remarks())
+        .chain(diagnosis::remarks(node))
         .take(MAX_LINES)
     {
         let line = MetadataValue::from_bytes(line.as_bytes());
@@ -217,7 +218,8 @@ pub(crate) fn json(node: &Node) -> Value {
         "state": verdict.state.name(),
         "failuresTolerated": verdict.failures_tolerated(&node.raft().configuration),
         "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
-        "following": node.shared().following.json(),
+        "following": diagnosis::following_json(node),
+        "migration": diagnosis::json(node),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
         "members": verdict.members.iter().map(member).collect::<Value>(),
     })

@@ -28,6 +28,7 @@ use crate::auth::{Ended, Record, Session, Who, is_audited};
 use crate::budget::{Account, account};
 use crate::dashboard::Dashboard;
 use crate::gateway::{self, BodyLimits, Gateway};
+use crate::migration::access::{is_for_monitoring, still_loading};
 use crate::node::Node;
 use crate::pages::http::Pages;
 use crate::pages::web::allow_origin;
@@ -211,6 +212,8 @@ impl RequestRouter {
                 "quorate: this member is a witness, which votes but stores no keys; send the request to \
                  another member",
             ))
+        } else if self.node.must_await_first_load(request.extensions()) && !is_for_monitoring(method) {
+            refusal(still_loading())
         } else if self
             .node
             .guards(method.demand, request.headers(), request.extensions())

@@ -70,9 +70,9 @@ impl Auth {
         request: AuthenticateRequest,
     ) -> Result<(ResponseHeader, Token), Status> {
         let attempts = &self.node.attempts;
-        let turn = attempts
-            .turn(account(extensions).address(), &request.name, &request.password)
-            .await?;
+        let proxies = &self.node.shared().migration.proxy_addresses;
+        let client = proxies.client_of(account(extensions).address());
+        let turn = attempts.turn(client, &request.name, &request.password).await?;
         let outcome = self.log_in(request, turn.proven()).await;
         match &outcome {
             Ok(_) => turn.succeeded(),

@@ -32,6 +32,7 @@ use tonic::{Extensions, Request, Response, Status};
 use crate::auth::{About, session};
 use crate::config::LearnerPromotion;
 use crate::identity::peer_urls;
+use crate::migration::proxies;
 use crate::node::Node;
 use crate::services::RpcResult;
 use crate::services::member_metadata::{NewMemberMetadata, name_roles, name_unstarted};
@@ -206,10 +207,11 @@ impl Cluster {
 impl ClusterRpc for Cluster {
     async fn member_list(&self, request: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         // A witness keeps no state, so it returns what it knows.
-        if request.into_inner().linearizable && !self.node.is_witness() {
+        if request.get_ref().linearizable && !self.node.is_witness() {
             self.node.confirm_current().await?;
         }
-        let members = self.listed().await?;
+        let mut members = self.listed().await?;
+        proxies::advertise(&self.node, &request, &mut members).await?;
         let mut metadata = MetadataMap::new();
         let configuration = self.members().await?;
         name_unstarted(&members, &configuration, &mut metadata);

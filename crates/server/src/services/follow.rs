@@ -1,4 +1,4 @@
-//! `quoratepb.Follow`: the calls of `quorate ctl follow`, which only root may make (ADR 0072).
+//! `quoratepb.Follow`: the calls of a live migration, which only root may make (ADR 0072).
 //!
 //! The right is checked here and not by the router, which would write each heartbeat to the audit log.
 
@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_etcd_api::EtcdError;
+use quorate_kv::Command;
 use quorate_kv::follow::{FollowEntry, Pairing};
-use quorate_kv::{Command, Feature};
 use tonic::{Request, Response, Status};
 
 use crate::auth::session;
@@ -43,22 +43,23 @@ impl Follow {
                  Quorate release as this member";
             return Err(Status::invalid_argument(problem));
         };
-        // Once there is a pairing, a member that was just added must not hold the follower up.
-        let lacking = node.members_without(Feature::Following).join(", ");
+        // A member that is added later must not hold the replicator up. If its release is too old, it cannot read the
+        // log or a snapshot, and stops before it becomes a voter.
+        let lacking = node.members_without(entry.required_feature()).join(", ");
         if !lacking.is_empty() && entry.epoch == 0 {
             let problem = format!(
                 "quorate: live migration cannot begin until these members are started or upgraded: {lacking}"
             );
             return Err(Status::failed_precondition(problem));
         }
-        if entry.commands.iter().any(Command::may_grow) && !node.space.admits(bytes.len(), node.shared()) {
+        if entry.may_grow() && !node.space.admits(bytes.len(), node.shared()) {
             return Err(EtcdError::NoSpace.into());
         }
         let has_users = entry.commands.iter().any(|it| matches!(it, Command::Auth(_)));
         if has_users
             || entry
                 .pairing
-                .is_some_and(|next| next.is_closed != node.shared().following.is_closed())
+                .is_some_and(|next| next.is_closed != node.shared().migration.is_fenced())
         {
             session.audit();
         }

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::auth::{Session, session};
 use crate::budget::{Charge, Share, account};
 use crate::keyspace::machine::{Answer, Query};
+use crate::migration::access::still_loading;
 use crate::node::{Node, answer};
 use crate::pages::verdict;
 use crate::reply::{Operation, Origin, Partial, Unread};
@@ -71,6 +72,9 @@ impl Kv {
         if verdict::is_health_read(request.get_ref()) {
             Box::pin(verdict::admit_health_read(&self.node)).await?;
         }
+        if self.node.must_await_first_load(request.extensions()) {
+            return Box::pin(self.range_during_first_load(request.get_ref())).await;
+        }
         let session = session(&request);
         let is_serializable = IsSerializable::from(request.get_ref().serializable);
         let charge = if has_many_keys(request.get_ref()) {
@@ -88,6 +92,19 @@ impl Kv {
         let (response, unread) = session.act(&self.node, read).await?;
         let message = translate::range_response(self.node.header(response.revision), response);
         Ok(Response::new(Partial::new(message, unread, charge)))
+    }
+
+    /// Answers only the read of a health check, and without looking at the key.
+    async fn range_during_first_load(&self, request: &pb::RangeRequest) -> Answered<pb::RangeResponse> {
+        if !verdict::is_health_read(request) {
+            return Err(still_loading());
+        }
+        self.node.confirm_current().await?;
+        let message = pb::RangeResponse {
+            header: Some(self.node.header_now()),
+            ..pb::RangeResponse::default()
+        };
+        Ok(Response::new(Partial::new(message, None, None)))
     }
 
     pub(crate) async fn range_stream(
@@ -157,7 +174,9 @@ impl Kv {
         let session = session(&request);
         let request = request.into_inner();
         let revision = Revision(request.revision);
-        let (header, ..) = self.propose(&session, &Command::Compact { revision }).await?;
+        session.note(&Command::Compact { revision });
+        let compact = |caller| self.node.compact(caller, revision);
+        let header = session.act(&self.node, compact).await?;
         if request.physical {
             // The client wants to wait until the history is removed, and not only unreadable.
             crate::background::tasks::finish_removal(&self.node).await?;

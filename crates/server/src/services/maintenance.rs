@@ -18,6 +18,7 @@ use crate::auth::{About, session};
 use crate::background::features::minor;
 use crate::corruption::finish_hash;
 use crate::keyspace::machine::Query;
+use crate::migration::access::still_loading;
 use crate::node::{Node, answer};
 use crate::pages::verdict::with_troubles;
 use crate::services::{RpcResult, StreamTermination, snapshot, unexpected};
@@ -160,6 +161,10 @@ impl MaintenanceRpc for Maintenance {
     }
 
     async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
+        let is_change = request.get_ref().action() != Action::Get;
+        if is_change && self.node.must_await_first_load(request.extensions()) {
+            return Err(still_loading());
+        }
         let session = session(&request);
         let request = request.into_inner();
         session.note(&About(format!("{:?} {:?}", request.action(), request.alarm())));

@@ -331,6 +331,10 @@ impl Watching {
     async fn recheck(&mut self) -> Result<(), Status> {
         // The ids of watchers that were just created are known only after this.
         self.fetch().await?;
+        // The replicator's permissions do not depend on any user.
+        if self.session.caller() == Caller::Member {
+            return Ok(());
+        }
         for (user, keys) in self.watched.by_user() {
             let query = Query::Unwatchable(user.clone(), keys);
             let unwatchable = answer!(self.node.read_local(query).await?, Unwatchable);

@@ -1,0 +1,287 @@
+//! Reports the migration to the log, the health endpoints, the metrics, the dashboard and `quorate status`.
+//!
+//! - Every finding is a warning, so a migration never fails a probe.
+//! - The replicator's problems can name keys and users. Only [`problems_for`] and [`problems_for_peers`] quote them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate::NodeId;
+use quorate::health::{Cause, Effect, Finding};
+use quorate_kv::{AuthSwitch, Caller, Feature};
+use serde_json::{Value, json};
+
+use super::state::{Stage, State};
+use crate::background::beat::next_beat;
+use crate::connection::security::MemberTls;
+use crate::node::Node;
+
+/// Keeps the migration's health findings up to date. Never returns.
+pub(crate) async fn report_findings(node: Arc<Node>) {
+    let migration = &node.shared().migration;
+    loop {
+        let state = migration.state();
+        let mut findings = Vec::new();
+        if node.is_current() && !node.is_witness() {
+            findings.extend(of_members(&node, &state));
+            // Without a leader, a stalled replicator is only a symptom.
+            let is_explained = |it: &Finding| it.cause == Cause::MigrationStalled && !node.has_leader();
+            findings.extend(of_cluster(&state, Instant::now()).filter(|it| !is_explained(it)));
+        }
+        node.replica().set_findings("migration", findings);
+        if state.stage() == Stage::Absent {
+            migration.wait_for(|state| state.stage() != Stage::Absent).await;
+        }
+        next_beat(CHECK_EVERY).await;
+    }
+}
+
+fn of_cluster(state: &State, now: Instant) -> Option<Finding> {
+    let (cause, detail) = match state.stage() {
+        Stage::Absent | Stage::Finished => return None,
+        Stage::Skipped => (
+            Cause::MigrationSkipped,
+            "ignores --replicate-from because it has its own data, and accepts writes that the other cluster does \
+             not receive",
+        ),
+        Stage::Retired => (
+            Cause::MigrationEnded,
+            "is a read-only replica that is no longer updated, because its live migration has ended",
+        ),
+        _ if state.is_diverged() => (
+            Cause::MigrationDiverged,
+            "has different data than the other cluster of its live migration",
+        ),
+        _ if state.is_silent(now) => (
+            Cause::MigrationStalled,
+            "is in a live migration whose replication is failing: the replicator is not running or sends no heartbeats",
+        ),
+        _ if state.is_failing(now) => (
+            Cause::MigrationStalled,
+            "is in a live migration whose replication is failing: the replicator reports a problem",
+        ),
+        Stage::FirstLoad | Stage::Reload => (
+            Cause::MigrationLoading,
+            "serves no data until it has loaded a snapshot from the source of its live migration",
+        ),
+        Stage::Replicating => return None,
+    };
+    Some(Finding::new(None, cause, Effect::Warning, detail))
+}
+
+/// Returns the members whose flags or release do not suit the migration. They do not host the replicator.
+fn of_members(node: &Node, state: &State) -> Vec<Finding> {
+    let finding =
+        |member: NodeId, detail| Finding::new(member, Cause::MigrationSettings, Effect::Warning, detail);
+    let own = flag_problem(state, Instant::now()).map(|detail| finding(node.replica().node(), detail));
+    let mut findings = Vec::from_iter(own);
+    if state.needs_host() {
+        let outdated = node.started_members_without(Feature::Takeover).into_iter();
+        findings.extend(outdated.map(|member| finding(member, "runs a release without --replicate-from")));
+    }
+    findings
+}
+
+fn flag_problem(state: &State, now: Instant) -> Option<&'static str> {
+    let stage = state.stage();
+    if state.needs_host() {
+        (!state.has_flag).then_some("was started without --replicate-from, so it cannot run the replicator")
+    } else if state.has_flag && stage.needs_replicator() {
+        Some("ignores --replicate-from because `quorate ctl follow` manages this cluster's migration")
+    } else {
+        let is_forgotten = stage == Stage::Finished && state.heartbeat_age(now) > TIME_TO_REMOVE_FLAG;
+        is_forgotten.then_some("still has --replicate-from although the live migration has finished")
+    }
+}
+
+/// Describes the migration in one clause.
+fn summary(state: &State, now: Instant) -> Option<String> {
+    let role = match state.stage() {
+        Stage::Absent | Stage::Skipped => return None,
+        Stage::FirstLoad | Stage::Reload => "this cluster is loading a snapshot from the source",
+        Stage::Retired => "ended, and the other cluster stays in service",
+        Stage::Finished => {
+            "finished; on one machine at a time, stop etcd and its proxy, and restart the member on the original port \
+             without --replicate-from"
+        }
+        Stage::Replicating if state.is_fenced() => "the other cluster is the source",
+        Stage::Replicating => "this cluster is the source",
+    };
+    let mut parts = vec![role.to_owned()];
+    if state.stage() == Stage::Replicating {
+        parts.push(match state.lag(now) {
+            Some(1) => "replication lag is 1 revision".to_owned(),
+            Some(lag) => format!("replication lag is {lag} revisions"),
+            None => "replication lag is unknown".to_owned(),
+        });
+    }
+    parts.extend(state.write_limit(now).map(|limit| match limit {
+        0 => "writes are paused for a rollback".to_owned(),
+        _ => format!("writes are limited to {limit} per second for a rollback"),
+    }));
+    Some(parts.join("; "))
+}
+
+/// Returns the lines that `quorate ctl endpoint health` shows after the findings.
+pub(crate) fn remarks(node: &Node) -> Vec<String> {
+    let Some(state) = known_state(node) else {
+        return Vec::new();
+    };
+    let read_only = state.is_fenced().then(|| READ_ONLY.to_owned());
+    let summary = summary(&state, Instant::now()).map(|summary| format!("live migration: {summary}"));
+    read_only.into_iter().chain(summary).collect()
+}
+
+/// Returns the field `migration` of the verdict.
+pub(crate) fn json(node: &Node) -> Option<Value> {
+    let state = known_state(node)?;
+    let now = Instant::now();
+    let stage = match state.stage() {
+        Stage::Absent | Stage::Skipped => return None,
+        Stage::FirstLoad | Stage::Reload => "loading",
+        Stage::Replicating => "replicating",
+        Stage::Finished | Stage::Retired => "ended",
+    };
+    Some(json!({
+        "stage": stage,
+        "source": state.source().to_string(),
+        "readOnly": state.is_fenced() || state.stage() == Stage::FirstLoad,
+        "lagRevisions": state.lag(now),
+        "diverged": state.is_diverged(),
+        "writeLimit": state.write_limit(now),
+        "summary": summary(&state, now),
+    }))
+}
+
+/// Returns the field `following` of the verdict, which keeps the form that it had before there was `migration`.
+pub(crate) fn following_json(node: &Node) -> Option<Value> {
+    let state = known_state(node).filter(|state| state.stage().needs_replicator())?;
+    Some(json!({"closed": state.is_fenced(), "lag": lag_gauge(node), "failing": is_failing(node)}))
+}
+
+/// Returns the lag in revisions, 0 without a migration, or -1 if it is unknown.
+pub(crate) fn lag_gauge(node: &Node) -> i64 {
+    let state = known_state(node).filter(|state| state.stage().needs_replicator());
+    state.map_or(0, |state| state.lag(Instant::now()).unwrap_or(-1))
+}
+
+/// True if the replicator is silent or has a problem.
+pub(crate) fn is_failing(node: &Node) -> bool {
+    known_state(node).is_some_and(|state| state.is_failing(Instant::now()))
+}
+
+/// Returns the replicator's problems if this client may see them.
+pub(crate) async fn problems_for(node: &Node, caller: &Caller) -> Vec<String> {
+    let state = node.shared().migration.state();
+    if state.problems().is_empty() {
+        return Vec::new();
+    }
+    let is_permitted = if is_auth_off(node) {
+        // The source may require a login that this cluster does not know of yet.
+        state.stage() != Stage::FirstLoad
+    } else {
+        // Reports must not wait for a state machine that is stuck.
+        let check = tokio::time::timeout(PERMISSION_TIMEOUT, node.check_root(caller));
+        matches!(check.await, Ok(Ok(())))
+    };
+    if is_permitted {
+        state.problems().to_vec()
+    } else {
+        public_problems(&state)
+    }
+}
+
+/// Returns the replicator's problems if every caller on the peer port could read all keys anyway.
+pub(crate) fn problems_for_peers(node: &Node) -> Vec<String> {
+    let migration = &node.shared().migration;
+    let config = node.config();
+    let are_peers_verified = matches!(config.peer_tls, Some(MemberTls::Certificates(_)));
+    let are_keys_public = config.client_tls.is_none() && is_auth_off(node) && !migration.is_in_first_load();
+    let state = migration.state();
+    if are_peers_verified || are_keys_public {
+        state.problems().to_vec()
+    } else {
+        public_problems(&state)
+    }
+}
+
+/// Before the clusters are paired, the replicator has read no data, and its problems concern only the connection.
+fn public_problems(state: &State) -> Vec<String> {
+    let is_paired = state.pairing.as_ref().is_some_and(|pairing| pairing.is_active());
+    if is_paired {
+        Vec::new()
+    } else {
+        state.problems().to_vec()
+    }
+}
+
+fn is_auth_off(node: &Node) -> bool {
+    node.shared().auth_status().switch == AuthSwitch::Off
+}
+
+/// A witness applies no entries, and so knows nothing about the migration.
+fn known_state(node: &Node) -> Option<State> {
+    (!node.is_witness()).then(|| node.shared().migration.state())
+}
+
+pub(super) const READ_ONLY: &str =
+    "this cluster rejects writes because it is a read-only replica of another cluster (live migration)";
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+const PERMISSION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The cluster stays healthy for this long after the end, so that it can be checked between the members' restarts.
+const TIME_TO_REMOVE_FLAG: Duration = Duration::from_secs(3600);
+
+#[cfg(test)]
+mod tests {
+    use quorate_kv::follow::{Pairing, Phase, Side};
+
+    use super::*;
+    use crate::migration::state::SILENT_AFTER;
+    use crate::migration::state::tests::state;
+
+    fn cause(age: Duration, change: impl FnOnce(&mut Pairing)) -> Option<Cause> {
+        let state = state(Side::Old, change);
+        let finding = of_cluster(&state, state.heartbeat_at + age)?;
+        assert_eq!(finding.effect, Effect::Warning);
+        assert!(!finding.detail.contains("/private"));
+        assert!(public_problems(&state).is_empty());
+        Some(finding.cause)
+    }
+
+    #[test]
+    fn each_condition_has_its_cause_and_reveals_no_key() {
+        let fresh = Duration::ZERO;
+        let stale = 2 * SILENT_AFTER;
+        let stalled = Some(Cause::MigrationStalled);
+        assert_eq!(cause(fresh, |_| {}), None);
+        assert_eq!(cause(fresh, |it| it.takeover = None), None);
+        assert_eq!(cause(stale, |_| {}), stalled);
+        assert_eq!(cause(stale, |it| it.takeover = None), stalled);
+        assert_eq!(
+            cause(fresh, |it| it.problems.push("/private".to_owned())),
+            stalled
+        );
+        assert_eq!(
+            cause(fresh, |it| it.set_phase(Phase::Unpaired)),
+            Some(Cause::MigrationLoading)
+        );
+        assert_eq!(
+            cause(stale, |it| it.set_phase(Phase::Ended)),
+            Some(Cause::MigrationEnded)
+        );
+        let diverge = |it: &mut Pairing| it.takeover.as_mut().unwrap().is_diverged = true;
+        assert_eq!(cause(stale, diverge), Some(Cause::MigrationDiverged));
+    }
+
+    #[test]
+    fn missing_and_forgotten_flags_are_reported() {
+        let mut active = state(Side::New, |_| {});
+        assert_eq!(flag_problem(&active, active.heartbeat_at), None);
+        active.has_flag = false;
+        assert!(flag_problem(&active, active.heartbeat_at).is_some());
+
+        let finished = state(Side::New, |it| it.set_phase(Phase::Ended));
+        assert_eq!(flag_problem(&finished, finished.heartbeat_at), None);
+        assert!(flag_problem(&finished, finished.heartbeat_at + 2 * TIME_TO_REMOVE_FLAG).is_some());
+    }
+}
