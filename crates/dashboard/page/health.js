@@ -7,6 +7,7 @@ const LEVELS = { well: "good", unknown: "unknown", degraded: "warn", failing: "b
 // These two strings are part of the protocol and must not be reworded: members of every release send them.
 const CAUSE_SEPARATOR = ": ";
 const SET_ASIDE = "set-aside";
+const REPLICATOR_CAUSES = ["migration_stalled", "migration_diverged"];
 const CLIENT_TROUBLES = { watcher: "a watcher is lagging", flood: "one client is generating most of the load" };
 
 /**
@@ -14,7 +15,7 @@ const CLIENT_TROUBLES = { watcher: "a watcher is lagging", flood: "one client is
  * The other `reports` only add figures.
  */
 export function present(status, reports) {
-  const { state, findings } = status.health;
+  const { state, findings, migration } = status.health;
   const members = status.members
     .map((member) => describe(member, status, reports))
     .sort((a, b) => a.name.localeCompare(b.name));
@@ -29,7 +30,7 @@ export function present(status, reports) {
   return {
     level: LEVELS[state],
     headline,
-    detail,
+    detail: migration ? `${detail} Live migration: ${migration.summary}.` : detail,
     members,
     findings: [...[...kinds.values()].map((alarms) => aboutAlarm(alarms, status)), ...advised],
   };
@@ -119,8 +120,12 @@ function aboutWrites(status, members) {
       ? `It can tolerate ${count(spare, "member failure")}.`
       : `One ${current < voters.length ? "more " : ""}member failure would cause quorum loss.`;
   const detail = `${leads} Available voting members: ${current} of ${voters.length}.`;
-  const condition = status.health.state === "well" ? "healthy" : "degraded but accepts writes";
-  return [`The cluster is ${condition}. ${margin}`, detail];
+  return [`The cluster is ${conditionOf(status.health)}. ${margin}`, detail];
+}
+
+function conditionOf({ state, migration }) {
+  if (migration?.readOnly) return `a ${state === "well" ? "healthy" : "degraded"} read-only replica`;
+  return state === "well" ? "healthy" : "degraded but accepts writes";
 }
 
 function advise({ member: id, cause, text, advice }, status) {
@@ -128,6 +133,8 @@ function advise({ member: id, cause, text, advice }, status) {
   const finding = { text: `${text[0].toUpperCase()}${text.slice(1)}.`, advice };
   if (isAboutKeys({ cause, text }))
     return { ...finding, advice: freeing(status), commands: [compaction(status)], isAboutSpace: true };
+  if (REPLICATOR_CAUSES.includes(cause) && status.replicatorProblems?.length > 0)
+    return { ...finding, text: `${finding.text} Details: ${status.replicatorProblems.join("; ")}.` };
   if (cause !== "down" || !member) return finding;
   if (status.managed) return finding;
   if (!member.voter && member.urls.length === 0)

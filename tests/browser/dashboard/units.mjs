@@ -41,6 +41,26 @@ export async function checkUnits(page) {
     assert.equal(failing.headline, 'Writes sent to member "n1" are failing.');
   });
 
+  await check("a replica shows its migration and the replicator's problems", async () => {
+    const status = {
+      id: 1,
+      leader: 1,
+      alarms: [],
+      members: [{ id: 1, name: "n1", voter: true }],
+      replicatorProblems: ["etcd is unreachable"],
+      health: {
+        state: "degraded",
+        findings: [{ cause: "migration_stalled", text: "replication is failing" }],
+        members: [],
+        migration: { readOnly: true, summary: "replication lag is unknown" },
+      },
+    };
+    const shown = await page.evaluate(async (status) => (await import("./health.js")).present(status, []), status);
+    assert.match(shown.headline, /^The cluster is a degraded read-only replica\./);
+    assert.match(shown.detail, /Live migration: replication lag is unknown\.$/);
+    assert.equal(shown.findings[0].text, "Replication is failing. Details: etcd is unreachable.");
+  });
+
   await check("a compaction is advised for a full disk only if the keys fill it", async () => {
     const adviceFor = async (isDataNegligible) => {
       const status = {

@@ -14,13 +14,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-pub(super) fn save(path: &Path, report: &Report, evidence: &Evidence) -> io::Result<()> {
+pub(super) fn save(path: &Path, report: Report, evidence: &Evidence) -> io::Result<()> {
     let survey = &evidence.survey;
     let bundle = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "platform": format!("{} {}", std::env::consts::OS, std::env::consts::ARCH),
         "time": SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(),
-        "status": report,
+        "status": report.redacted(),
         "settings": evidence.local.as_ref().map(|local| &local.settings),
         "peers": Value::from_iter(survey.peers.iter().map(|(name, peer)| (name, peer.address.clone()))),
         "views": evidence.views,

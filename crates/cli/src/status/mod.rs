@@ -39,7 +39,9 @@ Exit codes:
   2  the command line is invalid
   3  the cluster accepts writes, but has a problem
   4  the cluster does not accept writes
-  5  split brain";
+  5  split brain
+
+The read-only replica of a live migration also exits with 0 or 3.";
 
 /// The arguments of `quorate status`.
 #[derive(Args)]
@@ -77,10 +79,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
         Output::Text => text::render(&report),
         Output::Json => format!("{}\n", serde_json::to_string_pretty(&report)?),
     })?;
+    let exit_code = report.state.exit_code();
     if let Some(path) = &options.bundle {
-        write_as_operator(|| bundle::save(path, &report, &evidence))
+        write_as_operator(|| bundle::save(path, report, &evidence))
             .with_context(|| format!("cannot save the support bundle to {}", path.display()))?;
         output::print_to_stderr(&format!("Saved the support bundle to {}.", path.display()));
     }
-    Ok(report.state.exit_code().into())
+    Ok(exit_code.into())
 }

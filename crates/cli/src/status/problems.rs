@@ -36,6 +36,11 @@ impl Problem {
         }
     }
 
+    /// True if the details are the problems that a live migration's replicator reports.
+    pub(super) fn is_of_replicator(&self) -> bool {
+        self.is_any_of(&[Cause::MigrationStalled, Cause::MigrationDiverged])
+    }
+
     pub(super) fn is_any_of(&self, causes: &[Cause]) -> bool {
         causes.iter().any(|cause| cause.name() == self.cause)
     }
@@ -107,19 +112,23 @@ fn reported_problems(views: &[View]) -> Vec<Problem> {
     for (rank, view) in views.iter().enumerate() {
         for finding in &view.findings {
             let member = finding.member.as_deref().and_then(|id| view.name_of(id));
-            let is_firsthand =
-                (member.is_some() && finding.member == view.id) || finding.cause == Cause::SplitBrain.name();
+            let is_firsthand = (member.is_some() && finding.member == view.id)
+                || KNOWN_TO_SOME.iter().any(|cause| cause.name() == finding.cause);
             let is_known = problems
                 .iter()
                 .any(|known| known.cause == finding.cause && known.member.as_deref() == member);
             if rank == 0 || (is_firsthand && !is_known) {
-                problems.push(Problem {
+                let mut problem = Problem {
                     cause: finding.cause.clone(),
                     member: member.map(str::to_owned),
                     text: finding.text.clone(),
                     advice: finding.advice.clone(),
                     ..Problem::default()
-                });
+                };
+                if problem.is_of_replicator() {
+                    problem.details.clone_from(&view.replicator_problems);
+                }
+                problems.push(problem);
             }
         }
     }
@@ -149,6 +158,13 @@ fn merge_symptoms(problems: &mut Vec<Problem>, members: &[Member]) {
     outage.details.sort();
     problems.insert(0, outage);
 }
+
+/// The causes that concern the whole cluster, but that the best informed member may not know of.
+const KNOWN_TO_SOME: [Cause; 3] = [
+    Cause::SplitBrain,
+    Cause::MigrationSkipped,
+    Cause::MigrationLoading,
+];
 
 /// `quorate recover` waits longer for the backup than this command can.
 const BACKUP_UNREAD: &str =

@@ -3,7 +3,7 @@
 use super::evidence::Evidence;
 use super::members::{self, Member};
 use super::problems::{self, OUTAGES, Problem, absence};
-use super::view::View;
+use super::view::{Migration, View};
 use quorate::health::{Cause, Effect};
 use quorate::recovery::Activity;
 use serde::Serialize;
@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     pub(super) state: State,
-    accepts_writes: Option<bool>,
+    pub(super) accepts_writes: Option<bool>,
     pub(super) failures_tolerated: Option<usize>,
     /// The advice for the most important problem.
     next_step: Option<String>,
     pub(super) problems: Vec<Problem>,
     pub(super) members: Vec<Member>,
     pub(super) backup: Backup,
+    pub(super) migration: Option<Migration>,
     /// The certificate that expires first comes first.
     pub(super) certificates: BTreeSet<Certificate>,
     pub(super) notes: Vec<String>,
@@ -80,9 +81,12 @@ impl Report {
 
         let notes = notes(evidence, &members, &problems);
         let working_view = evidence.views.iter().find(|view| view.accepts_writes());
+        let migration = evidence.views.iter().find_map(|view| view.migration.clone());
+        let is_read_only = migration.as_ref().is_some_and(|migration| migration.read_only);
         Self {
             state,
-            accepts_writes,
+            accepts_writes: accepts_writes.map(|is_available| is_available && !is_read_only),
+            migration,
             failures_tolerated: working_view.and_then(|view| failures_tolerated(view, &members)),
             next_step: problems.first().map(|problem| problem.advice.clone()),
             problems,
@@ -91,6 +95,18 @@ impl Report {
             certificates: evidence.views.iter().flat_map(certificates).collect(),
             notes,
         }
+    }
+
+    /// Removes the replicator's problems, which can name keys and users.
+    pub(super) fn redacted(mut self) -> Self {
+        for problem in self
+            .problems
+            .iter_mut()
+            .filter(|problem| problem.is_of_replicator())
+        {
+            problem.details.clear();
+        }
+        self
     }
 }
 
@@ -270,6 +286,39 @@ mod tests {
             ["no_majority", "disk_full"]
         );
         assert_eq!(problems[0].details, ["b is silent"]);
+    }
+
+    #[test]
+    fn replica_is_healthy_but_accepts_no_writes() {
+        let mut replica = view("a", &json!([]));
+        replica.migration = serde_json::from_value(json!({"readOnly": true, "lagRevisions": 3})).unwrap();
+        let report = Report::new(&Evidence {
+            views: vec![replica],
+            ..Evidence::default()
+        });
+        assert_eq!(
+            (report.state, report.accepts_writes),
+            (State::Healthy, Some(false))
+        );
+        assert_eq!(json!(report)["migration"]["lag_revisions"], 3);
+    }
+
+    #[test]
+    fn replicator_problems_are_shown_but_not_bundled() {
+        let mut source = view("a", &json!([{"cause": "migration_diverged"}]));
+        source.replicator_problems = vec!["key /private differs".to_owned()];
+        let evidence = Evidence {
+            views: vec![source],
+            ..Evidence::default()
+        };
+        let report = Report::new(&evidence);
+        assert_eq!(report.state, State::Degraded);
+        assert_eq!(report.problems[0].details, ["key /private differs"]);
+        assert!(
+            !json!([report.redacted(), evidence.views])
+                .to_string()
+                .contains("/private")
+        );
     }
 
     #[test]

@@ -13,6 +13,9 @@ pub(super) fn render(report: &Report) -> String {
     lines.extend(table(report));
     lines.push(String::new());
     lines.push(format!("Continuous backup: {}", backup(&report.backup)));
+    if let Some(migration) = &report.migration {
+        lines.push(format!("Live migration: {}", migration.summary));
+    }
     lines.extend(report.certificates.first().map(certificate));
     lines.extend(problems(&report.problems));
     if !report.notes.is_empty() {
@@ -36,9 +39,14 @@ fn headline(report: &Report) -> String {
         Some(1) => ", and tolerates 1 more member failure".to_owned(),
         Some(count) => format!(", and tolerates {count} more member failures"),
     };
+    let service = if report.accepts_writes == Some(false) {
+        "is a read-only replica"
+    } else {
+        "accepts writes"
+    };
     match report.state {
-        State::Healthy => format!("Healthy: the cluster accepts writes{tolerance}."),
-        State::Degraded => format!("Degraded: the cluster accepts writes{tolerance}."),
+        State::Healthy => format!("Healthy: the cluster {service}{tolerance}."),
+        State::Degraded => format!("Degraded: the cluster {service}{tolerance}."),
         State::Unavailable => "Unavailable: no reachable member accepts writes.".to_owned(),
         State::SplitBrain => {
             "Split brain: the members have diverged, and any write that they accept may be lost.".to_owned()

@@ -16,12 +16,29 @@ pub(super) struct View {
     pub(super) has_quorum: bool,
     pub(super) failures_tolerated: Option<usize>,
     pub(super) backup_lag: Option<f64>,
+    pub(super) migration: Option<Migration>,
+    /// Left out of the support bundle, because they can name keys and users.
+    #[serde(skip_serializing)]
+    pub(super) replicator_problems: Vec<String>,
     pub(super) findings: Vec<ViewFinding>,
     pub(super) members: Vec<ViewMember>,
     /// By member ID.
     pub(super) replication: BTreeMap<String, Replication>,
     /// The expiry of the reporting member's certificates in seconds since the Unix epoch, by description.
     pub(super) certificates: BTreeMap<String, i64>,
+}
+
+/// The state of a live migration. The serialized form is part of the documented JSON output.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all(deserialize = "camelCase"))]
+pub(super) struct Migration {
+    stage: String,
+    source: String,
+    pub(super) read_only: bool,
+    lag_revisions: Option<i64>,
+    diverged: bool,
+    write_limit: Option<u64>,
+    pub(super) summary: String,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -76,7 +93,7 @@ impl View {
             .map(|member| member.name.as_str())
     }
 
-    /// True if writes through the reporting member succeed.
+    /// True if writes through the reporting member succeed, or would if the cluster were not a read-only replica.
     pub(super) fn accepts_writes(&self) -> bool {
         self.has_quorum && self.state != quorate::health::State::Failing.name()
     }

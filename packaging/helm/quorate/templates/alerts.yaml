@@ -65,9 +65,37 @@ spec:
             description: >-
               The backup lag exceeds 60 seconds, or a member reports the backup_behind health finding. Check the
               leader's log for the cause.
+        - alert: QuorateMigrationDiverged
+          expr: max by (namespace, job) (quorate_health_trouble{ {{- $ours }},cause="migration_diverged"}) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: Quorate cluster {{ $cluster }} and the other cluster of its live migration have different data.
+            description: >-
+              A cutover or rollback is refused until the replica is repaired. Run `quorate migrate check` for the
+              difference and the remedy.
+        # This alert also covers a replication lag that is unknown.
+        - alert: QuorateMigrationStalled
+          expr: max by (namespace, job) (quorate_health_trouble{ {{- $ours }},cause="migration_stalled"}) > 0
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: Replication for the live migration of Quorate cluster {{ $cluster }} is failing.
+            description: >-
+              The replicator is not running or reports a problem. Run `quorate status` in a member's pod for the
+              cause and the next step.
+        - alert: QuorateMigrationBehind
+          expr: max by (namespace, job) (quorate_follow_lag_revisions{ {{- $ours }}}) > 1000
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The replica in the live migration of Quorate cluster {{ $cluster }} is {{ "{{ $value }}" }} revisions behind.
+            description: >-
+              These writes would be lost together with the source. Run `quorate migrate check` to see whether the
+              replica can keep up.
         # Health findings include slow disks, low disk space and expiring certificates.
         - alert: QuorateTrouble
-          expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }},cause!~"backup_behind|split_brain"}) > 0
+          expr: max by (namespace, job, member, cause) (quorate_health_trouble{ {{- $ours }},cause!~"backup_behind|split_brain|migration_diverged|migration_stalled"}) > 0
           for: 10m
           labels: {severity: warning}
           annotations:
