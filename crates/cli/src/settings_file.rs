@@ -16,7 +16,7 @@ pub(crate) use format::Settings;
 use crate::privileges::Owner;
 use anyhow::Context;
 use clap::ArgMatches;
-use format::{BACKUP_URL, PATH_FLAGS, VALUE_FLAGS};
+use format::{BACKUP_URL, PATH_FLAGS, REPLICATE_FROM, VALUE_FLAGS};
 use quorate_server::archive::ArchiveConfig;
 use quorate_wal::{Disk, OpenMode, OsDisk};
 use rustix::fs::{Mode, OFlags};
@@ -38,6 +38,11 @@ impl Settings {
             .chain(PATH_FLAGS)
             .filter_map(recorded)
             .collect()
+    }
+
+    /// True if the member was started with `--replicate-from`.
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.0.contains_key(REPLICATE_FROM)
     }
 
     /// Returns the TLS files that are needed to contact the peers.
@@ -127,6 +132,9 @@ fn portable_value(flag: &str, value: &str) -> Option<String> {
             .into_string()
             .ok()
     };
+    if flag == REPLICATE_FROM && value.contains('@') {
+        return None;
+    }
     if flag == BACKUP_URL {
         // The parser rejects URLs with credentials.
         let url = ArchiveConfig::new(value).ok()?.url();

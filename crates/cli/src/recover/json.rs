@@ -2,6 +2,7 @@
 
 use super::ending::Ending;
 use super::{show, show_progress};
+use crate::settings_file::Settings;
 use quorate::archive::{Goal, Moment, Point};
 use quorate::recovery::{Action, Outcome, Plan, Source, SourceId, Survey};
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ impl Record {
         self.0["target"] = json!({ "revision": revision, "time": point.map(|point| point.rfc3339()) });
     }
 
-    pub(super) fn set_plan(&mut self, plan: &Plan, survey: &Survey) {
+    pub(super) fn set_plan(&mut self, plan: &Plan, survey: &Survey, settings: &Settings) {
         let action = match plan.action {
             Action::Rebuild(_) => "rebuild",
             Action::Switchover(..) => "switchover",
@@ -45,12 +46,12 @@ impl Record {
             "rejoining": plan.rejoining,
             "resuming": plan.resuming,
             "losses": show::losses(plan, survey, None),
-            "warnings": show::warnings(plan, survey),
+            "warnings": show::warnings(plan, survey, settings),
         });
     }
 
-    pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey) {
-        self.set_plan(&outcome.plan, before);
+    pub(super) fn set_outcome(&mut self, outcome: &Outcome, before: &Survey, settings: &Settings) {
+        self.set_plan(&outcome.plan, before, settings);
         self.0["cluster_id"] = json!(outcome.cluster.to_string());
         self.0["old_data"] = json!(show_progress::old_data(outcome, before));
         self.0["remaining_steps"] = json!(show_progress::remaining_steps(outcome));

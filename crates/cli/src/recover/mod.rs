@@ -21,6 +21,7 @@ mod sources;
 pub(crate) use ending::next_commands;
 pub(crate) use options::Options;
 
+use crate::settings_file::Settings;
 use crate::snapshot::Output;
 use anyhow::{Context, anyhow};
 use ending::{Ending, Kind};
@@ -116,6 +117,7 @@ async fn recover(options: &Options, record: &mut Record) -> Result<Ending, Endin
         options,
         record,
         member: member.config,
+        settings: member.settings,
         sources,
         survey,
         nonce: RandomState::new().hash_one(()),
@@ -130,6 +132,7 @@ struct Recovery<'a> {
     options: &'a Options,
     record: &'a mut Record,
     member: ServerConfig,
+    settings: Settings,
     sources: Sources,
     survey: Survey,
     plan: Plan,
@@ -153,10 +156,10 @@ impl Recovery<'_> {
             target = Some(point.map_or_else(|| self.options.goal().to_string(), |point| point.to_string()));
             self.record.set_target(self.options.goal(), point);
         }
-        self.record.set_plan(&self.plan, &self.survey);
+        self.record.set_plan(&self.plan, &self.survey, &self.settings);
         say(
             self.options,
-            &show::plan(&self.plan, &self.survey, target.as_deref()),
+            &show::plan(&self.plan, &self.survey, &self.settings, target.as_deref()),
         );
         if self.options.dry_run {
             let ending = Ending::new(Kind::Planned, "This was a dry run, so nothing was changed.");
@@ -311,7 +314,7 @@ impl Recovery<'_> {
             }
         };
 
-        self.record.set_outcome(&outcome, &self.survey);
+        self.record.set_outcome(&outcome, &self.survey, &self.settings);
         Ok(Ending::new(
             Kind::Recovered,
             show_progress::outcome(&outcome, &self.survey, &self.member.data_dir),

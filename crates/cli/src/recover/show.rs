@@ -2,6 +2,7 @@
 
 use super::revisions::is_unused_restore;
 use super::sources::STDIN;
+use crate::settings_file::Settings;
 use comfy_table::{Table, presets};
 use quorate::health::Span;
 use quorate::recovery::{
@@ -123,7 +124,7 @@ fn mark(source: &Source, plan: &Plan) -> &'static str {
 }
 
 /// Describes the steps and the risks of a plan. `target` is the point that a point-in-time recovery has resolved.
-pub(super) fn plan(plan: &Plan, survey: &Survey, target: Option<&str>) -> String {
+pub(super) fn plan(plan: &Plan, survey: &Survey, settings: &Settings, target: Option<&str>) -> String {
     let steps = steps(plan, survey, target).into_iter().zip(1..);
     let numbered = String::from_iter(steps.map(|(step, number)| format!("\n  {number}. {step}")));
     let mut losses = losses(plan, survey, target);
@@ -133,7 +134,7 @@ pub(super) fn plan(plan: &Plan, survey: &Survey, target: Option<&str>) -> String
     format!(
         "\nPlan:{numbered}{}{}",
         section("What may be lost", losses),
-        section("WARNING", warnings(plan, survey))
+        section("WARNING", warnings(plan, survey, settings))
     )
 }
 
@@ -277,8 +278,16 @@ fn loss(loss: &Loss, survey: &Survey) -> String {
     }
 }
 
-pub(super) fn warnings(plan: &Plan, survey: &Survey) -> Vec<String> {
+pub(super) fn warnings(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec<String> {
     let mut lines = Vec::new();
+    if plan.rebuild().is_some() && settings.is_migrating() {
+        lines.push(
+            "This plan ends the live migration (--replicate-from). The recovered cluster accepts writes, and nothing \
+             is replicated to or from etcd. If etcd is still the source, start this cluster with empty data \
+             directories instead. After a cutover, you can return to etcd with `quorate migrate rollback --force`."
+                .to_owned(),
+        );
+    }
     if may_miss_backup(plan, survey) {
         lines.push(
             "The continuous backup was NOT examined. It may have newer writes, which this plan would lose."

@@ -37,8 +37,9 @@ impl FromIterator<(&'static str, String)> for Settings {
 }
 
 pub(super) const BACKUP_URL: &str = "backup-url";
+pub(super) const REPLICATE_FROM: &str = "replicate-from";
 
-pub(super) const VALUE_FLAGS: [&str; 19] = [
+pub(super) const VALUE_FLAGS: [&str; 20] = [
     "name",
     "listen-peer-urls",
     "listen-client-urls",
@@ -58,6 +59,7 @@ pub(super) const VALUE_FLAGS: [&str; 19] = [
     "cipher-suites",
     "bcrypt-cost",
     "min-password-bytes",
+    REPLICATE_FROM,
 ];
 
 pub(super) const PATH_FLAGS: [&str; 12] = [

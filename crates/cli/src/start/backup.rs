@@ -26,7 +26,7 @@ pub(super) struct Flags {
     /// false, a cluster that has a backup but no data waits instead of starting
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
-    backup_auto_restore: bool,
+    pub(super) backup_auto_restore: bool,
 }
 
 impl Flags {

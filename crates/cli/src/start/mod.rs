@@ -12,6 +12,8 @@ mod corruption;
 pub(crate) mod etcd_flags;
 mod flags;
 mod recording;
+mod replication;
+mod replicator;
 mod security;
 mod settle;
 mod suites;
@@ -32,6 +34,7 @@ use quorate_server::{
     AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
     Scheme, Server, ServerConfig, ServerProcess, StartError, StartOptions, Url,
 };
+use replication::OldCluster;
 use std::convert::Infallible;
 use std::env;
 use std::net::Ipv4Addr;
@@ -78,6 +81,8 @@ pub(crate) struct Options {
     #[command(flatten)]
     backup: backup::Flags,
     #[command(flatten)]
+    replication: replication::Flags,
+    #[command(flatten)]
     limits: flags::Limits,
     #[command(flatten)]
     connections: flags::Connections,
@@ -113,19 +118,14 @@ enum State {
 /// If the configuration is wrong, the node cannot start, or it had to stop by itself. Its removal from the
 /// cluster is not an error.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    let log = &options.log;
-    let rotation = log.rotation()?;
-    logging::start_to(log.log_level, log.log_format, &log.log_outputs, rotation)?;
+    start_logging(&options.log)?;
     process::settle();
     let stop = stop_signal()?;
-    if let Some(note) = rotation.and_then(|rotation| rotation.note()) {
-        tracing::warn!("{note}");
-    }
     warn_about_options(&options);
     let members_file = options.cluster.members_file.clone();
     let further = options.start_options()?;
     let settings = options.settings.clone();
-    let config = options.into_config()?;
+    let (config, old_cluster) = options.into_config_and_old_cluster()?;
     let name = config.name.clone();
     let is_managed = members_file.is_some();
     let member = ServerProcess::new(config.clone(), further, members_file)?;
@@ -144,6 +144,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         let server = started.map_err(with_flag)?;
         let reason = tokio::select! {
             never = announce(&server, &name, &supervisor) => match never {},
+            never = replicator::supervise(&server, old_cluster.as_ref()) => match never {},
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
@@ -180,6 +181,15 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         server.shutdown().await;
         return outcome;
     }
+}
+
+fn start_logging(log: &flags::Log) -> anyhow::Result<()> {
+    let rotation = log.rotation()?;
+    logging::start_to(log.log_level, log.log_format, &log.log_outputs, rotation)?;
+    if let Some(note) = rotation.and_then(|rotation| rotation.note()) {
+        tracing::warn!("{note}");
+    }
+    Ok(())
 }
 
 fn warn_about_options(options: &Options) {
@@ -307,9 +317,29 @@ impl Options {
         );
         options.peer_client_pair = self.security.peer_client_pair()?;
         options.leader_priority = self.pace.leader_priority;
+        options.hosts_replicator = self.replication.is_set();
         options.dashboard = self.connections.dashboard();
         options.backup = self.backup.archive(is_managed, self.member.data_dir.as_deref())?;
         Ok(options)
+    }
+
+    /// As [`Self::into_config`], and also returns the cluster in `--replicate-from`.
+    fn into_config_and_old_cluster(self) -> anyhow::Result<(ServerConfig, Option<OldCluster>)> {
+        let replication = self.replication.clone();
+        let may_restore = self.backup.backup_auto_restore;
+        let config = self.into_config()?;
+        let old_cluster = replication.old_cluster(&config)?;
+        if let Some(Err(error)) = old_cluster.as_ref().map(|old| old.check(&config)) {
+            // A cluster with data may be serving clients, and must start even if etcd and its credentials are gone.
+            let may_have_data = may_restore
+                || config.initial_cluster_state == ClusterState::Existing
+                || config.data_dir.join(quorate::storage::identity::FILE).exists();
+            if !may_have_data {
+                return Err(error);
+            }
+            tracing::warn!("{error:#}");
+        }
+        Ok((config, old_cluster))
     }
 
     /// The server's configuration, with defaults for what was left out.

@@ -31,6 +31,12 @@ const OWN: &[&str] = &[
     "members-file",
     "memory-limit",
     "min-password-bytes",
+    "replicate-cacert",
+    "replicate-cert",
+    "replicate-from",
+    "replicate-key",
+    "replicate-password-file",
+    "replicate-user",
 ];
 
 fn effective() -> String {
