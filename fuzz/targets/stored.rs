@@ -3,6 +3,8 @@
 //!
 //! The input is a byte that says what it is, and the rest of it. For sessions that is a snapshot of their
 //! table, after its two bytes of length, and commands to it, each after a byte of length.
+//!
+//! Every input is also parsed as the migration proxy's state file and as its control protocol.
 
 #![no_main]
 
@@ -21,6 +23,7 @@ use quorate_raft::{EntryId, Index, Term};
 fuzz_target!(|data: &[u8]| {
     let [form, rest @ ..] = data else { return };
     let bytes = Bytes::copy_from_slice(rest);
+    quorate_proxy::fuzz(rest);
     match form % 5 {
         0 => {
             if let Ok(payload) = decode_payload(bytes) {

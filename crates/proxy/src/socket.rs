@@ -7,7 +7,11 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
-pub(crate) async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
+/// Opens a TCP connection with `TCP_NODELAY` and keepalive.
+///
+/// # Errors
+/// If the connection is refused or times out.
+pub async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     // A connection to an unused local port succeeds if the kernel picks the same port as its source.
     if stream.local_addr()? == stream.peer_addr()? {

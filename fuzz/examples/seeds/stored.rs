@@ -24,6 +24,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.push(tagged(2, encode_snapshot_meta(&meta)));
     seeds.extend(commands().iter().map(|command| tagged(3, command.encode())));
     seeds.push(tagged(4, life()));
+    seeds.push(tagged(
+        0,
+        include_bytes!("../../../crates/proxy/tests/golden/state-v1"),
+    ));
+    seeds.push(tagged(
+        0,
+        include_bytes!("../../../crates/proxy/tests/golden/control-v1"),
+    ));
     seeds
 }
 

@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
-use prost::Message;
+use prost::{Enumeration, Message};
 use quorate_migration::directive::{Directive, Reports};
 use quorate_migration::{Contact, Pairing, Proxy, ProxySecret};
 use tokio::net::TcpStream;
@@ -39,6 +39,20 @@ pub struct Report {
     /// The directive in effect.
     #[prost(message, required, tag = "3")]
     pub directive: Directive,
+    /// How well the proxy is placed to renew etcd's leases.
+    #[prost(enumeration = "Renewer", tag = "4")]
+    pub renewer: i32,
+}
+
+/// A proxy's ability to renew etcd's leases, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+pub enum Renewer {
+    /// Its etcd member is unavailable or a learner, or rejects its credentials.
+    Unable = 0,
+    /// Its member would forward each renewal to the leader.
+    AtFollower = 1,
+    /// Its member is the leader.
+    AtLeader = 2,
 }
 
 /// What a preflight check needs to know about a proxy and its machine.

@@ -202,3 +202,69 @@ pub(crate) const PREAMBLE: &[u8] = b"\0quorate-proxy\n";
 pub(crate) const REJECTION: &[u8] = &[0; 2 + TAG_BYTES];
 const VERSION: u8 = 1;
 const TAG_BYTES: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use quorate_migration::ProxySecret;
+
+    use super::*;
+
+    fn session(cluster_id: u64, caller: u8, proxy: u8) -> Session {
+        let key = Key {
+            cluster_id,
+            secret: ProxySecret { key: vec![7; 32] },
+        };
+        Session::new(&key, &Nonce([caller; 32]), &Nonce([proxy; 32]))
+    }
+
+    #[tokio::test]
+    async fn exchange_matches_the_golden_file() {
+        let directive = Directive {
+            epoch: 5,
+            ..Directive::default()
+        };
+        let report = Report {
+            name: "a".to_owned(),
+            address: "a:2379".to_owned(),
+            directive: directive.clone(),
+            ..Report::default()
+        };
+        let mut bytes = [Nonce([1; 32]).greeting(), Nonce([2; 32]).greeting()].concat();
+        let session = session(9, 1, 2);
+        session
+            .send_request(&mut bytes, Request::Push(directive))
+            .await
+            .unwrap();
+        session
+            .send_response(&mut bytes, Response::Report(report))
+            .await
+            .unwrap();
+        assert_eq!(bytes, include_bytes!("../../tests/golden/control-v1"));
+    }
+
+    #[tokio::test]
+    async fn frame_is_valid_only_unchanged_in_its_session_and_direction() {
+        let own = session(9, 1, 2);
+        let mut frame = Vec::new();
+        own.send_request(&mut frame, Request::WriteOld(5)).await.unwrap();
+        assert_eq!(
+            own.receive_request(&mut &frame[..]).await.unwrap(),
+            Request::WriteOld(5)
+        );
+        assert!(matches!(
+            own.receive_response(&mut &frame[..]).await,
+            Err(Error::WrongKey)
+        ));
+        for other in [session(8, 1, 2), session(9, 3, 2), session(9, 1, 3)] {
+            assert!(matches!(
+                other.receive_request(&mut &frame[..]).await,
+                Err(Error::WrongKey)
+            ));
+        }
+        for index in 0..frame.len() {
+            let mut changed = frame.clone();
+            changed[index] ^= 1;
+            assert!(own.receive_request(&mut &changed[..]).await.is_err());
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Takes over etcd's public addresses, and accepts their connections.
+//!
+//! A free port does not mean that etcd has moved: it may be restarting, and would then fail to start. The proxy therefore
+//! takes a port for the first time only while etcd listens on its private one.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::future::select_all;
+use quorate_migration::directive::{ForcedRollback, Route};
+use quorate_migration::{Phase, Side};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::connection::{self, Capacity};
+use crate::server::Server;
+use crate::state::State;
+
+/// Keeps descriptors free for control requests, so that a flood of paused clients cannot block the end of the pause.
+struct Slots {
+    general: Arc<Semaphore>,
+    reserved: Arc<Semaphore>,
+}
+
+pub(crate) async fn wait_for_move(server: &Server) {
+    if has_moved(server).await {
+        return;
+    }
+    tracing::info!(
+        "waiting for etcd to move; restart it with --listen-client-urls {}, and keep its --advertise-client-urls unchanged",
+        server.config.etcd_url
+    );
+    while !has_moved(server).await {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Serves each address independently, so that one that is still in use does not cut off the clients of the others.
+pub(crate) async fn serve(server: &Arc<Server>) -> Infallible {
+    // Each connection needs two descriptors. An eighth remains for the process's own files and requests.
+    let connections = (server.config.descriptor_limit / 2).min(Semaphore::MAX_PERMITS);
+    let slots = &Slots {
+        general: Arc::new(Semaphore::new(connections / 4 * 3)),
+        reserved: Arc::new(Semaphore::new(connections / 8)),
+    };
+    let unbound = &AtomicUsize::new(server.config.listen.len());
+    let listeners = server.config.listen.iter().copied().map(|address| {
+        Box::pin(async move {
+            let listener = take_over(server, address).await;
+            if unbound.fetch_sub(1, Ordering::Relaxed) == 1 {
+                server.update(|state| state.has_taken_over = true).await;
+            }
+            tracing::info!("listening on {address}");
+            accept(server, &listener, slots).await
+        })
+    });
+    select_all(listeners).await.0
+}
+
+async fn has_moved(server: &Server) -> bool {
+    owns_addresses(&server.state()) || server.dial(Side::Old).await.is_ok()
+}
+
+/// Returns true if the proxy may listen while etcd is down.
+fn owns_addresses(state: &State) -> bool {
+    if matches!(state.route(), Route::Paused | Route::To(Side::New)) {
+        return state.has_taken_over || state.directive.source() == Side::New;
+    }
+    // After the migration, the operator may have moved etcd back without disabling the proxy.
+    let has_ended = state.directive.phase() == Phase::Ended
+        || state.directive.forced_rollback() == ForcedRollback::Committed;
+    state.has_taken_over && !has_ended
+}
+
+async fn take_over(server: &Arc<Server>, address: SocketAddr) -> TcpListener {
+    loop {
+        match try_listen(server, address).await {
+            Ok(Some(listener)) => return listener,
+            Ok(None) => {}
+            Err(error) => {
+                server.warn(&format!("cannot listen on {address}: {error}; remove this address from etcd's --listen-client-urls, or correct --listen"));
+                if error.kind() == io::ErrorKind::AddrInUse {
+                    // etcd may have been moved back, and must keep the port across its next restart.
+                    server.update(|state| state.has_taken_over = false).await;
+                }
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn try_listen(server: &Server, address: SocketAddr) -> io::Result<Option<TcpListener>> {
+    let bind = || quorate_connections::bind(address, &server.config.listen, |_| Ok(()));
+    if !owns_addresses(&server.state()) {
+        // An etcd that has both ports opens and closes them one after the other. The public port must therefore be
+        // free both before and after a period in which the private one is open.
+        drop(bind()?);
+        for _ in 0..2 {
+            if !has_moved(server).await {
+                return Ok(None);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+    let socket = bind()?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into()).map(Some)
+}
+
+async fn accept(server: &Arc<Server>, listener: &TcpListener, slots: &Slots) -> Infallible {
+    let mut connections = JoinSet::new();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+            Err(error) => {
+                // Without free descriptors, the connection stays in the backlog, and an immediate retry would spin.
+                server.warn(&format!("cannot accept a connection: {error}"));
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        while connections.try_join_next().is_some() {}
+
+        let (slot, capacity) = match Arc::clone(&slots.general).try_acquire_owned() {
+            Ok(slot) => (Ok(slot), Capacity::Available),
+            Err(_) => {
+                server.warn("refusing new clients, because too many are connected; raise the open file limit (ulimit -n)");
+                (
+                    Arc::clone(&slots.reserved).acquire_owned().await,
+                    Capacity::ControlOnly,
+                )
+            }
+        };
+        let server = Arc::clone(server);
+        connections.spawn(async move {
+            connection::serve(&server, stream, capacity).await;
+            drop(slot);
+        });
+    }
+}
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// All clients reconnect at once after a fence. The kernel lowers this to its own limit.
+const BACKLOG: i32 = 65_535;
