@@ -88,7 +88,7 @@ installed=$(apart '
         rm -r /etc/systemd/system/quorate.service.d
         install -d -o quorate -m 700 /srv/data
         python3 /tmp/manager.py | grep IDENTITY
-        systemd-analyze verify quorate.service quorate-follow@{run,relay}.service 2>&1 | grep -i quorate
+        systemd-analyze verify quorate{,-proxy}.service quorate-follow@{run,relay}.service 2>&1 | grep -i quorate
         find /lib/systemd/system /etc/systemd/system -name quorate-follow@\*
         man -w quorate quorate-start quorate-snapshot-save >/dev/null && echo has manual pages
         bash -c \"source /usr/share/bash-completion/completions/quorate && complete -p quorate\" | cut -c1-8
