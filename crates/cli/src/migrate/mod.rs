@@ -8,7 +8,9 @@
 mod check;
 mod confirmations;
 mod finish;
+mod forced_rollback;
 mod help;
+mod proxy;
 mod request;
 mod session;
 mod switch;
@@ -21,6 +23,7 @@ use quorate_ctl::{ClusterFlags, output};
 use quorate_migration::Side;
 use quorate_replicator::preflight::Request;
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The arguments of `quorate migrate`.
@@ -33,6 +36,8 @@ pub(crate) struct Options {
 
 #[derive(Subcommand)]
 enum Action {
+    /// Take over an etcd member's client addresses, and forward its clients to the cluster that accepts writes
+    Proxy(Box<proxy::Options>),
     /// List everything that would prevent a cutover or rollback, without changing anything
     ///
     /// While etcd serves the clients, this checks a cutover: the members, data, alarms and quotas of both clusters, the
@@ -68,6 +73,12 @@ enum Action {
     /// see the estimated duration without starting a rollback.
     #[command(after_help = help::ROLLBACK)]
     Rollback {
+        /// Roll back without Quorate, from the machine of a proxy. Unreplicated writes are lost and the migration ends
+        #[arg(long, requires = "data_dir")]
+        force: bool,
+        /// Data directory of the proxy on this machine, for --force
+        #[arg(long, value_name = "DIR", requires = "force")]
+        data_dir: Option<PathBuf>,
         #[command(flatten)]
         consent: Consent,
         #[command(flatten)]
@@ -123,6 +134,7 @@ pub(crate) enum Failure {
 /// Fails with a [`Failure`] if the exit code is not 1.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     match options.action {
+        Action::Proxy(options) => proxy::run(*options).await,
         Action::Check { output, flags } => check::run(&flags, output).await,
         Action::Cutover {
             force,
@@ -135,9 +147,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             };
             switch::run(&flags.cluster, &request, &consent).await
         }
-        Action::Rollback { consent, flags } => {
-            switch::run(&flags.cluster, &flags.request(Side::Old), &consent).await
-        }
+        Action::Rollback {
+            data_dir,
+            consent,
+            flags,
+            ..
+        } => match data_dir {
+            Some(directory) => {
+                let confirm = |question: &str| consent.ask(question);
+                forced_rollback::run(&flags.cluster, &directory, &flags.abandon, confirm).await
+            }
+            None => switch::run(&flags.cluster, &flags.request(Side::Old), &consent).await,
+        },
         Action::Finish { consent, flags } => finish::run(&flags, &consent).await,
     }
 }

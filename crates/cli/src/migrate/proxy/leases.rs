@@ -1,0 +1,189 @@
+//! Keeps etcd's leases alive while their owners cannot reach etcd. It does not depend on Quorate.
+//!
+//! An expiry would delete keys, and make etcd diverge. One proxy renews, preferably the one next to etcd's leader, because
+//! a follower forwards renewals one by one. Two proxies that renew at the same time do no harm.
+
+use super::discovery::connect_member;
+use super::{Options, retry_interval};
+use futures::future::join_all;
+use quorate_migration::directive::Route;
+use quorate_migration::{Phase, Side};
+use quorate_proxy::Server;
+use quorate_proxy::control::{self, Renewer, Report, Tunnel};
+use quorate_proxy::state::State;
+use quorate_replicator::{Address, Cluster, Renewals};
+use std::cmp::Reverse;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Duty {
+    /// Only checks that renewing would work, for the preflight check.
+    Check,
+    Renew,
+    /// Gives the returning clients a full TTL to reconnect.
+    RenewOnce,
+    /// The migration has finished, and etcd is no longer needed.
+    None,
+}
+
+struct Keeper<'a> {
+    options: &'a Options,
+    server: &'a Server,
+    member: Option<Rc<Cluster>>,
+}
+
+pub(super) async fn run(options: &Options, server: &Server) -> Infallible {
+    let mut keeper = Keeper {
+        options,
+        server,
+        member: None,
+    };
+    let mut changes = server.subscribe();
+    let mut previous = Duty::Check;
+    loop {
+        let state = server.state();
+        let duty = duty_of(&state);
+        let has_returned = previous == Duty::Renew && state.route() == Route::To(Side::Old);
+        // A takeover ends the wait for the next attempt, so that a preflight check right after it finds no stale problem.
+        let has_changed = |next: &State| duty_of(next) != duty || next.has_taken_over != state.has_taken_over;
+        tokio::select! {
+            never = keeper.work(if has_returned { Duty::RenewOnce } else { duty }) => return never,
+            _ = changes.wait_for(has_changed) => previous = duty,
+        }
+    }
+}
+
+fn duty_of(state: &State) -> Duty {
+    match state.route() {
+        Route::To(Side::Old) | Route::Unregistered => Duty::Check,
+        Route::To(Side::New) if state.directive.phase() == Phase::Ended => Duty::None,
+        Route::To(Side::New) | Route::Paused => Duty::Renew,
+    }
+}
+
+impl Keeper<'_> {
+    async fn work(&mut self, mut duty: Duty) -> Infallible {
+        if duty == Duty::None {
+            tracing::info!(
+                "the migration has finished; on one machine at a time, stop etcd and its proxy, and let Quorate serve etcd's addresses"
+            );
+            return std::future::pending().await;
+        }
+        let mut renewals = Renewals::default();
+        loop {
+            let pause = match self.round(duty, &mut renewals).await {
+                Ok(()) if duty == Duty::Renew => RENEW_INTERVAL,
+                Ok(()) => {
+                    duty = Duty::Check;
+                    CHECK_INTERVAL
+                }
+                Err(error) => {
+                    // etcd may return with another certificate or, after a restore, with another cluster ID.
+                    self.member = None;
+                    let problem = format!("{error:#}");
+                    if self.server.state().has_taken_over {
+                        self.server
+                            .warn(&format!("cannot use etcd to renew leases: {problem}"));
+                    }
+                    self.server.set_member(Err(problem));
+                    retry_interval(&error)
+                }
+            };
+            sleep(pause).await;
+        }
+    }
+
+    async fn round(&mut self, duty: Duty, renewals: &mut Renewals) -> anyhow::Result<()> {
+        let member = self.member().await?;
+        let status = member.status().await?;
+        let id = status.header.unwrap_or_default().member_id;
+        if status.is_learner {
+            self.server.set_member(Ok((id, Renewer::Unable)));
+            return Ok(());
+        }
+        let renewer = if status.leader == id {
+            Renewer::AtLeader
+        } else {
+            Renewer::AtFollower
+        };
+        if duty != Duty::Check && self.is_responsible(renewer).await {
+            renewals.renew(&member).await?;
+        } else {
+            // Listing the leases starts with the same read, which needs a quorum and valid credentials.
+            member.revision().await?;
+        }
+        self.server.set_member(Ok((id, renewer)));
+        Ok(())
+    }
+
+    async fn member(&mut self) -> anyhow::Result<Rc<Cluster>> {
+        if let Some(member) = &self.member {
+            return Ok(Rc::clone(member));
+        }
+        let state = self.server.state();
+        let config = self.server.config();
+        let etcd = self.options.etcd()?;
+        let mut names = state.identity.client_urls.clone();
+        names.push(state.identity.address.clone());
+        let mut outcome = connect_member(&etcd, config, config.etcd, &names).await;
+        if outcome.is_err() && quorate_proxy::connect(config.etcd).await.is_ok() {
+            // A learner cannot authenticate a user, but accepts the token that another member has issued.
+            let log_in = async |peer| {
+                etcd.member(Address::tunnel(&peer, &state.key, Tunnel::ReadOld))
+                    .status()
+                    .await
+            };
+            join_all(state.peers().into_iter().map(log_in)).await;
+            outcome = connect_member(&etcd, config, config.etcd, &names).await;
+        }
+        Ok(Rc::clone(self.member.insert(Rc::new(outcome?))))
+    }
+
+    async fn is_responsible(&self, renewer: Renewer) -> bool {
+        if renewer == Renewer::AtLeader {
+            return true;
+        }
+        let state = self.server.state();
+        let peers = state.peers();
+        let answers = peers
+            .iter()
+            .map(|peer| timeout(PEER_TIMEOUT, control::exchange(&peer.address, &state.key, None)));
+        let reports: Vec<Report> = join_all(answers).await.into_iter().flatten().flatten().collect();
+        is_best(renewer, &state.identity.name, &reports)
+    }
+}
+
+fn is_best(renewer: Renewer, name: &str, peers: &[Report]) -> bool {
+    peers
+        .iter()
+        .all(|peer| (peer.renewer(), Reverse(peer.name.as_str())) <= (renewer, Reverse(name)))
+}
+
+/// With etcd's default timing, the shortest TTL is 2 seconds.
+const RENEW_INTERVAL: Duration = Duration::from_millis(400);
+const PEER_TIMEOUT: Duration = Duration::from_millis(400);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_follower_renews_unless_the_leaders_proxy_can() {
+        let b_renews = |name: &str, renewer: Renewer| {
+            let peer = Report {
+                name: name.to_owned(),
+                renewer: renewer.into(),
+                ..Report::default()
+            };
+            is_best(Renewer::AtFollower, "b", &[peer])
+        };
+        assert!(!b_renews("c", Renewer::AtLeader));
+        assert!(!b_renews("a", Renewer::AtFollower));
+        assert!(b_renews("c", Renewer::AtFollower));
+        assert!(b_renews("a", Renewer::Unable));
+    }
+}
