@@ -4,6 +4,7 @@ use crate::{args, called, snapshot};
 use quorate_ctl::{Program, StatusOutput};
 use quorate_etcd_api::etcdserverpb::SnapshotResponse;
 use quorate_etcd_api::mvccpb::KeyValue;
+use quorate_replicator::SnapshotStore;
 use std::path::{Path, PathBuf};
 use tonic::Streaming;
 
@@ -27,6 +28,10 @@ impl Program for Quorate {
 
     async fn save(stream: Streaming<SnapshotResponse>, to: &Path, member: &str) -> anyhow::Result<bool> {
         Ok(snapshot::download(stream, to, member).await?.is_some())
+    }
+
+    async fn password_hashes(stream: Streaming<SnapshotResponse>) -> anyhow::Result<Vec<(String, String)>> {
+        Ok(snapshot::Downloads::temporary().password_hashes(stream).await?)
     }
 
     async fn restore(options: Self::Restore) -> anyhow::Result<()> {

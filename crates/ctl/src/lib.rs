@@ -100,7 +100,6 @@ pub trait Program {
     }
 
     /// Reads the users that have a password, each with its hash, from the snapshot that a member sends.
-    /// No command calls this method. It exists for compatibility with programs that implement it.
     ///
     /// # Errors
     ///

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use crate::load::{LoadEntry, LoadState};
-use crate::wire::{FORMAT_OF_FOLLOWER, FORMAT_OF_LOAD};
+use crate::wire::{FORMAT_OF_FOLLOWER, FORMAT_OF_TAKEOVER};
 use crate::{AuthCommand, Command, DecodeError, Error, Feature, Keyspace, Revision};
 
 /// The state of two clusters of which one follows the other. The default is that of a cluster without a partner.
@@ -346,8 +346,7 @@ impl FollowEntry {
     /// The feature that a member needs to apply the entry.
     #[must_use]
     pub fn required_feature(&self) -> Feature {
-        let has_takeover = self.pairing.as_ref().is_some_and(|it| it.takeover.is_some());
-        if has_takeover || self.load.is_some() {
+        if has_takeover(self.pairing.as_ref()) || self.load.is_some() {
             Feature::Takeover
         } else {
             Feature::Following
@@ -373,7 +372,7 @@ impl FollowEntry {
     /// If the entry is malformed, or has a command that no follower sends.
     #[inline]
     pub fn decode(bytes: &Bytes) -> Result<Option<Box<FollowEntry>>, DecodeError> {
-        let Some(&format @ (FORMAT_OF_FOLLOWER | FORMAT_OF_LOAD)) = bytes.first() else {
+        let Some(&format @ (FORMAT_OF_FOLLOWER | FORMAT_OF_TAKEOVER)) = bytes.first() else {
             return Ok(None);
         };
         let message = EntryMessage::decode(bytes.slice(1..))?;
@@ -414,14 +413,18 @@ struct EntryMessage {
 }
 
 impl EntryMessage {
-    /// A load has its own format, because release 0.2.1 would ignore the field and diverge.
+    /// Loads and takeovers have their own format, because release 0.2.1 would ignore these fields and diverge.
     fn format(&self) -> u8 {
-        if self.load.is_some() {
-            FORMAT_OF_LOAD
+        if self.load.is_some() || has_takeover(self.pairing.as_ref()) {
+            FORMAT_OF_TAKEOVER
         } else {
             FORMAT_OF_FOLLOWER
         }
     }
+}
+
+fn has_takeover(pairing: Option<&Pairing>) -> bool {
+    pairing.is_some_and(|it| it.takeover.is_some())
 }
 
 const TAKEOVER_DROPPED: &str =

@@ -1,7 +1,7 @@
 //! The replicator of a live migration. It keeps two clusters equal, revision by revision, and performs the cutovers and
 //! rollbacks that [`quorate_migration`] decides.
 //!
-//! - All of its state is the pairing, a record in the new cluster. A replicator keeps no file, and may crash at any time.
+//! - All of its state is the pairing, a record in the new cluster. A replicator keeps no state on disk, and may crash at any time.
 //! - One replicator acts at a time. It runs in the new cluster's leader, or as `quorate ctl follow run`.
 //! - Its futures are not `Send`. They share their state on one thread.
 //!
@@ -28,6 +28,7 @@ pub mod proxyless;
 pub use cluster::{Cluster, Connection, metric};
 pub use connector::{Address, Connector, Dial, Service, Token, staggered};
 pub use data::leases::Renewals;
+pub use data::snapshot::{Snapshot, SnapshotStore};
 pub use driver::host;
 pub use error::{Error, Result};
 pub use pair::Pair;

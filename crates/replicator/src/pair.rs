@@ -1,7 +1,10 @@
 //! The two clusters of a migration.
 
-use crate::{Cluster, Error, Result};
+use crate::data::load::Loader;
+use crate::{Cluster, Error, Result, SnapshotStore};
 use quorate_migration::{Pairing, Side};
+use std::rc::Rc;
+use tokio::sync::Mutex;
 
 /// The clients for both clusters.
 pub struct Pair {
@@ -11,12 +14,20 @@ pub struct Pair {
     pub new: Cluster,
     /// Replaces `tracing` as the destination of log messages.
     pub(crate) log: Option<fn(&str)>,
+    pub(crate) snapshots: Option<Rc<dyn SnapshotStore>>,
+    pub(crate) loader: Mutex<Loader>,
 }
 
 impl Pair {
     /// Combines two clients.
     pub fn new(old: Cluster, new: Cluster) -> Pair {
-        Pair { old, new, log: None }
+        Pair {
+            old,
+            new,
+            log: None,
+            snapshots: None,
+            loader: Mutex::default(),
+        }
     }
 
     pub(crate) fn info(&self, message: &str) {

@@ -4,12 +4,14 @@
 //! - A file or directory gets its final path only when it is complete, verified and durable.
 //! - The state of a member that cannot run any more is read from its data directory.
 
+mod downloads;
 mod offline;
 mod pipe;
 mod restore;
 mod save;
 mod show;
 
+pub(crate) use downloads::Downloads;
 pub(crate) use pipe::Pipe;
 pub(crate) use restore::{NewMember, Options as RestoreOptions, interruptible, run as restore, shown};
 pub(crate) use save::{TemporaryFile, download, progress};

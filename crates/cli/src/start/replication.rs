@@ -1,5 +1,6 @@
 //! The flags that make a new cluster the replica of another one. etcd has none of them.
 
+use crate::snapshot::Downloads;
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::connector::{self, Settings};
@@ -44,6 +45,8 @@ pub(super) struct OldCluster {
     urls: Vec<Url>,
     flags: Flags,
     own_tls: Option<ClientTls>,
+    /// Where its snapshots are stored.
+    pub(super) downloads: Downloads,
 }
 
 impl Flags {
@@ -81,6 +84,7 @@ impl Flags {
             urls: urls.context("--replicate-from")?,
             flags: self,
             own_tls: member.client_tls.clone(),
+            downloads: Downloads::in_directory(member.data_dir.clone()),
         }))
     }
 }

@@ -10,6 +10,7 @@ use quorate_replicator::Pair;
 use quorate_server::{ReplicatorHost, Server};
 use std::convert::Infallible;
 use std::future::{pending, ready};
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -41,7 +42,7 @@ async fn keep_running(host: &ReplicatorHost, old: &OldCluster) -> Infallible {
 
 async fn replicate(host: ReplicatorHost, old: OldCluster) -> anyhow::Result<()> {
     let new = connector::in_process(move || ready(host.connect()));
-    let pair = Pair::new(old.client()?, new);
+    let pair = Pair::new(old.client()?, new).with_snapshots(Rc::new(old.downloads));
     quorate_replicator::host(&pair).await;
     Ok(())
 }

@@ -1,18 +1,20 @@
 //! `follow`: the flags and output of a live migration without proxies (ADR 0072).
 
+use super::follow_snapshots::with_snapshots;
 use crate::failure::{Failure, code};
 use crate::flags::Global;
 use crate::print::{Format, Printer};
-use crate::{connector, list, output};
+use crate::{Program, connector, list, output};
 use chrono::DateTime;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quorate_kv::follow::{Pairing, Phase, Side};
 use quorate_replicator::proxyless::{self, operator, relay};
-use quorate_replicator::{Error, unix_time};
+use quorate_replicator::{Error, SnapshotStore, unix_time};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::rc::Rc;
 
 /// The subcommands of `follow`.
 #[derive(Subcommand)]
@@ -96,12 +98,21 @@ pub(crate) struct Old {
 }
 
 impl Follow {
-    pub(super) async fn run(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
+    pub(super) async fn run<P: Program>(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
+        with_snapshots::<P, _>(async |snapshots| self.execute(flags, printer, snapshots).await).await
+    }
+
+    async fn execute(
+        self,
+        flags: &Global,
+        printer: Printer,
+        snapshots: Rc<dyn SnapshotStore>,
+    ) -> Result<(), Failure> {
         let login = flags.credentials()?;
         let new = || connector::of_global(Side::New, flags, login.clone());
         let pair = |old: Old| {
             let old = connector::of_global(Side::Old, &old.over(flags.clone()), login.clone())?;
-            Ok::<_, Failure>(proxyless::pair(old, new()?, log))
+            Ok::<_, Failure>(proxyless::pair(old, new()?, log).with_snapshots(snapshots))
         };
         let outcome = match self {
             Follow::Run {

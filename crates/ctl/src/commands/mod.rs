@@ -6,6 +6,7 @@ mod datascale;
 mod elect;
 mod endpoint;
 mod follow;
+mod follow_snapshots;
 mod kv;
 mod lease;
 mod lock;
@@ -201,7 +202,7 @@ impl<P: Program> Options<P> {
             Command::Check(check) => check.run(flags, &client()?).await,
             Command::Snapshot(snapshot) => snapshot.run(flags, printer).await,
             Command::MakeMirror(mirror) => mirror.run(flags, &client()?).await,
-            Command::Follow(follow) => Box::pin(follow.run(flags, printer)).await,
+            Command::Follow(follow) => Box::pin(follow.run::<P>(flags, printer)).await,
             Command::Options(_) => Ok(output::print(&help::options(P::definition()))?),
             Command::Help { words } => Ok(output::print(&help::of(P::definition(), &words)?)?),
             Command::Completion(options) => Ok(completion::run(&options, P::definition())?),

@@ -6,7 +6,7 @@
 //! | 2 | callers; changes of users and roles |
 //! | 3 | a batch of expired leases, and nothing else |
 //! | 4 | a [`FollowEntry`](crate::follow::FollowEntry), and nothing else |
-//! | 5 | the same with a [`LoadEntry`](crate::load::LoadEntry) |
+//! | 5 | the same with a takeover or a [`LoadEntry`](crate::load::LoadEntry) |
 //!
 //! Each proposal uses the lowest format that can express it. So a cluster that has never used authentication
 //! writes only what older programs can read.
@@ -45,7 +45,7 @@ const FORMAT_OF_EXPIRIES: u8 = 3;
 
 pub(crate) const FORMAT_OF_FOLLOWER: u8 = 4;
 
-pub(crate) const FORMAT_OF_LOAD: u8 = 5;
+pub(crate) const FORMAT_OF_TAKEOVER: u8 = 5;
 
 /// The protobuf tag of the mark: field number 14, type 64 bits.
 const MARK: u8 = (14 << 3) | 1;
@@ -96,8 +96,8 @@ pub(crate) fn with_format(format: u8, message: &impl Message) -> Bytes {
 pub(crate) fn decode_entry(bytes: Bytes) -> Result<LogEntry, DecodeError> {
     match bytes.first() {
         Some(&FORMAT_OF_EXPIRIES) => return decode_expiries(&bytes[1..]),
-        Some(&found) if found > FORMAT_OF_LOAD => {
-            let known = FORMAT_OF_LOAD;
+        Some(&found) if found > FORMAT_OF_TAKEOVER => {
+            let known = FORMAT_OF_TAKEOVER;
             return Err(DecodeError::UnknownFormat { found, known });
         }
         Some(_) | None => {}

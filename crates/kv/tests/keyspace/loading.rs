@@ -335,3 +335,15 @@ fn load_entries_and_a_snapshot_with_a_takeover_keep_their_bytes() {
     assert_eq!(golden::read("snapshot-takeover.txt", || text.clone()), text);
     assert_eq!(restore(written).unwrap().pairing(), replica.pairing());
 }
+
+#[test]
+fn an_entry_with_a_takeover_keeps_its_bytes() {
+    let entry = FollowEntry {
+        pairing: Some(pairing()),
+        ..FollowEntry::default()
+    };
+    let text = hex(&entry.encode()) + "\n";
+    assert!(text.starts_with("05"), "release 0.2.1 must refuse it");
+    assert_eq!(golden::read("entries-v5-takeover.txt", || text.clone()), text);
+    assert_eq!(FollowEntry::decode(&entry.encode()), Ok(Some(Box::new(entry))));
+}

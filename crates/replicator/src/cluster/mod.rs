@@ -242,9 +242,14 @@ impl Cluster {
                 commands: chunk.to_vec(),
                 load: None,
             };
-            revision = self.call(PROPOSE, &entry.encode()).await?;
+            revision = self.propose(&entry).await?;
         }
         Ok(revision)
+    }
+
+    /// Proposes an entry to a Quorate cluster, and returns the revision after it.
+    pub(crate) async fn propose(&self, entry: &FollowEntry) -> Result<i64> {
+        self.call(PROPOSE, &entry.encode()).await
     }
 
     /// Calls a gRPC method, given as a full path or in the form `KV/Range`.

@@ -1,4 +1,4 @@
-//! The follower's commands as calls of etcd's API.
+//! Translates the replicator's commands into requests to etcd.
 
 use super::users::FOLLOWER;
 use crate::cluster::Cluster;
@@ -20,12 +20,13 @@ macro_rules! call {
 }
 
 /// Applies one command, and returns the revision after it.
-#[allow(clippy::wildcard_enum_match_arm, reason = "the follower makes no others")]
+#[allow(clippy::wildcard_enum_match_arm, reason = "the replicator makes no others")]
 pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Result<i64> {
     let (method, request) = match command {
         Command::Txn(txn) => {
             let compare = txn.compares.iter().map(comparison).collect();
-            let (success, failure) = (txn.success.into_iter().map(operation).collect(), Vec::new());
+            let success = txn.success.into_iter().map(operation).collect();
+            let failure = Vec::new();
             call!(
                 "KV/Txn",
                 TxnRequest {
@@ -36,7 +37,8 @@ pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Resul
             )
         }
         Command::Compact { revision } => {
-            let (revision, physical) = (revision.0, false);
+            let revision = revision.0;
+            let physical = false;
             call!("KV/Compact", CompactionRequest { revision, physical })
         }
         Command::LeaseGrant { id, ttl_secs: ttl } => {
@@ -44,7 +46,7 @@ pub(crate) async fn apply(etcd: &Cluster, epoch: u64, command: Command) -> Resul
         }
         Command::LeaseRevoke { id, .. } => call!("Lease/LeaseRevoke", LeaseRevokeRequest { id: id.0 }),
         Command::Auth(command) => auth_call(command)?,
-        _ => unreachable!("the follower makes no other command"),
+        _ => unreachable!("the replicator makes no other command"),
     };
     // Every response begins with its header, and this type has nothing else.
     let answer: CompactionResponse = etcd.decode(etcd.write(epoch, method, request).await?)?;
@@ -85,11 +87,11 @@ fn operation(op: Op) -> RequestOp {
             ..PutRequest::default()
         }),
         Op::DeleteRange(delete) => {
-            let ((key, range_end), prev_kv) = (delete.keys.to_pair(), false);
+            let (key, range_end) = delete.keys.to_pair();
             Request::RequestDeleteRange(DeleteRangeRequest {
                 key,
                 range_end,
-                prev_kv,
+                prev_kv: false,
             })
         }
         Op::Put(_) | Op::Range(_) | Op::Txn(_) => unreachable!("an event is a whole put or a deletion"),
@@ -102,7 +104,8 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
         AuthCommand::Enable => call!("Auth/AuthEnable", ()),
         AuthCommand::Disable => call!("Auth/AuthDisable", ()),
         AuthCommand::UserAdd { user, .. } => {
-            let (name, password) = (user.to_string(), first_password(user.as_str())?);
+            let name = user.to_string();
+            let password = first_password(user.as_str())?;
             call!(
                 "Auth/UserAdd",
                 AuthUserAddRequest {
@@ -125,15 +128,18 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
         AuthCommand::RoleAdd { role } => call!("Auth/RoleAdd", role.to_string()),
         AuthCommand::RoleDelete { role } => call!("Auth/RoleDelete", role.to_string()),
         AuthCommand::UserGrantRole { user, role } => {
-            let (user, role) = (user.to_string(), role.to_string());
+            let user = user.to_string();
+            let role = role.to_string();
             call!("Auth/UserGrantRole", AuthUserGrantRoleRequest { user, role })
         }
         AuthCommand::UserRevokeRole { user, role } => {
-            let (name, role) = (user.to_string(), role.to_string());
+            let name = user.to_string();
+            let role = role.to_string();
             call!("Auth/UserRevokeRole", AuthUserRevokeRoleRequest { name, role })
         }
         AuthCommand::RoleGrantPermission { role, permission } => {
-            let (name, (key, range_end)) = (role.to_string(), permission.keys.to_pair());
+            let name = role.to_string();
+            let (key, range_end) = permission.keys.to_pair();
             let perm_type = permission_type(permission.access).into();
             let perm = Some(Permission {
                 perm_type,
@@ -146,13 +152,14 @@ fn auth_call(command: AuthCommand) -> Result<(&'static str, Vec<u8>)> {
             )
         }
         AuthCommand::RoleRevokePermission { role, keys } => {
-            let (role, (key, range_end)) = (role.to_string(), keys.to_pair());
+            let role = role.to_string();
+            let (key, range_end) = keys.to_pair();
             call!(
                 "Auth/RoleRevokePermission",
                 AuthRoleRevokePermissionRequest { role, key, range_end }
             )
         }
-        AuthCommand::Login(_) => unreachable!("logins are not followed"),
+        AuthCommand::Login(_) => unreachable!("logins are not replicated"),
     })
 }
 

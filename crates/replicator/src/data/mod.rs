@@ -1,15 +1,20 @@
-//! The data plane: replicates and verifies revisions, leases and users in one direction. It knows nothing of phases.
+//! The data plane: replicates and verifies revisions, leases and users in one direction.
+//!
+//! The clusters count as equal once all keys have been compared, and for as long as `replay` has verified every revision
+//! since. Revisions that it skips, such as those that `load` takes from a snapshot, require another full comparison.
 
 mod compare;
 pub(crate) mod etcd;
 mod events;
 pub(crate) mod leases;
+pub(crate) mod load;
 pub(crate) mod replay;
 mod revision;
+mod schedule;
+pub(crate) mod snapshot;
 pub(crate) mod users;
 
 use crate::{Cluster, Error, Pair, Result, unix_time};
-use events::Events;
 use quorate_kv::follow::{Pairing, Side};
 use quorate_kv::{Command, Revision};
 use replay::Replay;
@@ -17,8 +22,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::Mutex;
+use users::LastMatch;
 
-/// Replication in one direction. It keeps its watches from one call to the next.
+/// Replication in one direction. Its futures may be dropped at any point, and it keeps its watches between calls.
 pub(crate) struct Replication<'a> {
     pair: &'a Pair,
     pub(crate) source: Side,
@@ -26,8 +32,14 @@ pub(crate) struct Replication<'a> {
     fence_owner: Option<u64>,
     pub(crate) progress: Rc<RefCell<Progress>>,
     replay: Mutex<Option<Replay<'a>>>,
-    comparing: Mutex<Option<(Events<'a>, Events<'a>)>>,
+    /// True while the replica may be incomplete. The other jobs leave it alone then.
+    is_loading: Cell<bool>,
+    /// Held during a full comparison.
+    comparing: Mutex<()>,
+    /// True if the clusters have diverged, until their keys are found equal again.
+    is_diverged: Cell<bool>,
     are_leases_due: Cell<bool>,
+    users_matched: Cell<Option<LastMatch>>,
 }
 
 /// The state that the data plane shares with the driver, which sets the epoch and publishes the rest.
@@ -45,6 +57,18 @@ pub(crate) struct Progress {
     pub(crate) busy: Duration,
     /// A problem that does not block a cutover or rollback.
     pub(crate) warning: Option<String>,
+    /// The number of calls of [`Self::skip_to`].
+    pub(crate) skips: u64,
+}
+
+impl Progress {
+    /// Records that the replica has reached a revision whose history is not verified.
+    fn skip_to(&mut self, revision: i64) {
+        self.replica_revision = revision;
+        self.equal_revision = revision;
+        self.equal_since = None;
+        self.skips += 1;
+    }
 }
 
 impl<'a> Replication<'a> {
@@ -63,158 +87,135 @@ impl<'a> Replication<'a> {
             fence_owner: pairing.takeover.is_none().then_some(pairing.new_id),
             progress: Rc::new(RefCell::new(progress)),
             replay: Mutex::default(),
+            is_loading: Cell::new(pairing.is_incomplete() && pairing.source() == Side::Old),
             comparing: Mutex::default(),
+            is_diverged: Cell::new(pairing.takeover.as_ref().is_some_and(|it| it.is_diverged)),
+            users_matched: Cell::default(),
             are_leases_due: Cell::new(true),
         }
     }
 
-    /// Checks that replication can continue from the replica's revision.
+    /// Checks that replication can continue from the replica's revision, after loading a snapshot if necessary.
     pub(crate) async fn resume(&self) -> Result<()> {
-        let (source, replica) = self.source_and_replica();
-        replay::resumable_revision(source, replica).await?;
-        // If the replica's last revisions were not the source's, continuing from there would skip some.
-        self.verify().await.map(drop)
+        self.with_replay(async |_| Ok(())).await
     }
 
-    /// Catches up, and then replicates for a moment.
+    /// Catches up, and then replicates for about a second.
     pub(crate) async fn round(&self) -> Result<()> {
         self.with_replay(Replay::round).await
     }
 
-    /// Brings the replica to the source's current revision and leases.
+    /// Brings the replica to the source's current revision and leases. It never retries a write.
     pub(crate) async fn catch_up(&self) -> Result<()> {
-        self.with_replay(Replay::catch_up).await?;
-        // The last revisions may have needed leases that have ended since.
         self.with_replay(Replay::catch_up).await
     }
 
-    /// Checks that the source still has the users that were copied last.
-    pub(crate) async fn check_users_unchanged(&self) -> Result<()> {
-        let (source, _) = self.source_and_replica();
-        if Some(source.users().await?) == *source.known_users.borrow() {
-            return Ok(());
-        }
-        Err(Error::Failed(
-            "users or roles were modified during the cutover; retry the command".to_owned(),
-        ))
+    /// Returns the revision up to which the clusters are known to be equal. [`Self::round`] and [`Self::catch_up`]
+    /// advance it.
+    pub(crate) async fn verify(&self) -> Result<i64> {
+        self.equal_revision().await?.ok_or_else(|| {
+            Error::Failed(
+                "the new cluster is still loading a snapshot; retry when it has caught up".to_owned(),
+            )
+        })
     }
 
-    async fn with_replay(&self, work: impl AsyncFnOnce(&mut Replay<'a>) -> Result<()>) -> Result<()> {
+    /// Repeats the source's compactions at the replica, as far as its history is verified.
+    pub(crate) async fn verify_and_compact(&self) -> Result<()> {
         let (source, replica) = self.source_and_replica();
-        let mut kept = self.replay.lock().await;
-        let mut replay = match kept.take() {
-            Some(replay) => replay,
-            None => Replay::begin(source, replica, Rc::clone(&self.progress)).await?,
+        let Some(equal) = self.equal_revision().await? else {
+            return Ok(());
         };
-        work(&mut replay).await?;
-        *kept = Some(replay);
+        let revision = Revision(equal.min(source.oldest_revision().await?));
+        if revision.0 > replica.oldest_revision().await? {
+            replica
+                .apply(self.epoch(), None, &[Command::Compact { revision }])
+                .await?;
+        }
         Ok(())
     }
 
-    async fn apply(&self, commands: &[Command]) -> Result<()> {
-        let (_, replica) = self.source_and_replica();
-        replica
-            .apply(self.current().epoch, None, commands)
-            .await
-            .map(drop)
-    }
-
-    fn current(&self) -> Progress {
-        self.progress.borrow().clone()
-    }
-
-    fn source_and_replica(&self) -> (&'a Cluster, &'a Cluster) {
-        self.pair.source_and_replica(self.source)
-    }
-
-    /// Proves that the clusters are equal at the replica's revision, and returns it.
-    pub(crate) async fn verify(&self) -> Result<i64> {
-        let (kept, known) = (&mut *self.comparing.lock().await, self.current());
-        let by_history = self.pair.compare_history(self.source, known.equal_revision, kept);
-        let (equal, since) = match by_history.await?.zip(known.equal_since) {
-            Some(unbroken) => unbroken,
-            None => (self.pair.compare_keys(self.source).await?.0, unix_time()),
-        };
-        let mut pairing = self.progress.borrow_mut();
-        (pairing.equal_revision, pairing.equal_since) = (equal, Some(since));
-        Ok(equal)
-    }
-
-    pub(crate) async fn verify_and_compact(&self) -> Result<()> {
-        let (source, replica) = self.source_and_replica();
-        let revision = Revision(self.verify().await?.min(source.oldest_revision().await?));
-        match revision.0 > replica.oldest_revision().await? {
-            true => self.apply(&[Command::Compact { revision }]).await,
-            false => Ok(()),
-        }
-    }
-
-    /// Finds what has changed without a revision, as by a damaged disk. The leases stay due while they differ.
+    /// Finds changes that have no revision, such as disk corruption. The leases stay due while they differ.
     pub(crate) async fn verify_all_if_due(&self) -> Result<()> {
-        if unix_time().abs_diff(self.current().compared_at) >= COMPARE_EVERY_SECS {
-            let (revision, keys) = self.pair.compare_keys(self.source).await?;
-            self.pair.info(&format!(
-                "verified that all {keys} keys match in both clusters at revision {revision}"
-            ));
-            self.progress.borrow_mut().compared_at = unix_time();
-            self.source_and_replica().0.forget_passwords();
-            self.are_leases_due.set(true);
-        }
-        if self.are_leases_due.get() {
+        self.compare_keys_if(|progress| unix_time().abs_diff(progress.compared_at) >= COMPARE_EVERY_SECS)
+            .await?;
+        if self.are_leases_due.get() && !self.is_loading.get() {
             self.pair.compare_leases().await?;
             self.are_leases_due.set(false);
         }
         Ok(())
     }
 
-    pub(crate) async fn copy_users(&self, check_fence: impl Future<Output = Result<()>>) -> Result<()> {
-        let (source, replica) = self.source_and_replica();
-        let wanted = source.users_with_passwords().await?;
-        let found = replica.users_with_passwords().await?;
-        // The replica may have been opened by force while the snapshots were read.
-        check_fence.await?;
-        wanted.check_names()?;
-        let mut goal = match self.fence_owner {
-            Some(id) if replica.is_etcd().await? => wanted.closed(id),
-            Some(_) | None => wanted.clone(),
+    async fn with_replay(&self, work: impl AsyncFnOnce(&mut Replay<'a>) -> Result<()>) -> Result<()> {
+        let kept = &mut *self.replay.lock().await;
+        let outcome = match Box::pin(self.open_replay(kept)).await {
+            Ok(replay) => work(replay).await,
+            Err(error) => Err(error),
         };
-        if found.revision.is_none() {
-            if wanted.is_enabled && !found.opened().is_enabled {
-                return Err(Error::Failed(
-                    "cannot replicate users to etcd 3.4, which cannot import password hashes; disable \
-                     authentication on the new cluster, or upgrade etcd"
-                        .to_owned(),
-                ));
+        if outcome.is_err() {
+            *kept = None;
+        }
+        outcome
+    }
+
+    async fn open_replay<'k>(&self, kept: &'k mut Option<Replay<'a>>) -> Result<&'k mut Replay<'a>> {
+        kept.take_if(|replay| !replay.is_usable());
+        let loads_snapshots = self.fence_owner.is_none() && self.source == Side::Old;
+        if loads_snapshots {
+            self.load_if_needed(kept).await?;
+        }
+        if let Some(replay) = kept {
+            return Ok(replay);
+        }
+        let (source, replica) = self.source_and_replica();
+        let replay = Replay::begin(source, replica, Rc::clone(&self.progress)).await?;
+        // After a load, the comparison runs concurrently. Waiting for it would build up the next backlog.
+        if !loads_snapshots {
+            self.verify().await?;
+        }
+        Ok(kept.insert(replay))
+    }
+
+    /// Returns `None` if a load prevents the full comparison.
+    async fn equal_revision(&self) -> Result<Option<i64>> {
+        self.compare_keys_if(|progress| progress.equal_since.is_none())
+            .await?;
+        let progress = self.progress.borrow();
+        Ok(progress.equal_since.map(|_| progress.equal_revision))
+    }
+
+    async fn compare_keys_if(&self, is_due: impl Fn(&Progress) -> bool) -> Result<()> {
+        let is_needed = || !self.is_loading.get() && is_due(&self.progress.borrow());
+        while is_needed() {
+            let _comparing = self.comparing.lock().await;
+            // Another job may have compared the keys while this one waited.
+            if !is_needed() {
+                break;
             }
-            // This does not block the way back. `switch` prints it.
-            goal.hashes.retain(|_, hash| !hash.is_empty());
-            let names = found.other_passwords(&goal);
-            let error = Error::Failed(format!(
-                "cannot replicate passwords to etcd 3.4, which cannot import password hashes; after a \
-                 rollback to etcd, reset the passwords of users {names:?}"
+            let skips = self.progress.borrow().skips;
+            let compared = self.pair.compare_keys(self.source).await;
+            // The comparison says nothing about revisions that were skipped meanwhile.
+            if skips != self.progress.borrow().skips {
+                continue;
+            }
+            let (revision, keys) = compared?;
+            self.pair.info(&format!(
+                "verified that all {keys} keys match in both clusters at revision {revision}"
             ));
-            self.progress.borrow_mut().warning = (!names.is_empty()).then(|| error.to_string());
-            goal.hashes.clear();
-        } else {
-            self.progress.borrow_mut().warning = None;
+            let mut progress = self.progress.borrow_mut();
+            progress.compared_at = unix_time();
+            progress.equal_since.get_or_insert_with(unix_time);
+            self.are_leases_due.set(true);
         }
-        let changes = found.changes(&goal);
-        if changes.is_empty() {
-            return Ok(());
-        }
-        self.pair.info(&format!(
-            "replicating {} user and role changes to {replica}",
-            changes.len()
-        ));
-        self.apply(&changes).await?;
-        let changed = replica.users_with_passwords().await?;
-        match changed.changes(&goal).first() {
-            Some(change) => Err(Error::Failed(format!(
-                "the replicated user or role change {change:?} had no effect on {replica}; delete the \
-                 affected user or role from that cluster"
-            ))),
-            None => Ok(()),
-        }
+        Ok(())
+    }
+
+    fn epoch(&self) -> u64 {
+        self.progress.borrow().epoch
+    }
+
+    fn source_and_replica(&self) -> (&'a Cluster, &'a Cluster) {
+        self.pair.source_and_replica(self.source)
     }
 }
 

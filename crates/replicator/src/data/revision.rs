@@ -27,7 +27,8 @@ pub(crate) async fn command(replica: &Cluster, changes: &[KeyValue]) -> Result<C
         let cause = RevokeCause::Requested;
         return Ok(Command::LeaseRevoke { id, cause });
     }
-    let (mut success, mut rest) = (Vec::new(), changes);
+    let mut success = Vec::new();
+    let mut rest = changes;
     let delete = |keys| Op::DeleteRange(DeleteRange { keys, prev_kv: false });
     while let Some(first) = rest.first() {
         let key = first.key.clone();
@@ -70,15 +71,9 @@ fn guard(change: &KeyValue) -> Vec<Compare> {
     vec![changed(existed, 0), changed(Less, change.mod_revision)]
 }
 
-/// The lease whose end deletes these keys in this order, and no others.
+/// The lease whose revocation deletes these keys in this order, and no others.
 async fn lease_of_exactly(replica: &Cluster, deletions: &[KeyValue]) -> Result<Option<LeaseId>> {
-    let first = replica
-        .range(RangeRequest {
-            key: deletions[0].key.clone(),
-            ..RangeRequest::default()
-        })
-        .await?;
-    let Some(id) = first.kvs.first().and_then(|kv| LeaseId::from_wire(kv.lease)) else {
+    let Some(id) = replica.lease_of(deletions[0].key.clone()).await? else {
         return Ok(None);
     };
     let mut keys = replica.lease_keys(id).await?;
@@ -106,13 +101,17 @@ async fn adjacent(replica: &Cluster, deletions: &[KeyValue], puts: &BTreeSet<&By
         };
         Ok(!puts.iter().any(|put| keys.contains(put)) && replica.range(request).await?.count == count)
     };
-    last_where(1, deletions.len() as i64 + 1, are_adjacent)
-        .await
-        .map(length)
+    // Most large deletions are a single range, which needs no search.
+    let all = deletions.len() as i64;
+    if all == 1 || are_adjacent(all).await? {
+        return Ok(deletions.len());
+    }
+    last_where(1, all, are_adjacent).await.map(length)
 }
 
 fn span(changes: &[KeyValue]) -> KeyRange {
-    let (start, end) = (changes[0].key.clone(), successor(&changes[changes.len() - 1].key));
+    let start = changes[0].key.clone();
+    let end = successor(&changes[changes.len() - 1].key);
     KeyRange::Span { start, end }
 }
 

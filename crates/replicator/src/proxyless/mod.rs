@@ -22,9 +22,8 @@ use quorate_migration::{Pairing, Phase, Side};
 pub fn pair(mut old: Cluster, new: Cluster, log: fn(&str)) -> Pair {
     old.may_have_fence_user = true;
     Pair {
-        old,
-        new,
         log: Some(log),
+        ..Pair::new(old, new)
     }
 }
 

@@ -1,0 +1,164 @@
+//! Stores and reads the snapshots that the replicator of a live migration fetches.
+//!
+//! The files have no name, so not even a crash leaves one behind.
+
+use futures::future::LocalBoxFuture;
+use quorate_ctl::endpoint::reason;
+use quorate_etcd_api::etcdserverpb::SnapshotResponse;
+use quorate_kv::{BackupHead, Version};
+use quorate_replicator::{Snapshot, SnapshotStore};
+use quorate_server::{Backup, HashCheck};
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::Streaming;
+
+/// A directory for downloaded snapshots.
+#[derive(Clone)]
+pub(crate) struct Downloads {
+    directory: PathBuf,
+    /// The free space that a download must leave.
+    reserved_bytes: u64,
+    remedy: &'static str,
+}
+
+impl Downloads {
+    /// Uses a member's data directory.
+    pub(crate) fn in_directory(directory: PathBuf) -> Downloads {
+        Downloads {
+            directory,
+            reserved_bytes: MEMBER_RESERVE_BYTES,
+            remedy: "free up space on that volume, or defragment etcd",
+        }
+    }
+
+    /// Uses the directory for temporary files.
+    pub(crate) fn temporary() -> Downloads {
+        Downloads {
+            directory: std::env::temp_dir(),
+            reserved_bytes: 0,
+            remedy: "set TMPDIR to a directory with enough free space",
+        }
+    }
+
+    /// Receives and verifies a snapshot. The volume must have space for `copies` times its size.
+    async fn receive(&self, mut stream: Streaming<SnapshotResponse>, copies: u64) -> io::Result<Backup> {
+        let first = next_message(&mut stream)
+            .await?
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
+        let size = first.remaining_bytes.saturating_add(first.blob.len() as u64);
+        let downloads = self.clone();
+        let created = spawn_blocking(move || downloads.create(size.saturating_mul(copies))).await?;
+        let mut file = created.map_err(|error| self.cannot_store(&error))?;
+
+        let mut buffer = first.blob.to_vec();
+        while let Some(message) = next_message(&mut stream).await? {
+            buffer.extend_from_slice(&message.blob);
+            if buffer.len() >= WRITE_BYTES {
+                file = self.append(file, std::mem::take(&mut buffer)).await?;
+            }
+        }
+        let mut file = self.append(file, buffer).await?;
+        let verify = move || {
+            file.rewind()?;
+            let path = format!("/dev/fd/{}", file.as_raw_fd());
+            Backup::open(path.as_ref(), HashCheck::Required).map_err(io::Error::other)
+        };
+        spawn_blocking(verify).await?
+    }
+
+    fn create(&self, bytes: u64) -> io::Result<File> {
+        let file = tempfile::tempfile_in(&self.directory)?;
+        let volume = rustix::fs::fstatvfs(&file)?;
+        let free = volume.f_bavail.saturating_mul(volume.f_frsize);
+        let needed = bytes.saturating_add(self.reserved_bytes);
+        // Some file systems report no size at all.
+        if volume.f_blocks > 0 && free < needed {
+            // The free space is not quoted, because a message that keeps changing would be logged each time.
+            return Err(io::Error::other(format!(
+                "it needs {} MiB of free space",
+                needed.div_ceil(1 << 20)
+            )));
+        }
+        Ok(file)
+    }
+
+    async fn append(&self, mut file: File, bytes: Vec<u8>) -> io::Result<File> {
+        let write = move || {
+            file.write_all(&bytes)?;
+            // etcd may share the disk. Flushing gigabytes of dirty pages at once would delay the syncs of its log.
+            file.sync_data().map(|()| file)
+        };
+        spawn_blocking(write)
+            .await?
+            .map_err(|error| self.cannot_store(&error))
+    }
+
+    fn cannot_store(&self, error: &io::Error) -> io::Error {
+        io::Error::other(format!(
+            "cannot store it in {}: {error}; {}",
+            self.directory.display(),
+            self.remedy
+        ))
+    }
+}
+
+impl SnapshotStore for Downloads {
+    fn password_hashes(
+        &self,
+        stream: Streaming<SnapshotResponse>,
+    ) -> LocalBoxFuture<'_, io::Result<Vec<(String, String)>>> {
+        Box::pin(async {
+            let backup = self.receive(stream, 1).await?;
+            spawn_blocking(move || backup.password_hashes())
+                .await?
+                .map_err(io::Error::other)
+        })
+    }
+
+    fn download(
+        &self,
+        stream: Streaming<SnapshotResponse>,
+    ) -> LocalBoxFuture<'_, io::Result<Arc<dyn Snapshot>>> {
+        Box::pin(async {
+            // The member stores the contents on the same volume while the file exists.
+            let backup = self.receive(stream, 2).await?;
+            let read = move || backup.head().map(|head| Downloaded { backup, head });
+            let downloaded = spawn_blocking(read).await?.map_err(io::Error::other)?;
+            Ok(Arc::new(downloaded) as Arc<dyn Snapshot>)
+        })
+    }
+}
+
+struct Downloaded {
+    backup: Backup,
+    head: BackupHead,
+}
+
+impl Snapshot for Downloaded {
+    fn head(&self) -> &BackupHead {
+        &self.head
+    }
+
+    fn versions(&self) -> io::Result<Box<dyn Iterator<Item = io::Result<Version>> + '_>> {
+        let versions = self.backup.versions().map_err(io::Error::other)?;
+        Ok(Box::new(
+            versions.map(|version| version.map_err(io::Error::other)),
+        ))
+    }
+}
+
+async fn next_message(stream: &mut Streaming<SnapshotResponse>) -> io::Result<Option<SnapshotResponse>> {
+    let message = timeout(SILENCE_TIMEOUT, stream.message()).await?;
+    message.map_err(|status| io::Error::other(reason(&status)))
+}
+
+const WRITE_BYTES: usize = 4 << 20;
+const MEMBER_RESERVE_BYTES: u64 = 256 << 20;
+/// A Quorate member reads its whole state once before it sends the first byte.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);

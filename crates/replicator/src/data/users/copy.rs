@@ -1,0 +1,185 @@
+//! Copies the source's users to the replica.
+
+use super::Users;
+use super::read::ChangeMarker;
+use crate::data::Replication;
+use crate::{Error, Result};
+use quorate_kv::BackupHead;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The circumstances in which both clusters last had the same users.
+#[derive(Clone, Copy)]
+pub(crate) struct LastMatch {
+    epoch: u64,
+    markers: [ChangeMarker; 2],
+    time: Instant,
+}
+
+impl Replication<'_> {
+    /// Copies the users if they may have changed. The first call in each epoch always reads them, so a cutover does not
+    /// rely on the markers. `check_fence` is awaited before anything is written.
+    pub(crate) async fn copy_users(&self, check_fence: impl Future<Output = Result<()>>) -> Result<()> {
+        if self.is_loading.get() || self.users_still_match().await? {
+            return Ok(());
+        }
+        self.users_matched.set(None);
+        let (source, replica) = self.source_and_replica();
+        let wanted = self.pair.users_with_passwords(source).await?;
+        let found = self.pair.users_with_passwords(replica).await?;
+        // The replica may have been unfenced by force while the snapshots were read.
+        check_fence.await?;
+        let goal = self.goal(&wanted, &found).await?;
+        if !found.changes(&goal).is_empty() {
+            return self.change_users(&found, &goal).await;
+        }
+        // Our own reads move etcd's marker, so it is read last. A change in between waits for `MAX_MATCH_AGE` at worst.
+        let markers = self.change_markers().await?;
+        self.users_matched.set(Some(LastMatch {
+            epoch: self.epoch(),
+            markers,
+            time: Instant::now(),
+        }));
+        Ok(())
+    }
+
+    /// Checks that the source still has the users that were copied last.
+    pub(crate) async fn check_users_unchanged(&self) -> Result<()> {
+        let (source, _) = self.source_and_replica();
+        let users = source.users().await?;
+        if source.known_users.borrow().as_ref() == Some(&users) {
+            return Ok(());
+        }
+        Err(Error::Failed(
+            "users or roles were modified during the cutover; retry the command".to_owned(),
+        ))
+    }
+
+    /// Copies the users of the source's snapshot to a replica that is still incomplete.
+    pub(crate) async fn load_users(&self, head: &BackupHead) -> Result<()> {
+        let (source, replica) = self.source_and_replica();
+        let mut wanted = Users::of_snapshot(head);
+        self.change_users(&replica.users().await?, &wanted).await?;
+        // Remembering the hashes saves another snapshot, but the load must not depend on the source.
+        if let Ok(status) = source.auth_status().await {
+            // etcd 3.4 has a revision in its snapshot, but never reports one to compare it with.
+            wanted.revision = status.revision.and(wanted.revision);
+            source.known_users.replace(Some(wanted));
+        }
+        Ok(())
+    }
+
+    async fn users_still_match(&self) -> Result<bool> {
+        let Some(last) = self.users_matched.get() else {
+            return Ok(false);
+        };
+        let is_recent = last.epoch == self.epoch() && last.time.elapsed() < MAX_MATCH_AGE;
+        Ok(is_recent && last.markers == self.change_markers().await?)
+    }
+
+    async fn change_markers(&self) -> Result<[ChangeMarker; 2]> {
+        Ok([
+            self.pair.old.change_marker().await?,
+            self.pair.new.change_marker().await?,
+        ])
+    }
+
+    /// Returns the users that the replica should have, and publishes a warning about what it cannot import.
+    async fn goal(&self, wanted: &Users, found: &Users) -> Result<Users> {
+        let (_, replica) = self.source_and_replica();
+        wanted.check_names()?;
+        let mut goal = match self.fence_owner {
+            Some(id) if replica.is_etcd().await? => wanted.closed(id),
+            Some(_) | None => wanted.clone(),
+        };
+        let mut warning = None;
+        if found.revision.is_none() {
+            let enables_authentication = wanted.is_enabled && !found.opened().is_enabled;
+            if enables_authentication && self.fence_owner.is_some() {
+                return Err(Error::Failed(
+                    "cannot replicate users to etcd 3.4, which cannot import password hashes; disable \
+                     authentication on the new cluster, or upgrade etcd"
+                        .to_owned(),
+                ));
+            }
+            warning = omit_passwords(&mut goal, found);
+        }
+        self.progress.borrow_mut().warning = warning;
+        Ok(goal)
+    }
+
+    async fn change_users(&self, found: &Users, goal: &Users) -> Result<()> {
+        let (_, replica) = self.source_and_replica();
+        let changes = found.changes(goal);
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.pair.info(&format!(
+            "replicating {} user and role changes to {replica}",
+            changes.len()
+        ));
+        replica.apply(self.epoch(), None, &changes).await?;
+
+        // etcd silently ignores a new password for a user who was created without one. Quorate stores every hash.
+        let changed = if replica.is_etcd().await? {
+            self.pair.users_with_passwords(replica).await?
+        } else {
+            let mut changed = replica.users().await?;
+            changed.hashes.clone_from(&goal.hashes);
+            replica.known_users.replace(Some(changed.clone()));
+            changed
+        };
+        match changed.changes(goal).first() {
+            Some(change) => Err(Error::Failed(format!(
+                "the replicated user or role change {change:?} had no effect on {replica}; delete the \
+                 affected user or role from that cluster"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Adapts `goal` to etcd 3.4, which has the users `found`. Returns what the operator must do after a rollback.
+fn omit_passwords(goal: &mut Users, found: &Users) -> Option<String> {
+    goal.hashes.retain(|_, hash| !hash.is_empty());
+    let names = found.other_passwords(goal);
+    let mut warning = (!names.is_empty()).then(|| {
+        format!(
+            "cannot replicate passwords to etcd 3.4, which cannot import password hashes; after a \
+             rollback to etcd, reset the passwords of users {names:?}"
+        )
+    });
+    // Enabling authentication without the passwords would lock everybody out.
+    let enables_authentication = goal.opened().is_enabled && !found.is_enabled;
+    if enables_authentication && let Some(warning) = &mut warning {
+        goal.is_enabled = false;
+        warning.push_str(", and then enable authentication, which is still disabled in etcd");
+    }
+    goal.hashes.clear();
+    warning
+}
+
+const MAX_MATCH_AGE: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcd_without_the_passwords_keeps_its_authentication_setting() {
+        for is_enabled in [false, true] {
+            let found = Users {
+                is_enabled,
+                ..Users::default()
+            };
+            let mut goal = Users {
+                is_enabled: true,
+                hashes: [("root".into(), "hash".into())].into(),
+                ..Users::default()
+            };
+            let warning = omit_passwords(&mut goal, &found).unwrap();
+            assert_eq!(goal, found);
+            assert_eq!(warning.contains("enable authentication"), !is_enabled);
+        }
+    }
+}

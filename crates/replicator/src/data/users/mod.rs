@@ -1,0 +1,295 @@
+//! Users and roles. They cause no events, so both clusters are read, and the replica receives the difference.
+//!
+//! Without proxies, they also fence etcd, which has no other way to reject clients but accept the replicator: see
+//! [`Users::closed`].
+
+mod copy;
+mod read;
+
+pub(super) use copy::LastMatch;
+
+use crate::error::{Error, Result};
+use quorate_kv::{
+    Access, AuthCommand, AuthSwitch, BackupHead, Command, KeyRange, PasswordHash, Permission, RoleName,
+    UserName,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The users and roles of a cluster. No name is empty.
+#[derive(Clone, Default, PartialEq)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Users {
+    /// The revision of users and roles. etcd 3.4 does not report it, and cannot import password hashes either.
+    pub(crate) revision: Option<u64>,
+    pub(crate) is_enabled: bool,
+    /// The roles of each user.
+    users: BTreeMap<String, BTreeSet<String>>,
+    roles: BTreeMap<String, BTreeMap<KeyRange, Access>>,
+    /// The password hashes, if they were read. That of a user without a password is empty.
+    pub(crate) hashes: BTreeMap<String, String>,
+}
+
+impl Users {
+    fn of_snapshot(head: &BackupHead) -> Users {
+        let mut all = Users {
+            revision: Some(head.auth.revision.0),
+            is_enabled: head.auth.switch == AuthSwitch::On,
+            ..Users::default()
+        };
+        for user in &head.users {
+            let roles = user.roles.iter().map(ToString::to_string).collect();
+            let hash = user.password.as_ref().map_or("", PasswordHash::expose);
+            all.users.insert(user.name.to_string(), roles);
+            all.hashes.insert(user.name.to_string(), hash.to_owned());
+        }
+        for (role, permissions) in &head.roles {
+            let permissions = effective_permissions(role.as_str(), permissions.iter().cloned());
+            all.roles.insert(role.to_string(), permissions);
+        }
+        all
+    }
+
+    /// Returns true if the visible differences from `earlier` explain the new revision, so that no password has changed.
+    /// For etcd 3.4 this is a guess, which is why a cutover reads its passwords again.
+    fn has_passwords_of(&self, earlier: &Users) -> bool {
+        let Some((now, before)) = self.revision.zip(earlier.revision) else {
+            return earlier.changes(self).is_empty();
+        };
+        // Each addition took a request, but one request can remove many things: it may delete a role.
+        let has_removals = !earlier.removals(self).is_empty();
+        let least_requests = earlier.additions(self).len() + usize::from(has_removals);
+        now.checked_sub(before) == Some(least_requests as u64)
+    }
+
+    /// The same users in an etcd that only those with the role root can use. Each other role of a user is replaced by
+    /// an empty one that has its name, so that [`Self::opened`] needs nothing else. One more role names the partner.
+    pub(crate) fn closed(&self, partner_id: u64) -> Users {
+        let mut closed = self.opened();
+        closed.roles.entry(partner_role(partner_id)).or_default();
+        closed.roles.entry(FOLLOWER.to_owned()).or_default();
+        for roles in closed.users.values_mut().filter(|roles| !roles.contains(ROOT)) {
+            *roles = roles.iter().map(|role| format!("{SUSPENDED}{role}")).collect();
+            closed
+                .roles
+                .extend(roles.iter().map(|role| (role.clone(), BTreeMap::new())));
+        }
+        if !std::mem::replace(&mut closed.is_enabled, true) {
+            // etcd needs a user root to turn authentication on. The role `FOLLOWER` marks the users that are added here.
+            for user in [ROOT, FOLLOWER] {
+                let roles = closed
+                    .users
+                    .entry(user.to_owned())
+                    .or_insert([FOLLOWER.to_owned()].into());
+                roles.insert(ROOT.to_owned());
+            }
+        }
+        closed
+    }
+
+    pub(crate) fn is_closed_for_another(&self, partner_id: u64) -> bool {
+        let is_other = |role: &String| role.starts_with(FOLLOWER) && *role != partner_role(partner_id);
+        self.roles.keys().filter(|role| *role != FOLLOWER).any(is_other)
+    }
+
+    /// Undoes [`Self::closed`], also where it or its undoing was interrupted.
+    pub(crate) fn opened(&self) -> Users {
+        let mut opened = self.clone();
+        opened.is_enabled &= opened.users.remove(FOLLOWER).is_none();
+        opened.users.retain(|_, roles| !roles.contains(FOLLOWER));
+        opened
+            .roles
+            .retain(|role, _| !role.starts_with(FOLLOWER) && !role.starts_with(SUSPENDED));
+        for roles in opened.users.values_mut() {
+            *roles = roles
+                .iter()
+                .map(|role| role.trim_start_matches(SUSPENDED).to_owned())
+                .filter(|role| !role.is_empty())
+                .collect();
+        }
+        opened
+    }
+
+    /// Refuses a source with a name that [`Self::opened`] would remove.
+    pub(crate) fn check_names(&self) -> Result<()> {
+        if *self == self.opened() {
+            return Ok(());
+        }
+        Err(Error::Failed(format!(
+            "the user name {FOLLOWER} and the role names {FOLLOWER}* and {SUSPENDED}* are reserved for \
+             live migration; delete any such users and roles from the writable cluster"
+        )))
+    }
+
+    /// Returns the commands that turn these users into `goal`. Additions come first, so that root keeps its access.
+    pub(crate) fn changes(&self, goal: &Users) -> Vec<Command> {
+        let mut commands = Vec::new();
+        if self.is_enabled && !goal.is_enabled {
+            commands.push(AuthCommand::Disable);
+        }
+        commands.extend(self.additions(goal));
+        if goal.is_enabled && !self.is_enabled {
+            commands.push(AuthCommand::Enable);
+        }
+        commands.extend(self.removals(goal));
+        commands.into_iter().map(Command::Auth).collect()
+    }
+
+    fn additions(&self, goal: &Users) -> Vec<AuthCommand> {
+        let mut commands = Vec::new();
+        for role in only_in(&goal.roles, &self.roles) {
+            commands.push(AuthCommand::RoleAdd {
+                role: role_name(role),
+            });
+        }
+        for (role, keys, access) in goal.permissions() {
+            if self.access(role, &keys) != Some(access) {
+                commands.push(AuthCommand::RoleGrantPermission {
+                    role: role_name(role),
+                    permission: Permission { access, keys },
+                });
+            }
+        }
+        for user in only_in(&goal.users, &self.users) {
+            commands.push(AuthCommand::UserAdd {
+                user: user_name(user),
+                password: None,
+            });
+        }
+        for user in self.other_passwords(goal) {
+            commands.push(AuthCommand::UserChangePassword {
+                user: user_name(user),
+                password: PasswordHash::new(&goal.hashes[user]),
+            });
+        }
+        for (user, role) in goal.grants().difference(&self.grants()) {
+            commands.push(AuthCommand::UserGrantRole {
+                user: user_name(user),
+                role: role_name(role),
+            });
+        }
+        commands
+    }
+
+    fn removals(&self, goal: &Users) -> Vec<AuthCommand> {
+        let mut commands = Vec::new();
+        for (user, role) in self.grants().difference(&goal.grants()) {
+            if goal.users.contains_key(*user) {
+                commands.push(AuthCommand::UserRevokeRole {
+                    user: user_name(user),
+                    role: role_name(role),
+                });
+            }
+        }
+        for (role, keys, _) in self.permissions() {
+            if goal.access(role, &keys).is_none() {
+                commands.push(AuthCommand::RoleRevokePermission {
+                    role: role_name(role),
+                    keys,
+                });
+            }
+        }
+        for user in only_in(&self.users, &goal.users) {
+            commands.push(AuthCommand::UserDelete {
+                user: user_name(user),
+            });
+        }
+        for role in only_in(&self.roles, &goal.roles) {
+            // etcd keeps the root role while authentication is enabled. It works the same whether or not it is listed.
+            if role != ROOT || !goal.is_enabled {
+                commands.push(AuthCommand::RoleDelete {
+                    role: role_name(role),
+                });
+            }
+        }
+        commands
+    }
+
+    /// The users that have another password in `goal`.
+    pub(crate) fn other_passwords<'a>(&self, goal: &'a Users) -> Vec<&'a String> {
+        let other = goal
+            .hashes
+            .iter()
+            .filter(|(name, hash)| self.hashes.get(*name) != Some(hash));
+        other.map(|(name, _)| name).collect()
+    }
+
+    fn grants(&self) -> BTreeSet<(&String, &String)> {
+        let users = self.users.iter();
+        users
+            .flat_map(|(user, roles)| roles.iter().map(move |role| (user, role)))
+            .collect()
+    }
+
+    fn permissions(&self) -> impl Iterator<Item = (&String, KeyRange, Access)> {
+        let roles = self.roles.iter();
+        roles.flat_map(|(role, all)| {
+            all.iter()
+                .map(move |(keys, access)| (role, keys.clone(), *access))
+        })
+    }
+
+    fn access(&self, role: &str, keys: &KeyRange) -> Option<Access> {
+        self.roles.get(role)?.get(keys).copied()
+    }
+}
+
+fn partner_role(id: u64) -> String {
+    format!("{FOLLOWER}:{id:x}")
+}
+
+fn only_in<'a, T>(
+    one: &'a BTreeMap<String, T>,
+    other: &BTreeMap<String, T>,
+) -> impl Iterator<Item = &'a String> {
+    one.keys().filter(|name| !other.contains_key(*name))
+}
+
+/// Omits empty ranges, and the permissions of root, which versions of etcd list differently.
+fn effective_permissions(
+    role: &str,
+    permissions: impl Iterator<Item = Permission>,
+) -> BTreeMap<KeyRange, Access> {
+    let effective = permissions.filter(|it| role != ROOT && !it.keys.is_empty());
+    effective.map(|it| (it.keys, it.access)).collect()
+}
+
+fn user_name(name: &str) -> UserName {
+    UserName::parse(name).expect("no name is empty")
+}
+
+fn role_name(name: &str) -> RoleName {
+    RoleName::parse(name).expect("no name is empty")
+}
+
+/// The role that marks a fenced etcd. If that had no authentication, it is also the replicator's user and password.
+pub(crate) const FOLLOWER: &str = "quorate-follower";
+const SUSPENDED: &str = "quorate-suspended:";
+const ROOT: &str = "root";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn two_users_with(roles: &[&str], revision: u64) -> Users {
+        let roles: BTreeSet<String> = roles.iter().map(ToString::to_string).collect();
+        Users {
+            revision: Some(revision),
+            users: ["a", "b"].map(|user| (user.to_owned(), roles.clone())).into(),
+            roles: roles.into_iter().map(|role| (role, BTreeMap::new())).collect(),
+            ..Users::default()
+        }
+    }
+
+    #[test]
+    fn passwords_are_kept_only_if_every_revision_is_explained() {
+        let earlier = two_users_with(&["r"], 10);
+        for (roles, explained) in [(&["r"][..], 10), (&["r", "s"], 13), (&[], 11)] {
+            for revision in 9..15 {
+                assert_eq!(
+                    two_users_with(roles, revision).has_passwords_of(&earlier),
+                    revision == explained
+                );
+            }
+        }
+    }
+}

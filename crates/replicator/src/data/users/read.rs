@@ -1,0 +1,152 @@
+//! Reads a cluster's users. In etcd each such read is a proposal, and only a snapshot has the password hashes.
+
+use super::{FOLLOWER, SUSPENDED, Users, effective_permissions};
+use crate::{Cluster, Pair, Result};
+use quorate_etcd_api::EtcdError;
+use quorate_etcd_api::etcdserverpb::auth_client::AuthClient;
+use quorate_etcd_api::etcdserverpb::{
+    AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
+    AuthenticateRequest,
+};
+use quorate_kv::{Access, KeyRange, Permission};
+use std::collections::BTreeMap;
+
+/// A value that changes whenever a cluster's users do, and that can be read without a proposal.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum ChangeMarker {
+    /// The number of etcd's log entries that did not create a revision.
+    OtherEntries(u64),
+    Status(AuthStatus),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct AuthStatus {
+    is_enabled: bool,
+    pub(super) revision: Option<u64>,
+}
+
+impl Pair {
+    /// Reads the users with their password hashes. It takes a snapshot only if a password may have changed.
+    pub(super) async fn users_with_passwords(&self, cluster: &Cluster) -> Result<Users> {
+        let mut read = cluster.users().await?;
+        let names = Vec::from_iter(read.opened().users.into_keys());
+        if names.iter().any(|name| !read.hashes.contains_key(name)) {
+            let hashes = self
+                .fetch_snapshot(cluster, |store, stream| store.password_hashes(stream))
+                .await?;
+            let mut hashes = BTreeMap::from_iter(hashes);
+            let with_hash = |name| hashes.remove_entry(&name).unwrap_or((name, String::new()));
+            read.hashes = names.into_iter().map(with_hash).collect();
+        }
+        cluster.known_users.replace(Some(read.clone()));
+        Ok(read)
+    }
+}
+
+impl Cluster {
+    /// Reads the users. The result has the known password hashes if those are still valid.
+    pub(crate) async fn users(&self) -> Result<Users> {
+        let AuthStatus { is_enabled, revision } = self.auth_status().await?;
+        let known = self.known_users.borrow().clone().unwrap_or_default();
+        if revision.is_some() && known.revision == revision {
+            return Ok(Users { is_enabled, ..known });
+        }
+        let mut read = Users {
+            revision,
+            is_enabled,
+            ..Users::default()
+        };
+        let listed: AuthUserListResponse = self.call("Auth/UserList", &()).await?;
+        for name in non_empty(listed.users) {
+            let user: AuthUserGetResponse = self.call("Auth/UserGet", &name).await?;
+            read.users.insert(name, non_empty(user.roles).collect());
+        }
+        for name in non_empty(self.roles().await?) {
+            read.roles.insert(name.clone(), self.permissions(name).await?);
+        }
+        if read.has_passwords_of(&known) {
+            read.hashes = known.hashes;
+            read.hashes.retain(|name, _| read.users.contains_key(name));
+        }
+        Ok(read)
+    }
+
+    /// Makes the next read of etcd 3.4 fetch the passwords again, because it has no sign that one has changed.
+    pub(crate) fn forget_passwords(&self) {
+        self.known_users
+            .borrow_mut()
+            .take_if(|known| known.revision.is_none());
+    }
+
+    /// Returns true if this etcd has the users of [`Users::closed`].
+    pub(crate) async fn has_closed_users(&self) -> Result<bool> {
+        let has_marker_role = self.roles().await?.iter().any(|role| role == FOLLOWER);
+        Ok(has_marker_role && self.auth_status().await?.is_enabled)
+    }
+
+    pub(super) async fn change_marker(&self) -> Result<ChangeMarker> {
+        if !self.is_etcd().await? {
+            return self.auth_status().await.map(ChangeMarker::Status);
+        }
+        let status = self.status().await?;
+        let revision = status.header.unwrap_or_default().revision;
+        Ok(ChangeMarker::OtherEntries(
+            status.raft_index.wrapping_sub(revision.cast_unsigned()),
+        ))
+    }
+
+    async fn roles(&self) -> Result<Vec<String>> {
+        let listed: AuthRoleListResponse = self.call("Auth/RoleList", &()).await?;
+        Ok(listed.roles)
+    }
+
+    async fn permissions(&self, role: String) -> Result<BTreeMap<KeyRange, Access>> {
+        let listed: AuthRoleGetResponse = self.call("Auth/RoleGet", &role).await?;
+        let permissions = listed.perm.into_iter().filter_map(|permission| {
+            Some(Permission {
+                access: Access::from_wire(permission.perm_type)?,
+                keys: KeyRange::parse_watch(permission.key, permission.range_end),
+            })
+        });
+        Ok(effective_permissions(&role, permissions))
+    }
+
+    pub(super) async fn auth_status(&self) -> Result<AuthStatus> {
+        match self.call::<AuthStatusResponse>("Auth/AuthStatus", &()).await {
+            Ok(status) => Ok(AuthStatus {
+                is_enabled: status.enabled,
+                revision: Some(status.auth_revision),
+            }),
+            Err(error) if error.is_unimplemented() => Ok(AuthStatus {
+                is_enabled: self.checks_logins().await?,
+                revision: None,
+            }),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// etcd 3.4 shows whether authentication is enabled only by how it rejects a login.
+    async fn checks_logins(&self) -> Result<bool> {
+        let connection = self.connection().await?;
+        let request = AuthenticateRequest {
+            name: SUSPENDED.to_owned(),
+            password: String::new(),
+        };
+        // The expected rejections are handled here, so that they do not invalidate the connection's own token.
+        let probe = async {
+            match AuthClient::new(connection.service.clone())
+                .authenticate(request)
+                .await
+            {
+                Err(status) if status.message().contains(EtcdError::AuthNotEnabled.message()) => Ok(false),
+                Err(status) if status.message().contains(EtcdError::AuthFailed.message()) => Ok(true),
+                outcome => outcome.map(|_| true),
+            }
+        };
+        self.wait(&connection, probe).await
+    }
+}
+
+fn non_empty(names: Vec<String>) -> impl Iterator<Item = String> {
+    names.into_iter().filter(|name| !name.is_empty())
+}
