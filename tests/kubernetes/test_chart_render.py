@@ -16,6 +16,8 @@ MONITORING = "monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashb
 BACKUP = "backup.url=s3://b/f,backup.secret=s,backup.autoRestore=true,backup.encrypt=true,backup.env.AWS_REGION=r"
 SECURED = "tls.clients=true,auth.secret=root"
 CERT_MANAGER = "tls.source=cert-manager,tls.clients=true"
+LISTEN = "--listen-client-urls=http://0.0.0.0:2379"
+OWN_CERTIFICATES = "tls.clients=true,tls.serverSecret=s,tls.clientSecret=c"
 VALUES_GENERATOR = "tests/kubernetes/helm_values.py"
 
 VALID_VALUES = {
@@ -27,6 +29,8 @@ VALID_VALUES = {
     "volume_backup": "backup.url=f,backup.claim=c",
     "gcs_backup": "backup.url=gs://b",
     "password_only": "auth.secret=r,tls.clients=true,tls.clientCertificates=false,setup.env.A=b",
+    "replica": "migration.from=http://etcd:2379",
+    "secured_replica": f"migration.from=https://etcd:2379,migration.passwordSecret=p,{OWN_CERTIFICATES}",
 }
 # Each value is a pattern for the expected error.
 INVALID_VALUES = {
@@ -49,6 +53,15 @@ INVALID_VALUES = {
     "backup.url=s3://b/f,backup.claim=c": "a relative directory path on that volume",
     "backup.url=s3://b/f,backup.encrypt=true": r"a Secret that contains backup\.key",
     "backup.url=s3://b/f,backup.retention=7days": "schema.*retention",
+    "tls.serverSecret=s": r"set tls\.clients=true",
+    "tls.clients=true,tls.serverSecret=s": "must be set together",
+    "migration.from=etcd": "expected a URL such as",
+    r"migration.from=http://a:1\,https://b:1": "with the same scheme",
+    "migration.from=http://root:sesame@etcd:2379": "must not contain credentials",
+    "migration.from=https://etcd:2379,tls.clients=true": "needs certificates from etcd's CA",
+    "migration.from=http://etcd:2379,tls.clients=true": "etcd's clients do not use TLS",
+    "migration.from=http://etcd:2379,auth.secret=root": "users are replicated from etcd",
+    "migration.from=http://etcd:2379,migration.statefulSet=etcd": 'cannot find StatefulSet "etcd"',
 }
 
 
@@ -149,6 +162,64 @@ def test_cert_manager_issues_every_mounted_secret() -> None:
     assert sorted(find_all("^  secretName: (.*-tls)$", manifests)) == sorted(mounted)
 
 
+@pytest.mark.parametrize("source", ["helm", "cert-manager"])
+def test_only_peer_certificate_is_generated_with_own_secrets(source: str) -> None:
+    manifests = render(f"tls.source={source},{OWN_CERTIFICATES}")
+    assert set(find_all(r"\{secretName: (.*?),", manifests)) == {"quorate-peer-tls", "s", "c"}
+    assert not find_all("quorate-(?:server|client)-", manifests)
+
+
+def render_proxy_patch(directory: Path, container: dict[str, object], exit_code: int = 0) -> str:
+    """Passes the StatefulSet to the template directly, because `lookup` needs a cluster."""
+    pod = {"containers": [{"name": "other"}, {"volumeMounts": [{"name": "data"}], **container}]}
+    spec = {"serviceName": "etcd", "template": {"spec": pod}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}
+    chart = shutil.copytree(CHART, directory / "chart")
+    (chart / "etcd.json").write_text(json.dumps({"metadata": {"generation": 1}, "spec": spec}))
+    (chart / "templates/patch.yaml").write_text('patch: {{ include "quorate.proxyPatch" (list . (.Files.Get "etcd.json" | fromJson)) }}')
+    return output("helm", "template", chart, "--show-only", "templates/patch.yaml", exit_code=exit_code).split("\npatch: ")[-1]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["etcd", "--listen-client-urls={}"],
+        ["etcd", "--listen-client-urls", "{}"],
+        ["sh", "-c", 'etcd --listen-client-urls "{0}" || etcd --listen-client-urls "{0}" --advertise-client-urls http://$IP:4001'],
+    ],
+)
+@pytest.mark.parametrize("urls", ["http://$IP:4001", "$(SCHEME)://[::]:4001,http://localhost:4001"])
+def test_proxy_patch_moves_only_listen_urls(tmp_path: Path, words: list[str], urls: str) -> None:
+    patch = render_proxy_patch(tmp_path, {"command": [word.format(urls) for word in words]})
+    replaced = {step["path"]: step["value"] for step in json.loads(patch) if step["op"] == "replace"}
+    assert replaced == {f"/spec/template/spec/containers/1/command/{len(words) - 1}": words[-1].format("http://127.0.0.1:2389")}
+    assert "--listen=0.0.0.0:4001" in patch
+
+
+@pytest.mark.parametrize(
+    ("probe", "removals"),
+    [({"httpGet": {"port": "client"}}, 1), ({"grpc": {"port": 2379}}, 1), ({"exec": {}}, 1), ({"httpGet": {"port": 2381}}, 0)],
+)
+def test_proxy_patch_removes_liveness_probe_of_client_port(tmp_path: Path, probe: object, removals: int) -> None:
+    container = {"args": [LISTEN], "ports": [{"name": "client", "containerPort": 2379}], "livenessProbe": probe}
+    assert [step["op"] for step in json.loads(render_proxy_patch(tmp_path, container))].count("remove") == removals
+
+
+@pytest.mark.parametrize(
+    ("container", "error"),
+    [
+        ({}, "found 0 settings"),
+        ({"args": [LISTEN, LISTEN]}, "found 2 settings"),
+        ({"args": [LISTEN, "--config-file=/etcd.yaml"]}, "it uses config-file"),
+        ({"args": [f"{LISTEN},https://a:2379"]}, "cannot take over"),
+        ({"args": [f"{LISTEN},http://a:4001"]}, "cannot take over"),
+        ({"args": ["--listen-client-urls=$(URLS)"]}, "cannot take over"),
+        ({"args": [LISTEN], "volumeMounts": [{"name": "temporary"}]}, "needs persistent storage"),
+    ],
+)
+def test_proxy_patch_rejects_unsupported_etcd(tmp_path: Path, container: dict[str, object], error: str) -> None:
+    assert error in render_proxy_patch(tmp_path, container, exit_code=1)
+
+
 def test_rendering_is_deterministic() -> None:
     first = render(SECURED)
     assert render(SECURED) == first
@@ -201,6 +272,7 @@ def test_custom_anti_affinity_replaces_default() -> None:
 
 def test_values_of_earlier_release_still_render() -> None:
     newer_keys = ["fullnameOverride", "commonLabels", "extraEnv", "service", "affinity", "image.digest", "auth", "setup"]
+    newer_keys += ["migration", "tls.serverSecret", "tls.clientSecret"]
     assert template("statefulset", ",".join(f"{key}=null" for key in newer_keys)) == template("statefulset", "size=3")
 
 

@@ -130,6 +130,12 @@ tls:
   # Require client certificates when `tls.clients` is enabled. If `false`, the Secret `NAME-client-tls` is not created,
   # and clients verify the server with `ca.crt` from the Secret `NAME-server-tls`.
   clientCertificates: true
+  # Name of an existing Secret to use instead of `NAME-server-tls`, with the keys `ca.crt`, `tls.crt` and `tls.key`.
+  # `tls.source` then applies only to the peer certificate.
+  serverSecret: ""
+  # Name of an existing Secret to use instead of `NAME-client-tls`, with the same keys. Required with `tls.serverSecret`,
+  # unless `tls.clientCertificates` is `false`.
+  clientSecret: ""
 
 auth:
   # Name of an existing Secret that contains the password for the `root` user. If set, a Job creates the user and
@@ -137,6 +143,33 @@ auth:
   secret: ""
   # Key under which the `root` password is stored in the Secret named by `auth.secret`.
   key: password
+
+## Live migration
+# Run `quorate docs migration-helm` for the procedure.
+
+migration:
+  # Client URL of a running etcd cluster, such as `http://etcd:2379`, or several comma-separated URLs. A new release
+  # becomes a read-only replica of that cluster. With `https://`, also set `tls.clients`, `tls.serverSecret` and
+  # `tls.clientSecret`.
+  from: ""
+  # Name of an existing Secret that contains the password of `migration.user`, without a trailing newline. Set it if
+  # etcd has authentication enabled.
+  passwordSecret: ""
+  # Key under which the password is stored in the Secret named by `migration.passwordSecret`.
+  passwordKey: password
+  # Name of an etcd user with the root role.
+  user: root
+  # Name of etcd's StatefulSet, which must be in the release's namespace. If set, the ConfigMap `NAME-migration` contains
+  # a patch that adds the proxy to that StatefulSet, and the NetworkPolicy admits its pods. Setting this value restarts
+  # no pods.
+  statefulSet: ""
+  # Resource requests and limits for the proxy container in each etcd pod.
+  proxyResources:
+    requests:
+      cpu: 100m
+      memory: 64Mi
+    limits:
+      memory: 512Mi
 
 ## Networking
 

@@ -48,6 +48,7 @@ pub(super) static PAGES: &[Page] = &[
         "3-run/kubernetes-control-plane.md"
     ),
     page!("migration", "docs/", "3-run/migration.md"),
+    page!("migration-helm", "docs/", "3-run/migration-helm.md"),
     page!("security", "docs/", "3-run/security.md"),
     page!("tls", "docs/", "3-run/tls.md"),
     page!("monitoring", "docs/", "3-run/monitoring.md"),

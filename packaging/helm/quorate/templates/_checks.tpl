@@ -14,6 +14,10 @@
   {{- fail (printf "invalid StatefulSet name %q: the name must start with a letter, contain only lowercase letters, digits and hyphens, and be at most 52 characters long; change the release name or fullnameOverride" $name) -}}
 {{- else if and .Values.witness (ne ((.Values.service).type | default "ClusterIP") "ClusterIP") -}}
   {{- fail "service.type cannot be used with witness=true, because the chart creates no client Service for a cluster with a witness; unset service.type or set witness to false" -}}
+{{- else if and (or .Values.tls.serverSecret .Values.tls.clientSecret) (not .Values.tls.clients) -}}
+  {{- fail "tls.serverSecret and tls.clientSecret require TLS on the client port; set tls.clients=true" -}}
+{{- else if and (eq (include "quorate.clientUse" .) "client") (ne (empty .Values.tls.serverSecret) (empty .Values.tls.clientSecret)) -}}
+  {{- fail "tls.serverSecret and tls.clientSecret must be set together; if clients need no certificate, set tls.clientCertificates=false" -}}
 {{- /* Only a real Kubernetes lists kinds. So `helm template` alone cannot know whether there is a cert-manager. */ -}}
 {{- else if and (eq .Values.tls.source "cert-manager") (.Capabilities.APIVersions.Has "apps/v1/StatefulSet") (not (.Capabilities.APIVersions.Has "cert-manager.io/v1")) -}}
   {{- fail "cert-manager is not installed in this Kubernetes cluster; install cert-manager or set tls.source to helm" -}}

@@ -85,3 +85,15 @@ client:
   hosts: []
 {{- end }}
 {{- end }}
+
+{{/* The certificates that tls.source provides, in the same format. */}}
+{{- define "quorate.generatedCertificates" -}}
+{{- $all := include "quorate.certificates" . | fromYaml -}}
+{{ empty .Values.tls.serverSecret | ternary $all (pick $all "peer") | toYaml }}
+{{- end }}
+
+{{/* The name of a certificate's Secret, from a list of the context and the certificate's use. */}}
+{{- define "quorate.certificateSecret" -}}
+{{- $root := first . -}}
+{{ print (last .) "Secret" | get $root.Values.tls | default (printf "%s-%s-tls" (include "quorate.name" $root) (last .)) }}
+{{- end }}

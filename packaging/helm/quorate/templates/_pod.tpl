@@ -3,6 +3,7 @@
 {{- $name := include "quorate.name" . -}}
 {{- $scheme := include "quorate.scheme" . -}}
 {{- $backup := include "quorate.backup" . | fromYaml -}}
+{{- $replica := include "quorate.replica" . | fromYaml -}}
 {{ include "quorate.podMetadata" (list . (include "quorate.memberLabels" . | fromYaml) $backup.annotations) }}
 spec:
   {{- include "quorate.podSettings" . | nindent 2 }}
@@ -34,7 +35,7 @@ spec:
         - --client-cert-auth
         {{- end }}
         - --auto-compaction-retention={{ include "quorate.history" . }}
-        {{- range .Values.extraArgs }}
+        {{- range concat ($replica.args | default list) (.Values.extraArgs | default list) }}
         - {{ quote . }}
         {{- end }}
       env:
@@ -89,7 +90,7 @@ spec:
         {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
         - {name: {{ $use }}, mountPath: /etc/quorate/{{ $use }}, readOnly: true}
         {{- end }}
-        {{- range $backup.volumeMounts }}
+        {{- range concat ($backup.volumeMounts | default list) ($replica.volumeMounts | default list) }}
         - {{ toJson . }}
         {{- end }}
   volumes:
@@ -98,7 +99,7 @@ spec:
     {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
     {{- include "quorate.certificateVolume" (list $ $use) | nindent 4 }}
     {{- end }}
-    {{- range $backup.volumes }}
+    {{- range concat ($backup.volumes | default list) ($replica.volumes | default list) }}
     - {{ toJson . }}
     {{- end }}
 {{- end }}
@@ -167,7 +168,7 @@ securityContext:
 {{- define "quorate.certificateVolume" -}}
 {{- $root := first . -}}
 - name: {{ last . }}
-  secret: {secretName: {{ include "quorate.name" $root }}-{{ last . }}-tls, defaultMode: 0440
+  secret: {secretName: {{ include "quorate.certificateSecret" . }}, defaultMode: 0440
     {{- if and (eq $root.Values.tls.source "helm") (include "quorate.usesJobs" $root) -}}
     , items: [{key: ca.crt, path: ca.crt}, {key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
     {{- end -}}

@@ -57,7 +57,7 @@ env:
 {{/* The `spec` of the Job that fills the Secrets, with a container for each authority. */}}
 {{- define "quorate.certificatesJob" -}}
 {{- $secrets := dict -}}
-{{- range $use, $it := include "quorate.certificates" . | fromYaml -}}
+{{- range $use, $it := include "quorate.generatedCertificates" . | fromYaml -}}
   {{- $secret := printf "%s-%s-tls=%s" (include "quorate.name" $) $use (join "," $it.hosts) -}}
   {{- $_ := append (get $secrets $it.authority | default list) $secret | set $secrets $it.authority -}}
 {{- end -}}

@@ -14,6 +14,12 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "quorate.labels" . | nindent 14 }}
+    {{- with include "quorate.etcdStatefulSet" . }}
+    # The migration proxies run in etcd's pods.
+    - ports: [{port: 2379}]
+      from:
+        - podSelector: {{ (fromJson .).spec.selector | toJson }}
+    {{- end }}
     {{- /* A rule with an empty `from` would admit everybody. */}}
     {{- with .Values.networkPolicy.clients }}
     - ports: [{port: 2379}]

@@ -23,7 +23,7 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     resourceNames:
-      {{- range $use, $_ := include "quorate.certificates" . | fromYaml }}
+      {{- range $use, $_ := include "quorate.generatedCertificates" . | fromYaml }}
       - {{ $name }}-{{ $use }}-tls
       {{- end }}
     verbs: [get, patch]

@@ -1,5 +1,6 @@
 {{- include "quorate.checkValues" . -}}
 {{- include "quorate.checkBackup" . -}}
+{{- include "quorate.checkMigration" . -}}
 {{- include "quorate.checkUpgrade" . -}}
 apiVersion: apps/v1
 kind: StatefulSet

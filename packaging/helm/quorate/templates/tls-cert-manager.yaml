@@ -7,7 +7,8 @@ metadata:
   {{- include "quorate.metadata" (list . "-self-signed") | nindent 2 }}
 spec:
   selfSigned: {}
-{{- range ternary (list "peer" "client") (list "peer") .Values.tls.clients }}
+{{- $certificates := include "quorate.generatedCertificates" . | fromYaml }}
+{{- range hasKey $certificates "server" | ternary (list "peer" "client") (list "peer") }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
@@ -29,7 +30,7 @@ metadata:
 spec:
   ca: {secretName: {{ $name }}-{{ . }}-ca}
 {{- end }}
-{{- range $use, $certificate := include "quorate.certificates" . | fromYaml }}
+{{- range $use, $certificate := $certificates }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate

@@ -4,7 +4,7 @@ If one Secret is missing, all of the same authority are made again. With Jobs (s
 */ -}}
 {{- if eq .Values.tls.source "helm" }}
 {{- $name := include "quorate.name" . }}
-{{- $certificates := include "quorate.certificates" . | fromYaml }}
+{{- $certificates := include "quorate.generatedCertificates" . | fromYaml }}
 {{- $usesJobs := include "quorate.usesJobs" . }}
 {{- $kept := dict }}
 {{- $authorities := dict }}
