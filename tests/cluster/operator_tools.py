@@ -42,8 +42,9 @@ def create_authority(stem: Path) -> None:
 
 
 def issue_certificate(stem: Path, authority: Path, hosts: Sequence[str] = (), subject: str | None = None) -> None:
-    """Writes STEM.pem and STEM.key for these IP addresses. By default, the common name is the name of the file."""
-    names = ["-addext", "subjectAltName=" + ",".join(f"IP:{host}" for host in hosts)] if hosts else []
+    """Writes STEM.pem and STEM.key for these IP addresses or DNS names. By default, the common name is the name of the file."""
+    entries = [f"IP:{host}" if host[-1].isdigit() else f"DNS:{host}" for host in hosts]
+    names = ["-addext", "subjectAltName=" + ",".join(entries)] if hosts else []
     issuer = ["-CA", f"{authority}.pem", "-CAkey", f"{authority}.key"]
     create_certificate(stem, "-subj", subject or f"/CN={stem.name}", *issuer, *names, "-addext", "basicConstraints=CA:FALSE")
 

@@ -32,7 +32,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--previous-commit", default="0c4710a5", help="commit of that release, for its chart (default: release 0.2.1)")
     group.addoption("--secrets-mb", type=int, default=1000, help="total size of the large Secrets (default: 1000)")
     group.addoption("--store-mib", type=int, default=512, help="memory limit of the store with the large Secrets (default: 512)")
-    group.addoption("--switch-rounds", type=int, default=20, help="number of cutovers in each direction (default: 20)")
     group.addoption("--switch-rate", type=int, default=100, help="writes per second during the cutovers (default: 100)")
 
 
@@ -101,6 +100,13 @@ def kubernetes(request: pytest.FixtureRequest, binary: Path, shared_state: Share
     yield shared_state.cluster
     if request.node.stash.get(FAILED, True):
         shared_state.discard()
+
+
+@pytest.fixture
+def unshared_cluster(shared_state: SharedState) -> Iterator[None]:
+    """Discards the Kubernetes cluster after the scenario, which therefore need not clean up."""
+    yield
+    shared_state.discard()
 
 
 @pytest.fixture

@@ -101,7 +101,7 @@ class Machine:
         return MachinePid(int(self.provision("daemon", name, *command)))
 
     def start_api_server(self, *flags: str) -> MachinePid:
-        """Starts an API server whose store is at 127.0.0.1:2379, and waits until it is ready."""
+        """Starts an API server whose store is at $STORE_URLS or 127.0.0.1:2379, and waits until it is ready."""
         return MachinePid(int(self.provision("start_api_server", *flags)))
 
     def start_controllers(self, *flags: str) -> MachinePid:

@@ -31,7 +31,7 @@ retry() {
 print_diagnostics() {
     kubectl get pods,pvc --all-namespaces -o wide --request-timeout=5s || true
     kubectl get events --all-namespaces --field-selector type=Warning --request-timeout=5s | tail -n 15 || true
-    tail -n 25 "$LOGS"/{store,api-server,controllers,scheduler}.log "$LOGS"/tools/*/log /var/log/pods/*/*/*.log || true
+    tail -n 25 "$LOGS"/{store,api-server,controllers,scheduler}.log /var/log/pods/*/*/*.log || true
 }
 
 # kubeadm_phase PHASE...: runs a phase of `kubeadm init`, with the ClusterConfiguration in $LOGS/cluster.yaml.
@@ -58,10 +58,10 @@ make_credentials() {
     kubeadm_phase kubeconfig super-admin
 }
 
-# start_api_server [FLAG...]: starts it with the store at 127.0.0.1:2379, prints its process ID, and waits until it is ready.
+# start_api_server [FLAG...]: starts it with the store at $STORE_URLS or 127.0.0.1:2379, prints its process ID, and waits until it is ready.
 start_api_server() {
     local pki=/etc/kubernetes/pki
-    daemon api-server kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address="$node_address" --secure-port="$api_port" \
+    daemon api-server kube-apiserver --etcd-servers="${STORE_URLS:-http://127.0.0.1:2379}" --advertise-address="$node_address" --secure-port="$api_port" \
         --service-cluster-ip-range="$service_network" --authorization-mode=RBAC --client-ca-file=$pki/ca.crt \
         --tls-cert-file=$pki/apiserver.crt --tls-private-key-file=$pki/apiserver.key --request-timeout=5m \
         --service-account-key-file=$pki/sa.pub --service-account-signing-key-file=$pki/sa.key \

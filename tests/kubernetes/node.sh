@@ -46,7 +46,7 @@ YAML
 }
 
 # start_whole_kubernetes QUORATE VOLUMES: starts a Kubernetes with a network for pods, DNS and volumes, whose store is that program.
-# It has no kube-proxy, so only the addresses of pods and of the API work, and nothing enforces network policies.
+# Without start_kube_proxy, only the addresses of pods and of the API work. Nothing enforces network policies.
 start_whole_kubernetes() {
     # The API server itself listens at the address and the port of the Service `kubernetes`.
     api_port=443
@@ -55,7 +55,7 @@ start_whole_kubernetes() {
     mkdir -p /etc/cni/net.d
     cat >/etc/cni/net.d/10-pods.conflist <<JSON
 {"cniVersion": "1.0.0", "name": "pods", "plugins": [
-  {"type": "bridge", "bridge": "node", "ipam": {"type": "host-local", "subnet": "$pod_network", "gateway": "$node_address",
+  {"type": "bridge", "bridge": "node", "hairpinMode": true, "ipam": {"type": "host-local", "subnet": "$pod_network", "gateway": "$node_address",
     "routes": [{"dst": "$service_network"}]}}]}
 JSON
     daemon store "$1" start --data-dir /var/lib/quorate
@@ -74,6 +74,15 @@ JSON
     make_volumes "$2"
     retry kubectl wait --for=condition=Ready node/a --timeout=1s
     retry kubectl get serviceaccount default
+}
+
+# Makes the cluster IPs of Services work. The zeros keep kube-proxy from changing settings that the host shares.
+start_kube_proxy() {
+    echo 1 >/proc/sys/net/ipv4/ip_forward
+    ip route add "$service_network" dev node src "$node_address"
+    daemon kube-proxy kube-proxy --kubeconfig="$KUBECONFIG" --masquerade-all --oom-score-adj=0 \
+        --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0 --conntrack-tcp-timeout-close-wait=0
+    retry curl -fs http://127.0.0.1:10256/healthz
 }
 
 start_dns() {

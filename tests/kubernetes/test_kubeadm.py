@@ -14,7 +14,6 @@ from isolated_machine import KUBECONFIG, Machine, require_programs
 
 GUIDE = "kubernetes-control-plane.md"
 RECOVERY_GUIDE = "disaster-recovery.md"
-RELAY_PORT = 2579
 METRICS_PORT = 2381
 # Quorate uses this port while it runs next to etcd.
 SECOND_METRICS_PORT = 2481
@@ -63,7 +62,7 @@ class ControlPlane:
     def shell(self, commands: str) -> str:
         """Runs commands from the manual, with its three-node member lists reduced to this node. Each must succeed."""
         script = re.sub(r",b=.*", "", self.shell_setup + commands)
-        script = re.sub(r"^(OLD=[^,\n]*),.*", r"\1", script, flags=re.MULTILINE)
+        script = re.sub(r"^(SOURCE=[^,\n]*),.*", r"\1", script, flags=re.MULTILINE)
         return self.machine.run("timeout", "300", "bash", "-ec", script, cwd=self.machine.scratch)
 
     def follow(self, *steps: str) -> None:
@@ -74,10 +73,12 @@ class ControlPlane:
         fields = r'{range .items[*]}{.metadata.uid} {.metadata.resourceVersion} {.data}{"\n"}{end}'
         return self.machine.run("kubectl", "get", "secrets,namespaces", "-o", f"jsonpath={fields}")
 
-    def assert_serves(self, stage: str, version: str, port: int = 2379) -> None:
+    def assert_serves(self, stage: str, version: str) -> None:
         """The store reports this etcd version, has the previous stage's objects at their revisions, and accepts a write."""
-        status = self.shell(f"ETCDCTL_ENDPOINTS=https://127.0.0.1:{port} quorate ctl endpoint status -w fields")
+        status = self.shell("quorate ctl endpoint status -w fields")
         assert f'"Version" : "{version}"' in status
+        # After its store has restarted, the API server reconnects with a backoff.
+        self.machine.retry("kubectl", "get", "--raw", "/readyz")
         if self.expected_objects is not None:
             assert self.objects() == self.expected_objects
         self.machine.retry("kubectl", "create", "secret", "generic", stage, f"--from-literal=written-to={stage}")
@@ -91,6 +92,10 @@ class ControlPlane:
     def assert_runs(self, binary: Path) -> None:
         """Compares the executables, because two releases can report the same version."""
         self.machine.run("cmp", binary, f"/proc/{self.store_pid()}/exe")
+
+    def api_server(self) -> tuple[str, str]:
+        """Returns the process ID and the manifest."""
+        return self.machine.run("pgrep", "-x", "kube-apiserver"), self.machine.read("/etc/kubernetes/manifests/kube-apiserver.yaml")
 
     def store_pid(self) -> int:
         return int(self.machine.run("pgrep", "-x", "etcd"))
@@ -148,31 +153,46 @@ def test_live_migration_with_rollback(node: ControlPlane, etcd_version: str) -> 
     node.assert_serves("quorate", node.quorate_version)
     node.follow(stop_api, save, *code_blocks(GUIDE, "Migrating back to etcd"), start_api)
     node.assert_serves("etcd-again", etcd_version)
-    # Both procedures keep etcd's old data under this name.
-    node.follow("rm -r /var/lib/etcd.old")
+    node.follow("test -d /var/lib/etcd.old/member")
+    api_server = node.api_server()
 
-    _, save, start_pods, use_relay, cut_over, roll_back, end, stop_etcd, move_member = code_blocks(GUIDE, "Live migration")
-    node.follow(save, start_pods, use_relay)
-    node.assert_serves("relayed-etcd", etcd_version, RELAY_PORT)
+    _, replicate, start_proxy, move_etcd, cut_over, roll_back, finish, replace_etcd, _ = code_blocks(GUIDE, "Live migration")
+    node.follow(replicate, start_proxy, move_etcd)
+    node.assert_serves("proxied-etcd", etcd_version)
 
     node.follow(cut_over)
-    node.assert_serves("relayed-quorate", node.quorate_version, RELAY_PORT)
+    node.assert_serves("proxied-quorate", node.quorate_version)
     node.wait_for_probes(METRICS_PORT, SECOND_METRICS_PORT)
 
     node.follow(roll_back)
-    node.assert_serves("relayed-etcd-again", etcd_version, RELAY_PORT)
+    with pytest.raises(AssertionError, match="Error: .*read-only"):
+        node.follow(replace_etcd)
+    node.assert_serves("proxied-etcd-again", etcd_version)
     node.wait_for_probes(METRICS_PORT, SECOND_METRICS_PORT)
 
-    node.follow(cut_over, end, stop_etcd)
-    node.machine.retry("bash", "-c", f"! curl -s http://127.0.0.1:{METRICS_PORT}/livez")
-    node.assert_serves("quorate-alone", node.quorate_version, RELAY_PORT)
-
-    node.follow(move_member)
+    node.follow(cut_over, f"{finish.strip()} --yes", replace_etcd)
     node.assert_serves("quorate-in-place", node.quorate_version)
+    node.wait_for_probes(METRICS_PORT)
     assert "a, https://10.0.0.1:2380, https://10.0.0.1:2379," in node.shell("quorate ctl member list")
+    node.follow("test -d /var/lib/etcd.old/member", "test -d /var/lib/etcd.old.*/member")
+    assert node.api_server() == api_server
 
-    node.follow(stop_api, "rm /etc/kubernetes/manifests/etcd.yaml")
-    node.machine.retry("bash", "-c", "! pgrep -x etcd")
+
+def test_live_migration_is_canceled_after_losing_quorate(node: ControlPlane, etcd_version: str) -> None:
+    api_server = node.api_server()
+    manifests = node.shell('cat "$PODS"/*')
+    _, replicate, start_proxy, move_etcd, cut_over, *_, cancel = code_blocks(GUIDE, "Live migration")
+    node.follow(replicate, start_proxy, move_etcd, cut_over)
+
+    node.follow('rm "$PODS/quorate.yaml"')
+    node.machine.retry("bash", "-c", f"! curl -s http://127.0.0.1:{SECOND_METRICS_PORT}/livez")
+    node.follow(first_match(r"`(quorate migrate rollback --force.*?)`", read_guide(GUIDE)) + " --yes")
+    node.assert_serves("rolled-back", etcd_version)
+
+    node.follow(cancel)
+    node.assert_serves("canceled", etcd_version)
+    assert node.shell('cat "$PODS"/*') == manifests
+    assert node.api_server() == api_server
 
 
 def test_new_control_plane_passes_probes_and_has_memory_limit(node: ControlPlane, machine: Machine) -> None:

@@ -1,4 +1,4 @@
-"""Repeated cutovers between etcd and Quorate under a real API server, its controllers and a kubelet.
+"""Repeated cutovers and rollbacks between etcd and Quorate under a real API server, its controllers and a kubelet.
 
 Requires etcd and etcdctl 3.5. etcd must commit `--switch-rate` sequential writes per second, so lower it on a busy machine.
 """
@@ -8,30 +8,29 @@ import http.client
 import itertools
 import json
 import re
-import shutil
 import statistics
 import threading
 import time
 import urllib.request
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import large_secrets
 import pytest
-from follow.pairs import Pair
 from isolated_machine import (
     API_PROXY,
     KUBECONFIG,
     Machine,
     require_programs,
 )
-from launcher import Failure, Json, Unanswered
+from launcher import Failure, Json, Unanswered, encode
+from live_migration import Migration, Security, endpoints, private
+from operator_tools import Output
 
 # The duration depends on the options.
 pytestmark = pytest.mark.timeout(0)
 
-RELAY = "127.0.0.1:2379"
 NAMESPACE = "/api/v1/namespaces/large"
 WRITTEN = f"{NAMESPACE}/configmaps?labelSelector=load"
 WRITERS = 20
@@ -44,29 +43,31 @@ COMPACTIONS = 3
 REBUILD = re.compile(r".*(?:unexpected ListAndWatch error|Terminating all watchers|watch chan error).*")
 
 
-@pytest.fixture(scope="module")
-def etcd() -> Path:
-    require_programs("etcd", "etcdctl", "cc")
-    return Path(str(shutil.which("etcd")))
-
-
 @pytest.fixture
-def pair(machine: Machine, binary: Path, etcd: Path) -> Iterator[Pair]:
-    """An etcd cluster that is replicated to a Quorate cluster, behind the relay."""
-    with closing(Pair(binary, etcd, machine.logs)) as stores:
-        start_stores(stores)
-        machine.retry(binary, "ctl", "--endpoints", RELAY, "get", "any")
-        yield stores
+def migration(machine: Machine, new_migration: Callable[..., Migration]) -> Migration:
+    """Three etcd members that the API server will use, and three Quorate members that have not started yet."""
+    require_programs("etcdctl", "cc", "openssl")
+    stores = new_migration(members=3, security=Security.MUTUAL_TLS)
+    for node in stores.etcd.listed + stores.quorate.listed:
+        node.flags.append(PROGRESS_FLAG)
+    for node in stores.etcd.listed:
+        # A compaction stalls etcd for longer than the lease lasts, if it must read 1 GB that the kernel has dropped from its cache.
+        node.flags.append("--experimental-memory-mlock")
+    stores.start_etcd()
+    machine.environment["STORE_URLS"] = endpoints(stores.etcd.listed)
+    return stores
 
 
-def test_cutovers_lose_nothing_and_rebuild_no_watch_cache(machine: Machine, pair: Pair, pytestconfig: pytest.Config) -> None:
+def test_cutovers_lose_nothing_and_rebuild_no_watch_cache(machine: Machine, migration: Migration, pytestconfig: pytest.Config) -> None:
     megabytes = pytestconfig.getoption("secrets_mb")
+    files = migration.tls_files
+    tls_flags = [f"--etcd-cafile={files['cacert']}", f"--etcd-certfile={files['cert']}", f"--etcd-keyfile={files['key']}"]
     machine.provision("start_containerd")
     with pytest.MonkeyPatch.context() as patch:
         # Go would let the API server grow to twice the size of its caches, leaving too little memory for six members.
         patch.setitem(machine.environment, "GOMEMLIMIT", "8GiB")
         # No event may expire during the run. The lag, and a comparison of all keys, must fit between two compactions.
-        machine.start_api_server("--event-ttl=24h", f"--etcd-compaction-interval={30 + megabytes // 20}s")
+        machine.start_api_server(*tls_flags, "--event-ttl=24h", f"--etcd-compaction-interval={30 + megabytes // 20}s")
     machine.provision("start_kubelet", f"--kubeconfig={KUBECONFIG}")
     controllers = machine.start_controllers()
     machine.retry("kubectl", "get", "node/a")
@@ -77,60 +78,67 @@ def test_cutovers_lose_nothing_and_rebuild_no_watch_cache(machine: Machine, pair
     call("/api/v1/namespaces", {"metadata": {"name": "large"}})
     for number in range(count):
         large_secrets.create(secrets, f"s{number}")
-    hold_lease(pair)
+    migration.evaluate()
+    migration.prepare()
+    hold_lease(migration)
 
     with ExitStack() as cleanup:
-        switch_under_load(pair, pytestconfig.getoption("switch_rounds"), pytestconfig.getoption("switch_rate"), cleanup)
+        rounds = pytestconfig.getoption("cutovers")
+        rate = pytestconfig.getoption("switch_rate")
+        cut_over_under_load(migration, machine.logs / "api-server.log", rounds, rate, cleanup)
 
     assert large_secrets.unchanged(secrets, {"limit": "50"}) == count
-    for cluster in pair.sides.values():
+    for cluster in migration.clusters:
         cluster.check()
     assert machine.is_running(controllers), "the controller manager lost its leader lease"
 
 
-def switch_under_load(pair: Pair, rounds: int, rate: int, cleanup: ExitStack) -> None:
-    api_log = pair.folder / "api-server.log"
-    first = pair.proven()
+def cut_over_under_load(migration: Migration, api_log: Path, rounds: int, rate: int, cleanup: ExitStack) -> None:
+    sources = {"cutover": migration.quorate.listed[0], "rollback": private(migration.etcd.listed[0])}
+    first = verified_status(migration)
     builds = cache_builds()
     log_start = len(api_log.read_text())
-    leased = leased_keys(pair)
-    compacted = compactions(pair)
+    leased = leased_keys(migration)
+    compacted = compactions(migration)
     load = Load(rate)
     cleanup.callback(load.close)
 
-    spans: dict[str, list[tuple[float, float]]] = {"old": [], "new": []}
-    for number in range(2 * rounds):
+    spans: dict[str, list[tuple[float, float]]] = {"cutover": [], "rollback": []}
+    for operation in list(spans) * rounds:
         start = time.monotonic()
-        pair.switch()
-        print(f"switch {number + 1}, to the {pair.source} cluster, took {time.monotonic() - start:.1f} s", flush=True)
-        pair.tools.pause(STAY_SECONDS)
-        spans[pair.source].append((start, time.monotonic()))
-        pair.proven()
-        leased |= leased_keys(pair)
+        migration.migrate(operation)
+        print(f"{operation} {len(spans[operation]) + 1} took {time.monotonic() - start:.1f} s", flush=True)
+        migration.quorate.pause(STAY_SECONDS)
+        spans[operation].append((start, time.monotonic()))
+        serving = {migration.header(member)["cluster_id"] for member in migration.etcd.listed}
+        assert serving == {migration.header(sources[operation])["cluster_id"]}
+        migration.wait_until_verified()
+        leased |= leased_keys(migration)
     for count in range(1, COMPACTIONS + 1):
-        wait_for_compactions(pair, compacted + count)
+        wait_for_compactions(migration, compacted + count)
     load.stop()
 
     load.print_times(spans)
-    print(f"the API server has compacted {compactions(pair) - compacted} times")
-    last = pair.proven()
-    print(pair.succeed(*pair.words("compare")), end="")
+    print(f"the API server has compacted {compactions(migration) - compacted} times")
+    last = verified_status(migration)
+    print(migration.run("ctl", "follow", "compare", "--old", endpoints(migration.etcd.listed), *migration.client_flags()).stdout, end="")
     written = sorted(
         (key["mod_revision"], base64.b64decode(key["key"]).decode().split("/")[-1])
-        for key in stored(pair, "/registry/configmaps/large/w")
+        for key in stored(migration, "/registry/configmaps/large/w")
     )
     with suppress(Failure):
-        pair.tools.wait("the watch", lambda: written[-1] in load.watched or not load.watcher.is_alive())
+        migration.wait("the watch", lambda: written[-1] in load.watched or not load.watcher.is_alive())
 
     assert not load.acknowledged.keys() - written, "acknowledged writes were lost"
     mismatches = [(write, event) for write, event in itertools.zip_longest(written, load.watched) if write != event]
     assert not mismatches[:10], "the watch did not deliver each write once, in order"
     assert not cache_builds() - builds, "the metrics report a rebuilt watch cache"
     assert not REBUILD.findall(api_log.read_text()[log_start:]), "the log reports a rebuilt watch cache"
-    assert not leased - leased_keys(pair), "leases were lost"
+    assert not leased - leased_keys(migration), "leases were lost"
     assert last["equalSince"] == first["equalSince"], "the clusters were not equal throughout"
-    for side in pair.sides:
-        assert pair.is_compacted(side, first["equalRevision"]), f"the {side} cluster was not compacted"
+    for node in sources.values():
+        with pytest.raises(Unanswered, match="has been compacted"):
+            node.call("kv/range", {"key": encode("any"), "revision": first["equalRevision"]})
 
 
 def call(path: str, body: Json | None = None) -> str:
@@ -206,52 +214,50 @@ class Load:
         moments = [self.began, *sorted(self.acknowledged.values()), time.monotonic()]
         rate = len(self.acknowledged) / (moments[-1] - self.began)
         print(f"{len(self.acknowledged)} writes were acknowledged, {rate:.0f} a second, and {len(self.errors)} failed")
-        for side, name in (("new", "Quorate"), ("old", "etcd")):
+        for operation, periods in spans.items():
             pauses = [
                 max(after - before for before, after in itertools.pairwise(moments) if after > start and before < end)
-                for start, end in spans[side]
+                for start, end in periods
             ]
-            print(f"to {name}, the median pause is {statistics.median(pauses):.2f} s and the longest {max(pauses):.2f} s")
+            print(f"{operation}: the median pause is {statistics.median(pauses):.2f} s and the longest {max(pauses):.2f} s")
 
 
-def start_stores(pair: Pair) -> None:
-    for node in pair.old.listed + pair.new.listed:
-        node.flags.append(PROGRESS_FLAG)
-    for node in pair.old.listed:
-        # A compaction stalls etcd for longer than the lease lasts, if it must read 1 GB that the kernel has dropped from its cache.
-        node.flags.append("--experimental-memory-mlock")
-    pair.start("old")
-    pair.restore(pair.save())
-    pair.follow()
-    pair.proven()
-    pair.spawn(pair.relay, pair.words("relay", "--listen", RELAY))
+def ctl(migration: Migration, *words: str) -> Output:
+    """Runs a command at etcd's original addresses, which lead to the source."""
+    return migration.run("ctl", *migration.client_flags(*migration.etcd.listed), "--command-timeout=2m", *words)
 
 
-def stored(pair: Pair, prefix: str) -> list[Json]:
+def verified_status(migration: Migration) -> Json:
+    migration.wait_until_verified()
+    return migration.wait_for_success("ctl", "follow", "status", "-w", "json").json
+
+
+def stored(migration: Migration, prefix: str) -> list[Json]:
     """The keys in the source itself, where no cache can hide a loss."""
-    return list(json.loads(pair.ctl(pair.source, "get", "--prefix", prefix, "--command-timeout=2m", "-w", "json")).get("kvs", []))
+    return list(ctl(migration, "get", "--prefix", prefix, "-w", "json").json.get("kvs", []))
 
 
-def hold_lease(pair: Pair) -> None:
-    """Kubernetes renews no lease, so etcd's own client holds a short one through the relay."""
-    lease = pair.ctl("old", "lease", "grant", str(LEASE_SECONDS)).split()[1]
-    pair.ctl("old", "put", "/held", "yes", "--lease", lease)
-    pair.tools.add("holder").spawn(["etcdctl", "--endpoints", RELAY, "lease", "keep-alive", lease], pair.old.variables())
+def hold_lease(migration: Migration) -> None:
+    """Kubernetes renews no lease, so etcd's own client holds a short one through the proxies."""
+    lease = ctl(migration, "lease", "grant", str(LEASE_SECONDS)).stdout.split()[1]
+    ctl(migration, "put", "/held", "yes", "--lease", lease)
+    command = ["etcdctl", *migration.client_flags(*migration.etcd.listed), "lease", "keep-alive", lease]
+    migration.etcd.add("holder").spawn(command, migration.etcd.variables())
 
 
-def leased_keys(pair: Pair) -> set[tuple[str, int]]:
+def leased_keys(migration: Migration) -> set[tuple[str, int]]:
     """Keys that go with their leases, each with the revision that created it."""
     keys = set()
     for prefix in ("/held", "/registry/masterleases/", "/registry/events/"):
-        found = {(key["key"], key["create_revision"]) for key in stored(pair, prefix) if key.get("lease")}
+        found = {(key["key"], key["create_revision"]) for key in stored(migration, prefix) if key.get("lease")}
         if not found:
-            raise Failure(f"the {pair.source} cluster has no key with a lease under {prefix}")
+            raise Failure(f"the source has no key with a lease under {prefix}")
         keys |= found
     return keys
 
 
-def compactions(pair: Pair) -> int:
-    return sum(key["version"] for key in stored(pair, "compact_rev_key"))
+def compactions(migration: Migration) -> int:
+    return sum(key["version"] for key in stored(migration, "compact_rev_key"))
 
 
 def cache_builds() -> set[str]:
@@ -262,5 +268,5 @@ def cache_builds() -> set[str]:
     return lines
 
 
-def wait_for_compactions(pair: Pair, count: int) -> None:
-    pair.tools.wait("a compaction", lambda: compactions(pair) >= count, every=1)
+def wait_for_compactions(migration: Migration, count: int) -> None:
+    migration.wait("a compaction", lambda: compactions(migration) >= count, every=1)
