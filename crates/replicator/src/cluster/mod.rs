@@ -17,7 +17,7 @@ use prost::Message;
 use quorate_etcd_api::etcdserverpb::{
     AlarmMember, AlarmResponse, Member, MemberListResponse, RangeRequest, RangeResponse, StatusResponse,
 };
-use quorate_etcd_api::{EtcdError, Untyped};
+use quorate_etcd_api::{EtcdError, Untyped, own_member_urls};
 use quorate_kv::follow::{FollowEntry, Pairing, Side};
 use quorate_kv::{Command, Revision};
 use routes::Tunnels;
@@ -26,7 +26,7 @@ use std::fmt;
 use std::rc::Rc;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-use tonic::{Request, Status};
+use tonic::Status;
 
 /// A client for one cluster, which fails over between its members.
 pub struct Cluster {
@@ -306,7 +306,8 @@ impl Cluster {
             grpc.ready()
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;
-            grpc.unary(Request::new(request), path, Untyped).await
+            // After a cutover, MemberList would otherwise return the proxies' URLs. Other methods ignore the header.
+            grpc.unary(own_member_urls(request), path, Untyped).await
         };
         Ok(self.wait(connection, call).await?.into_inner())
     }
