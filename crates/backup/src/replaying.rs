@@ -175,6 +175,63 @@ const COMPACTION_STEP: usize = 10_000;
 mod tests {
     use super::*;
 
+    use quorate_kv::follow::Pairing;
+    use quorate_kv::load::{LoadLimits, plan};
+    use quorate_kv::{BackupLimits, Command, Put};
+
+    fn propose(machine: &mut Replaying, entry: &FollowEntry) {
+        machine.apply(EntryId::ZERO, entry.encode()).unwrap();
+    }
+
+    fn load(machine: &mut Replaying, source: &Keyspace) {
+        let mut backup = source.begin_backup();
+        let limits = BackupLimits {
+            bytes: usize::MAX,
+            scanned: usize::MAX,
+        };
+        let batch = source.backup_batch(&mut backup, limits).unwrap();
+        let versions = || Ok(batch.versions.iter().cloned().map(Ok));
+        let from = machine.keyspace.load_position();
+        let mut send = |load| {
+            propose(
+                machine,
+                &FollowEntry {
+                    load: Some(load),
+                    ..FollowEntry::default()
+                },
+            );
+            Ok::<(), Error>(())
+        };
+        plan(backup.head(), versions, from, LoadLimits::default(), &mut send).unwrap();
+    }
+
+    #[test]
+    fn a_replay_reaches_only_the_revisions_at_which_a_replica_was_complete() {
+        for (goal, reached) in [(3, 1), (4, 4), (5, 5), (u64::MAX, 7)] {
+            let mut machine = Replaying::new(Some(goal), Losses::Refused);
+            let pairing = Some(Pairing {
+                is_closed: true,
+                takeover: Some(Box::default()),
+                ..Pairing::default()
+            });
+            propose(
+                &mut machine,
+                &FollowEntry {
+                    pairing,
+                    ..FollowEntry::default()
+                },
+            );
+            let mut source = Keyspace::new();
+            for keys in [["a", "b", "c"], ["d", "e", "f"]] {
+                for key in keys {
+                    source.apply(Command::Put(Put::new(key, "value")));
+                }
+                load(&mut machine, &source);
+            }
+            assert_eq!(machine.archived_revision(EntryId::ZERO.index), reached);
+        }
+    }
+
     #[test]
     fn an_unknown_command_is_recorded() {
         let mut machine = Replaying::new(None, Losses::Accepted);
