@@ -56,13 +56,24 @@ impl Pair {
         }
     }
 
+    /// Looks for a deletion that the watch has missed. Some releases of etcd omit the deletions of the compacted
+    /// revision if a slow watcher is at exactly that revision, and the replay cannot notice that.
+    pub(crate) async fn compare_key_counts(&self) -> Result<()> {
+        let request = RangeRequest {
+            count_only: true,
+            ..keys_from("\0".into(), self.new.revision().await?)
+        };
+        let (old, new) = try_join!(self.old.range(request.clone()), self.new.range(request))?;
+        if old.count != new.count {
+            self.compare_keys(Side::Old).await?;
+        }
+        Ok(())
+    }
+
     async fn compare_page(&self, revision: i64, start: Bytes) -> Result<Page> {
         let mut request = RangeRequest {
-            revision,
             limit: PAGE_KEYS,
-            key: start,
-            range_end: "\0".into(),
-            ..RangeRequest::default()
+            ..keys_from(start, revision)
         };
         let new = self.new.range(request.clone()).await?;
         let next_start = new
@@ -163,6 +174,15 @@ pub(super) fn check_equal(revision: i64, old: &[KeyValue], new: &[KeyValue]) -> 
     Err(Error::Diverged(format!(
         "the clusters have diverged at revision {revision}: {difference}; {RESTORE}"
     )))
+}
+
+fn keys_from(key: Bytes, revision: i64) -> RangeRequest {
+    RangeRequest {
+        key,
+        range_end: "\0".into(),
+        revision,
+        ..RangeRequest::default()
+    }
 }
 
 fn describe(kv: &KeyValue) -> String {

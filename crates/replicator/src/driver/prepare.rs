@@ -48,6 +48,9 @@ impl Driver<'_> {
         let plan = throttle::plan(&self.current());
         self.update_takeover(|takeover| takeover.write_limit = plan.write_limit);
         self.reduce_lag().await?;
+        if source.side == Side::Old {
+            self.pair.compare_key_counts().await?;
+        }
         // Clients cannot renew their leases during the pause, and an expiry after the drain would make etcd diverge.
         Renewals::default().renew(&self.pair.old).await?;
         self.reduce_lag().await?;
