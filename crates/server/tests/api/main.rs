@@ -26,6 +26,7 @@ mod limits;
 mod lock;
 mod maintenance;
 mod metrics;
+mod migration;
 mod offline;
 mod peers;
 mod range_stream;

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use quorate_server::{ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, StartError, Url};
+use quorate_server::{
+    ClusterState, DashboardMode, InitialCluster, Server, ServerConfig, StartError, StartOptions, Url,
+};
 use tokio::net::TcpStream;
 
 use super::{Client, retry};
@@ -131,6 +133,17 @@ impl Cluster {
     pub(crate) async fn set_dashboard(&mut self, member: usize, mode: DashboardMode) {
         self.stop(member).await;
         let server = Server::start_with_dashboard(self.configs[member].clone(), mode)
+            .await
+            .unwrap();
+        self.servers[member].insert(server).ready().await;
+    }
+
+    /// Stops a member, and starts it as `--replicate-from` does.
+    pub(crate) async fn host_replicator(&mut self, member: usize) {
+        self.stop(member).await;
+        let mut options = StartOptions::default();
+        options.hosts_replicator = true;
+        let server = Server::start_with(self.configs[member].clone(), options)
             .await
             .unwrap();
         self.servers[member].insert(server).ready().await;
