@@ -102,6 +102,13 @@ def monitored_metrics() -> list[str]:
     return sorted(set(find_all(r"([a-z]+_[a-z_]+)\{", queries)))
 
 
+def test_causes_left_out_of_the_general_alert_exist_and_have_their_own() -> None:
+    alerts = read(f"{CHART}/templates/alerts.yaml")
+    dedicated = set(find_all(r'cause="([a-z_]+)"', alerts))
+    assert dedicated == set(find_all(r'cause!~"([a-z_|]+)"', alerts)[0].split("|"))
+    assert dedicated <= set(find_all(r' = "([a-z_]+)",', read("crates/node/src/health/finding.rs")))
+
+
 @pytest.mark.parametrize("name", VALID_VALUES)
 def test_valid_values_pass_lint(name: str) -> None:
     assert " 0 chart(s) failed" in output("helm", "lint", "--strict", CHART, "--set", VALID_VALUES[name])
