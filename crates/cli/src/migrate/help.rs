@@ -37,6 +37,16 @@ Exit codes:
   4  the outcome is unknown; run the command again
   5  the change is committed, but a proxy has not confirmed it";
 
+pub(super) const PROXY: &str = "\
+Example:
+  quorate migrate proxy --listen 10.0.0.1:2379,127.0.0.1:2379 \\
+    --etcd https://127.0.0.1:2389 --endpoints https://10.0.0.1:2479 \\
+    --cacert ca.pem --data-dir /var/lib/quorate-proxy
+
+Run one proxy next to each etcd member, as a service. It takes over the
+addresses once etcd is restarted with --listen-client-urls set to the --etcd
+URL. See `quorate migrate --help` for the whole procedure.";
+
 pub(super) const CHECK: &str = "\
 Examples:
   quorate migrate check --endpoints https://10.0.0.1:2479 --cacert ca.pem

@@ -37,6 +37,7 @@ pub(crate) struct Options {
 #[derive(Subcommand)]
 enum Action {
     /// Take over an etcd member's client addresses, and forward its clients to the cluster that accepts writes
+    #[command(after_help = help::PROXY)]
     Proxy(Box<proxy::Options>),
     /// List everything that would prevent a cutover or rollback, without changing anything
     ///
