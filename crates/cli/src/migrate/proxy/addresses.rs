@@ -137,6 +137,19 @@ pub(super) fn choose_advertised(
     })
 }
 
+/// Refuses the member's peer port. etcd also answers gRPC requests there, so a response does not prove a client port.
+pub(super) fn check_client_port(address: SocketAddr, member: &Member) -> anyhow::Result<()> {
+    let is_same_port = |url: &String| {
+        url.parse::<Uri>()
+            .is_ok_and(|it| it.port_u16() == Some(address.port()))
+    };
+    ensure!(
+        !member.peer_ur_ls.iter().any(is_same_port),
+        "{address} is etcd's peer port; pass its client addresses to --listen, and an unused port to --etcd"
+    );
+    Ok(())
+}
+
 /// Returns an address at which this machine reaches a listener.
 pub(super) fn reachable(listener: SocketAddr) -> SocketAddr {
     match listener.ip() {
@@ -215,6 +228,16 @@ mod tests {
             descriptor_limit: 0,
         };
         choose_advertised(&config, given.map(str::to_owned), &members[0], &members).ok()
+    }
+
+    #[test]
+    fn peer_port_is_refused() {
+        let member = Member {
+            peer_ur_ls: vec!["https://a:2380".to_owned()],
+            ..Member::default()
+        };
+        assert!(check_client_port("127.0.0.1:2389".parse().unwrap(), &member).is_ok());
+        assert!(check_client_port("127.0.0.1:2380".parse().unwrap(), &member).is_err());
     }
 
     #[test]

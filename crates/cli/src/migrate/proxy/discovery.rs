@@ -1,7 +1,7 @@
 //! Finds out which etcd member runs next to the proxy.
 
 use super::Options;
-use super::addresses::{choose_advertised, host_and_port, reachable};
+use super::addresses::{check_client_port, choose_advertised, host_and_port, reachable};
 use super::registration::NotReady;
 use anyhow::{bail, ensure};
 use futures::StreamExt;
@@ -48,6 +48,9 @@ pub(super) async fn discover(
             "the etcd member at {socket} has not joined its cluster yet"
         )));
     };
+    for address in config.listen.iter().chain([&config.etcd]) {
+        check_client_port(*address, own)?;
+    }
     let identity = Proxy {
         name: own.name.clone(),
         address: choose_advertised(config, options.advertised()?, own, &members)?,

@@ -83,7 +83,7 @@ impl Keeper<'_> {
                 Err(error) => {
                     // etcd may return with another certificate or, after a restore, with another cluster ID.
                     self.member = None;
-                    let problem = format!("{error:#}");
+                    let problem = crate::describe(&error);
                     if self.server.state().has_taken_over {
                         self.server
                             .warn(&format!("cannot use etcd to renew leases: {problem}"));

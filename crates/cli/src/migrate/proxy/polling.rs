@@ -48,7 +48,8 @@ pub(super) async fn run(options: &Options, server: &Arc<Server>) -> Infallible {
                 return select_all(polls).await.0;
             }
             Err(error) => server.warn(&format!(
-                "cannot contact Quorate, and keeping the current route: {error:#}"
+                "cannot contact Quorate, and keeping the current route: {}",
+                crate::describe(&error)
             )),
         }
         sleep(RETRY_INTERVAL).await;
@@ -83,7 +84,8 @@ impl<'a> Poller<'a> {
                 }
             };
             if let Err(error) = &outcome {
-                self.server.warn(&format!("endpoint {url}: {error:#}"));
+                self.server
+                    .warn(&format!("endpoint {url}: {}", crate::describe(error)));
             }
             sleep(
                 outcome

@@ -28,7 +28,7 @@ pub(super) async fn first_state(options: &Options, config: &Config) -> anyhow::R
     let mut last_reason = String::new();
     loop {
         let reason = match try_first_state(options, config).await {
-            Err(error) if is_transient(&error) => format!("{error:#}"),
+            Err(error) if is_transient(&error) => crate::describe(&error),
             outcome => return outcome,
         };
         if reason != last_reason {
