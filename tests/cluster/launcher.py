@@ -155,9 +155,15 @@ class Node:
             return http.client.HTTPSConnection(host, port, timeout=timeout, context=self.tls)
         return http.client.HTTPConnection(host, port, timeout=timeout)
 
+    @contextmanager
+    def connection(self, port: int, timeout: float) -> Iterator[http.client.HTTPConnection]:
+        """The connection for one request."""
+        with closing(self.connect(port, timeout)) as connection:
+            yield connection
+
     def request(self, port: int, path: str, body: Json | None, timeout: float) -> tuple[int, bytes]:
         try:
-            with closing(self.connect(port, timeout)) as connection:
+            with self.connection(port, timeout) as connection:
                 if body is None:
                     connection.request("GET", path)
                 else:

@@ -1,4 +1,4 @@
-"""Runs commands and creates certificates, for the scenarios that act as an operator."""
+"""Runs commands, restores snapshots and creates certificates, for the scenarios that act as an operator."""
 
 import json
 import subprocess
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from launcher import TIMEOUT_SECONDS, Json
+from launcher import TIMEOUT_SECONDS, Cluster, Json
 
 
 @dataclass
@@ -34,6 +34,19 @@ def run_command(command: list[str], variables: dict[str, str], *, code: int | No
     output = Output(result.returncode, result.stdout.decode(), result.stderr.decode())
     assert code in (None, output.code), f"{' '.join(command)}: exit code {output.code}\n{output.stdout}{output.stderr}"
     return output
+
+
+def restore_snapshot(cluster: Cluster, path: Path, *flags: str) -> None:
+    """Replaces the data of all members with the cluster's own tool."""
+    tool = cluster.binary
+    if tool.name.startswith("etcd"):
+        tool = next(it for it in map(tool.with_name, ("etcdutl", "etcdctl")) if it.exists())
+    members = ",".join(f"{node.name}={node.peer_url}" for node in cluster.listed)
+    for node in cluster.listed:
+        node.destroy()
+        node.data.rmdir()
+        command = [str(tool), "snapshot", "restore", str(path), *node.restore_flags(), "--initial-cluster", members]
+        run_command([*command, *flags], cluster.variables())
 
 
 def create_authority(stem: Path) -> None:

@@ -153,6 +153,10 @@ class Migration:
         member.flags += ["--listen-client-urls", private(member).client_url]
         self.etcd.start(member)
 
+    def machine(self, index: int) -> list[Node]:
+        """The etcd member, the Quorate member and the proxy that belong together."""
+        return [cluster.listed[index] for cluster in self.clusters]
+
     def start(self, node: Node) -> None:
         """Starts an etcd member, a Quorate member or a proxy."""
         if node in self.proxies.nodes:
@@ -181,6 +185,15 @@ class Migration:
         # pytest shows this if the test fails.
         print("$ quorate migrate", *arguments, f"\n{output.stdout}{output.stderr}")
         return output
+
+    def force_rollback(self, *flags: str, code: int | None = 0) -> Output:
+        return self.migrate("rollback", "--force", "--data-dir", self.proxies.listed[0].data, *flags, code=code)
+
+    def spawn(self, *arguments: str) -> Node:
+        """Runs the binary in the background."""
+        command = self.proxies.add(arguments[0])
+        command.spawn([str(self.quorate.binary), *arguments], self.quorate.variables())
+        return command
 
     def wait(self, goal: str, attempt: Callable[[], T | None], every: float = 0.1) -> T:
         """Like `Cluster.wait`, but fails if a process of any of the clusters exits."""

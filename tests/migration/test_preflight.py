@@ -1,0 +1,125 @@
+"""A failed preflight check lists every problem with its fix, and changes nothing."""
+
+import subprocess
+from collections.abc import Callable
+from contextlib import closing
+
+import pytest
+from launcher import CLIENT_PORT, Node
+from live_migration import Migration, Security, private
+from migration_checks import (
+    PREFLIGHT_FAILED,
+    assert_read_only,
+    assert_served_by_etcd,
+    preflight_errors,
+    users_and_alarms,
+)
+from migration_clients import Session, writing
+from migration_data import put
+from operator_tools import create_authority, issue_certificate
+
+
+def test_all_problems_are_listed_and_nothing_changes(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration(3, Security.MUTUAL_TLS)
+    first, second, _ = migration.etcd.listed
+    misnamed, _, stopped = migration.quorate.listed
+    usage = subprocess.run([migration.etcd.binary, "--help"], capture_output=True, text=True, check=False)
+    has_v2_api = "--enable-v2" in usage.stdout + usage.stderr
+    if has_v2_api:
+        second.flags.append("--enable-v2=true")
+    migration.begin()
+
+    expected = [("bypass", first.name), ("tls", first.host), ("member-unreachable", stopped.name)]
+    reissue_certificate(migration, misnamed, [misnamed.host])
+    stopped.stop()
+    if has_v2_api:
+        assert second.request(CLIENT_PORT, "/v2/keys/", None, 60)[0] == 200
+        expected.append(("v2-in-use", second.name))
+    migration.wait_until_verified()
+
+    with closing(Session.to(private(first))) as bypassing, closing(Session.to(first)) as client:
+        before = put(bypassing, "key"), users_and_alarms(client)
+        errors = preflight_errors(migration)
+        refusal = migration.migrate("cutover", "--yes", code=PREFLIGHT_FAILED)
+        # This fails if the client's connection was closed.
+        assert before == (migration.revision(first), users_and_alarms(client))
+
+    for kind, subject in expected:
+        matching = [error for error in errors if error["kind"] == kind and subject in error["problem"]]
+        assert matching, f"no {kind} error names {subject}"
+        assert matching[0]["fix"] in refusal.text
+    assert_served_by_etcd(migration)
+    assert_read_only(misnamed)
+
+    migration.start(stopped)
+    reissue_certificate(migration, misnamed, [misnamed.host, first.host])
+    if has_v2_api:
+        second.stop()
+        second.flags.remove("--enable-v2=true")
+        migration.start(second)
+    migration.wait_until_ready()
+    migration.cutover()
+
+
+def reissue_certificate(migration: Migration, node: Node, hosts: list[str]) -> None:
+    node.stop()
+    issue_certificate(node.folder / "server", migration.authority, hosts)
+    migration.start(node)
+    migration.revision(node)
+
+
+def test_each_missing_preparation_is_reported(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration()
+    etcd, _, proxy = migration.machine(0)
+    migration.start_etcd()
+    migration.evaluate()
+    assert "quorate migrate proxy" in migration.migrate("cutover", code=PREFLIGHT_FAILED).text
+    migration.migrate("cutover", "--force", "--yes", code=PREFLIGHT_FAILED)
+
+    migration.start(proxy)
+    migration.wait_for_log(proxy, "registered as the proxy")
+    assert "--listen-client-urls" in migration.migrate("cutover", code=PREFLIGHT_FAILED).text
+
+    migration.move(etcd)
+    migration.wait_until_ready()
+
+
+def test_etcd_may_move_before_its_proxy_starts(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration()
+    etcd, _, proxy = migration.machine(0)
+    migration.start_etcd()
+    migration.evaluate()
+
+    migration.move(etcd)
+    migration.start(proxy)
+
+    with writing(migration):
+        migration.wait_until_ready()
+        migration.cutover()
+
+
+def test_client_authority_that_only_etcd_trusts_is_reported(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration(security=Security.MUTUAL_TLS).begin()
+    etcd = migration.etcd.listed[0]
+    create_authority(migration.folder / "second-ca")
+    bundle = migration.folder / "bundle.pem"
+    bundle.write_text("".join((migration.folder / name).read_text() for name in ("ca.pem", "second-ca.pem")))
+    etcd.stop()
+    etcd.flags += ["--trusted-ca-file", str(bundle)]
+    migration.start(etcd)
+    migration.wait_until_verified()
+
+    assert any("second-ca" in error["problem"] for error in preflight_errors(migration))
+
+
+@pytest.mark.parametrize("victim", ["etcd", "quorate", "proxies"])
+def test_cutover_is_refused_while_a_process_is_down(triple: Migration, victim: str) -> None:
+    getattr(triple, victim).listed[2].kill()
+
+    with writing(triple, triple.etcd.listed[:2]) as clients:
+        triple.wait_until_verified()
+        clients.disconnected.clear()
+        triple.migrate("cutover", "--yes", code=PREFLIGHT_FAILED)
+
+    assert not clients.disconnected.is_set()
+    assert_read_only(triple.quorate.listed[0])
