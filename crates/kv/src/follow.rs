@@ -1,4 +1,4 @@
-//! Closes a keyspace to clients while it follows another cluster (ADR 0072).
+//! Closes a keyspace to clients while it follows another cluster (`docs/internals/design/migration.md`).
 //!
 //! - A closed keyspace changes its keys, leases and users only by a [`FollowEntry`]. No lease expires in it.
 //! - Each entry names the epoch that its sender knows, so a late or repeated one is refused.

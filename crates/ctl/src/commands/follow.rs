@@ -1,4 +1,4 @@
-//! `follow`: the flags and output of a live migration without proxies (ADR 0072).
+//! `follow`: the flags and output of a live migration without proxies (`docs/internals/design/migration.md`).
 
 use super::follow_snapshots::with_snapshots;
 use crate::failure::{Failure, code};

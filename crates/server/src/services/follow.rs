@@ -1,4 +1,4 @@
-//! `quoratepb.Follow`: the calls of a live migration, which only root may make (ADR 0072).
+//! `quoratepb.Follow`: the calls of a live migration, which only root may make (`docs/internals/design/migration.md`).
 //!
 //! The right is checked here and not by the router, which would write each heartbeat to the audit log.
 
