@@ -213,16 +213,19 @@ pub(crate) fn json(node: &Node) -> Value {
             "commitWait": seconds(member.commit_wait),
         })
     };
-    json!({
+    let mut page = json!({
         "id": hex(verdict.node),
         "state": verdict.state.name(),
         "failuresTolerated": verdict.failures_tolerated(&node.raft().configuration),
         "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
         "following": diagnosis::following_json(node),
-        "migration": diagnosis::json(node),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
         "members": verdict.members.iter().map(member).collect::<Value>(),
-    })
+    });
+    if let Some(migration) = diagnosis::json(node) {
+        page["migration"] = migration;
+    }
+    page
 }
 
 /// The metadata with which a client asks for [`unless_login_outage`], and which marks its error.
