@@ -1,12 +1,11 @@
-//! Closes a keyspace to clients while it follows another cluster (`docs/internals/design/migration.md`).
+//! Fences a keyspace while it is the replica of another cluster (`docs/internals/design/migration.md`).
 //!
-//! - A closed keyspace changes its keys, leases and users only by a [`FollowEntry`]. No lease expires in it.
+//! - A fenced keyspace changes its keys, leases and users only by a [`FollowEntry`]. No lease expires in it.
 //! - Each entry names the epoch that its sender knows, so a late or repeated one is refused.
-//! - When the keyspace opens, every lease gets its whole time again, because it has not seen the renewals.
+//! - When the fence is lifted, all lease TTLs are reset, because the keyspace has not seen the renewals.
 //!
 //! The keyspace enforces the epoch and the fence, and protects a takeover and its [load](crate::load). It only stores the
-//! other fields, for the replicator, which is called the *follower* here. The items of this module may change in any
-//! release.
+//! other fields, for the replicator. The items of this module may change in any release.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -15,10 +14,10 @@ use crate::load::{LoadEntry, LoadState};
 use crate::wire::{FORMAT_OF_FOLLOWER, FORMAT_OF_TAKEOVER};
 use crate::{AuthCommand, Command, DecodeError, Error, Feature, Keyspace, Revision};
 
-/// The state of two clusters of which one follows the other. The default is that of a cluster without a partner.
+/// The state of two clusters of which one replicates the other. The default is that of a cluster without a partner.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Pairing {
-    /// Grows with each change of the phase or the follower.
+    /// Grows with each change of the phase or the replicator.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// True if this cluster refuses the writes of clients.
@@ -30,22 +29,22 @@ pub struct Pairing {
     /// The id of the new cluster.
     #[prost(uint64, tag = "4")]
     pub new_id: u64,
-    /// The cluster that clients write to. The other one is the target.
+    /// The cluster that clients write to. The other one is the replica.
     #[prost(enumeration = "Side", tag = "5")]
     pub source: i32,
-    /// The step that the follower works on.
+    /// The step that the replicator works on.
     #[prost(enumeration = "Phase", tag = "6")]
     pub phase: i32,
     /// The random id of the one process that may act.
     #[prost(uint64, tag = "7")]
     pub follower: u64,
-    /// The number of heartbeats that followers have sent.
+    /// The number of heartbeats that replicators have sent.
     #[prost(uint64, tag = "8")]
     pub heartbeats: u64,
     /// The newest revision that was seen at the source.
     #[prost(int64, tag = "9")]
     pub source_revision: i64,
-    /// The newest revision that was seen at the target.
+    /// The newest revision that was seen at the replica.
     #[prost(int64, tag = "10")]
     pub target_revision: i64,
     /// The newest revision at which both were found equal.
@@ -57,10 +56,10 @@ pub struct Pairing {
     /// The Unix time at which all keys were last compared.
     #[prost(int64, tag = "13")]
     pub compared_at: i64,
-    /// The follower's present problems. They can name keys and users.
+    /// The replicator's current problems. They can name keys and users.
     #[prost(string, repeated, tag = "14")]
     pub problems: Vec<String>,
-    /// The reason why the last switch was not made.
+    /// The reason why the last cutover or rollback was aborted.
     #[prost(string, optional, tag = "15")]
     pub refusal: Option<String>,
     /// Present if proxies fence the old cluster. Without it, `quorate ctl follow` fences that cluster from within.
@@ -132,7 +131,7 @@ pub struct Proxy {
     pub client_urls: Vec<String>,
 }
 
-/// One of the two clusters. A switch does not change these names.
+/// One of the two clusters. A cutover does not change these names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Enumeration, derive_more::Display)]
 pub enum Side {
     /// The etcd or Quorate that clients used first.
@@ -143,24 +142,24 @@ pub enum Side {
     New = 1,
 }
 
-/// The steps of following. A switch goes from `Following` through the next three, and back to it.
+/// The phases of a migration. A cutover or rollback goes from `Following` through the next three, and back to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Enumeration)]
 pub enum Phase {
-    /// No follower has run yet.
+    /// No replicator has run yet.
     Unpaired = 0,
-    /// The target follows the source.
+    /// The source is replicated.
     Following = 1,
-    /// A switch was requested, and is checked while clients still write.
+    /// A cutover or rollback was requested, and is checked while clients still write.
     Preparing = 2,
-    /// The source stops its writes, and the target gets the last ones.
+    /// The source stops its writes, and the replica gets the last ones.
     Draining = 3,
-    /// The switch is decided, either way. The old cluster is opened or closed accordingly.
+    /// The attempt has been committed or aborted. The old cluster is fenced or unfenced accordingly.
     Settling = 4,
-    /// The source goes on alone.
+    /// Replication has ended, and the source stays in service.
     Ended = 5,
 }
 
-/// A follower's request, which becomes one entry of the log.
+/// A replicator's request, which becomes one entry of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowEntry {
     /// The epoch that the keyspace must have.
@@ -169,7 +168,7 @@ pub struct FollowEntry {
     pub after: Option<Revision>,
     /// The new pairing, if it changes.
     pub pairing: Option<Pairing>,
-    /// Commands for a closed keyspace. The first that fails ends the entry.
+    /// Commands for a fenced keyspace. The first that fails ends the entry.
     pub commands: Vec<Command>,
     /// A step for [`Keyspace::apply_load`]. Such an entry has neither a pairing nor commands.
     pub load: Option<LoadEntry>,
@@ -187,13 +186,13 @@ impl Side {
 }
 
 impl Pairing {
-    /// True from the first run of a follower until following is ended.
+    /// True from the first run of a replicator until the migration has ended.
     #[must_use]
     pub fn is_active(&self) -> bool {
         !matches!(self.phase(), Phase::Unpaired | Phase::Ended)
     }
 
-    /// The number of revisions that the target lacked at the last heartbeat.
+    /// The number of revisions that the replica lacked at the last heartbeat.
     #[must_use]
     pub fn lag(&self) -> i64 {
         self.source_revision.saturating_sub(self.target_revision).max(0)
@@ -235,7 +234,7 @@ impl Keyspace {
         self.revision() == Revision::FIRST && self.leases().next().is_none() && self.auth.is_unchanged()
     }
 
-    /// Closes the first state of a cluster that is to follow another.
+    /// Fences the initial state of a cluster that will be a replica.
     pub fn close(&mut self) {
         self.pairing.get_or_insert_default().is_closed = true;
     }
@@ -369,7 +368,7 @@ impl FollowEntry {
     /// Decodes an entry of the log. Returns `None` for all that are for [`crate::LogEntry::decode`].
     ///
     /// # Errors
-    /// If the entry is malformed, or has a command that no follower sends.
+    /// If the entry is malformed, or has a command that no replicator sends.
     #[inline]
     pub fn decode(bytes: &Bytes) -> Result<Option<Box<FollowEntry>>, DecodeError> {
         let Some(&format @ (FORMAT_OF_FOLLOWER | FORMAT_OF_TAKEOVER)) = bytes.first() else {

@@ -121,7 +121,11 @@ impl Keyspace {
             add(&alarm.member.0.to_le_bytes());
             add(&alarm_to_wire(alarm.kind).to_le_bytes());
         }
-        if let Some(pairing) = &self.pairing {
+        if let Some(mut pairing) = self.pairing.clone() {
+            // Release 0.2.1 accepts a snapshot with a finished takeover and drops that field, but must get the same hash.
+            if !pairing.needs_takeover() {
+                pairing.takeover = None;
+            }
             add(&pairing.encode_to_vec());
         }
         add(&AuthHeadMessage::from(self.auth.status()).encode_to_vec());

@@ -287,6 +287,25 @@ fn a_takeover_needs_an_empty_keyspace_and_cannot_be_dropped() {
 }
 
 #[test]
+fn a_finished_takeover_does_not_affect_the_state_hash() {
+    let finish = |next: &mut Pairing| {
+        next.set_phase(Phase::Ended);
+        next.is_closed = false;
+    };
+    let mut current = new_replica(Keyspace::new());
+    load(&Keyspace::new(), &mut current);
+    store(&mut current, finish).unwrap();
+
+    let mut downgraded = Keyspace::new();
+    let without_takeover = |next: &mut Pairing| {
+        finish(next);
+        next.takeover = None;
+    };
+    store(&mut downgraded, without_takeover).unwrap();
+    assert_eq!(current.state_hash(), downgraded.state_hash());
+}
+
+#[test]
 fn only_placeholder_leases_end_with_their_last_key() {
     let mut source = Keyspace::new();
     for id in [1, 2] {
