@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 
 use crate::auth::session;
 use crate::keyspace::machine::Query;
+use crate::migration::access::still_loading;
 use crate::node::{Node, answer};
 use crate::services::RpcResult;
 use crate::translate;
@@ -24,11 +25,10 @@ pub(crate) struct Follow {
 impl Follow {
     /// Reads the pairing linearizably.
     pub(crate) async fn read(&self, request: Request<()>) -> RpcResult<Pairing> {
+        let pairing = answer!(self.node.read(Query::Pairing).await?, Pairing);
+        // The pairing has the proxies' secret, so the check must not use an older state than the read.
         self.check_root(&request).await?;
-        Ok(Response::new(*answer!(
-            self.node.read(Query::Pairing).await?,
-            Pairing
-        )))
+        Ok(Response::new(*pairing))
     }
 
     /// Proposes an encoded [`FollowEntry`], and returns the revision after it.
@@ -74,6 +74,10 @@ impl Follow {
         // The keyspace does not check the caller again, so a state from before the start must not decide.
         if !node.is_current() {
             node.confirm_current().await?;
+        }
+        // A member without --replicate-from may have learned of the first load after it admitted the request.
+        if node.must_await_first_load(request.extensions()) {
+            return Err(still_loading());
         }
         let check = |caller| async move { node.check_root(&caller).await };
         session(request).act(node, check).await
