@@ -103,7 +103,26 @@ impl OldCluster {
                  member other ports, or remove the flag if the migration has finished"
             );
         }
+        if self.may_expose_data() {
+            tracing::warn!(
+                "--replicate-cert is set, but this member does not require client certificates; unless etcd has \
+                 authentication enabled, any client can read the replicated data here; set --cert-file, --key-file, \
+                 --trusted-ca-file and --client-cert-auth as for etcd"
+            );
+        }
         self.client().map(drop)
+    }
+
+    /// Users are replicated, but a requirement for client certificates is a setting of each member.
+    fn may_expose_data(&self) -> bool {
+        let requires_certificates = matches!(
+            self.own_tls,
+            Some(ClientTls::Certificate {
+                clients: Clients::CertifiedBy(_),
+                ..
+            })
+        );
+        self.flags.replicate_cert.is_some() && !requires_certificates
     }
 
     /// Reads the current credentials, and returns a client that connects when it is first used.
