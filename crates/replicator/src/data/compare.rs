@@ -12,7 +12,7 @@ use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::RangeRequest;
 use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::LeaseId;
-use quorate_kv::follow::Side;
+use quorate_kv::follow::{Pairing, Side};
 use quorate_kv::load::PLACEHOLDER_TTL_SECS;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -24,6 +24,13 @@ struct Page {
     next_start: Option<Bytes>,
     /// The time that the old cluster took to respond.
     old_latency: Duration,
+}
+
+/// A lease with a different TTL in each cluster. Its ID was reused, or etcd raised the TTL to its own minimum.
+pub(super) struct TtlMismatch {
+    pub(super) id: LeaseId,
+    pub(super) old_ttl: i64,
+    new_ttl: i64,
 }
 
 impl Pair {
@@ -99,22 +106,28 @@ impl Pair {
 
     /// Compares the TTLs of the leases that both clusters have. The replay ensures that they have the same IDs.
     pub(crate) async fn compare_leases(&self) -> Result<()> {
+        let mismatches = self.ttl_mismatches().await?;
+        if mismatches.is_empty() {
+            return Ok(());
+        }
+        let pairing = self.new.pairing().await?;
+        mismatches
+            .iter()
+            .try_for_each(|mismatch| mismatch.check(&pairing))
+    }
+
+    pub(super) async fn ttl_mismatches(&self) -> Result<Vec<TtlMismatch>> {
         let ids = self.new.leases().await?;
         let (old, new) = try_join!(self.old.times_to_live(&ids), self.new.times_to_live(&ids))?;
+        let mut mismatches = Vec::new();
         for (id, new_ttl) in new {
             match old.get(&id) {
-                Some(&old_ttl) if old_ttl != new_ttl => {
-                    return Err(Error::Failed(format!(
-                        "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new \
-                         cluster; revoke the lease or wait for it to expire",
-                        id.0
-                    )));
-                }
+                Some(&old_ttl) if old_ttl != new_ttl => mismatches.push(TtlMismatch { id, old_ttl, new_ttl }),
                 None if new_ttl == PLACEHOLDER_TTL_SECS => self.check_no_orphan(id).await?,
                 Some(_) | None => {}
             }
         }
-        Ok(())
+        Ok(mismatches)
     }
 
     /// In etcd, a key can outlive its lease. After a cutover, it would be deleted when the placeholder expires.
@@ -129,6 +142,24 @@ impl Pair {
             "in the old cluster, {} is attached to lease {:x}, which does not exist; delete the key, or \
              write it again without that lease",
             quote(&key),
+            id.0
+        )))
+    }
+}
+
+impl TtlMismatch {
+    /// Fails if the difference rules out the next cutover or rollback.
+    fn check(&self, pairing: &Pairing) -> Result<()> {
+        let TtlMismatch { id, old_ttl, new_ttl } = *self;
+        // A lease that expires later is safe for its holder, and etcd cannot change the TTL of an existing lease.
+        let is_extended = old_ttl > new_ttl && old_ttl != PLACEHOLDER_TTL_SECS;
+        let remedy = match (&pairing.takeover, pairing.source()) {
+            (Some(_), Side::New) if is_extended => return Ok(()),
+            (Some(_), Side::Old) => "the replicator corrects this automatically, so retry in a few seconds",
+            (Some(_), Side::New) | (None, _) => "revoke the lease or wait for it to expire",
+        };
+        Err(Error::Failed(format!(
+            "lease {:x} has a TTL of {old_ttl}s in the old cluster but {new_ttl}s in the new cluster; {remedy}",
             id.0
         )))
     }

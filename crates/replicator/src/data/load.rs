@@ -4,10 +4,11 @@ use super::Replication;
 use super::replay::{Replay, resumable_revision};
 use super::schedule::{Backlog, CatchUp, Schedule};
 use super::snapshot::Snapshot;
+use crate::cluster::MAX_COMMANDS;
 use crate::{Error, Result};
 use quorate_kv::Revision;
 use quorate_kv::follow::{FollowEntry, Pairing, Phase, Side};
-use quorate_kv::load::{LoadEntry, LoadLimits, LoadPosition, plan};
+use quorate_kv::load::{Grants, LoadEntry, LoadLimits, LoadPosition, LoadStep, plan};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -70,6 +71,9 @@ impl<'a> Replication<'a> {
             if loader.snapshot.is_none() {
                 // This also keeps an outage of the old cluster from prolonging the backoff.
                 self.pair.check_quota(Side::Old, Side::New).await?;
+                // This future may be dropped during the download, which must count as a failed attempt.
+                loader.schedule.begin(started);
+                loader.last_error = Some(Error::Failed(INTERRUPTED.to_owned()));
             }
 
             *replay = None;
@@ -89,6 +93,30 @@ impl<'a> Replication<'a> {
         }
     }
 
+    /// Gives the replica's leases the TTLs that they have at the source. Only a load can do that without deleting keys.
+    pub(super) async fn correct_ttls(&self) -> Result<()> {
+        for mismatches in self.pair.ttl_mismatches().await?.chunks(MAX_COMMANDS) {
+            // The lock keeps the replica at its revision. If a lease has ended meanwhile, the replay revokes it again.
+            let _replay = self.replay.lock().await;
+            let (ids, ttl_secs) = mismatches.iter().map(|lease| (lease.id.0, lease.old_ttl)).unzip();
+            let load = LoadEntry {
+                from: LoadPosition::of(Revision(self.pair.new.revision().await?), None),
+                step: Some(LoadStep::Grant(Grants { ids, ttl_secs })),
+                ..LoadEntry::default()
+            };
+            self.propose_load(load).await?;
+        }
+        Ok(())
+    }
+
+    /// A replica with an alarm refuses loads, so a download would only burden the source.
+    async fn check_no_alarm(&self) -> Result<()> {
+        if self.pair.new.alarms().await?.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Failed(ALARM.to_owned()))
+    }
+
     async fn backlog(&self, replay: Option<&Replay<'a>>) -> Result<Backlog> {
         let (source, replica) = self.source_and_replica();
         let revision = replica.revision().await?;
@@ -104,6 +132,7 @@ impl<'a> Replication<'a> {
         let snapshot = match kept {
             Some(snapshot) => snapshot,
             None => {
+                self.check_no_alarm().await?;
                 self.pair.info(&format!("downloading a snapshot of {source}"));
                 kept.insert(
                     self.pair
@@ -133,18 +162,22 @@ impl<'a> Replication<'a> {
         let (sender, mut entries) = mpsc::channel(1);
         let planner = spawn_blocking(move || plan_entries(&*snapshot, from, &sender));
         while let Some(load) = entries.recv().await {
-            let entry = FollowEntry {
-                epoch: self.epoch(),
-                load: Some(load),
-                ..FollowEntry::default()
-            };
-            let revision = self.pair.new.propose(&entry).await?;
+            let revision = self.propose_load(load).await?;
             self.progress.borrow_mut().skip_to(revision);
         }
         let planned = planner
             .await
             .unwrap_or_else(|error| Err(PlanError::Read(error.into())));
         planned.map_err(|error| Error::Failed(error.to_string()))
+    }
+
+    async fn propose_load(&self, load: LoadEntry) -> Result<i64> {
+        let entry = FollowEntry {
+            epoch: self.epoch(),
+            load: Some(load),
+            ..FollowEntry::default()
+        };
+        self.pair.new.propose(&entry).await
     }
 }
 
@@ -164,5 +197,8 @@ fn plan_entries(
     plan(snapshot.head(), versions, from, LoadLimits::default(), &mut send)
 }
 
+const ALARM: &str = "cannot load a snapshot while the new cluster has an alarm; run `quorate status` to see \
+     its cause and remedy";
+const INTERRUPTED: &str = "the download of the old cluster's snapshot was interrupted, and will be retried";
 const OUTPACED: &str = "the old cluster compacted its history before the new cluster caught up, so another \
      snapshot will be loaded; if this persists, configure compaction to retain more history";

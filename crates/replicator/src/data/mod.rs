@@ -22,6 +22,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::Mutex;
+use tokio::time::sleep;
 use users::LastMatch;
 
 /// Replication in one direction. Its futures may be dropped at any point, and it keeps its watches between calls.
@@ -32,6 +33,8 @@ pub(crate) struct Replication<'a> {
     fence_owner: Option<u64>,
     pub(crate) progress: Rc<RefCell<Progress>>,
     replay: Mutex<Option<Replay<'a>>>,
+    /// The number of consecutive rounds that failed without replicating anything.
+    failed_rounds: Cell<u32>,
     /// True while the replica may be incomplete. The other jobs leave it alone then.
     is_loading: Cell<bool>,
     /// Held during a full comparison.
@@ -87,6 +90,7 @@ impl<'a> Replication<'a> {
             fence_owner: pairing.takeover.is_none().then_some(pairing.new_id),
             progress: Rc::new(RefCell::new(progress)),
             replay: Mutex::default(),
+            failed_rounds: Cell::default(),
             is_loading: Cell::new(pairing.is_incomplete() && pairing.source() == Side::Old),
             comparing: Mutex::default(),
             is_diverged: Cell::new(pairing.takeover.as_ref().is_some_and(|it| it.is_diverged)),
@@ -97,12 +101,20 @@ impl<'a> Replication<'a> {
 
     /// Checks that replication can continue from the replica's revision, after loading a snapshot if necessary.
     pub(crate) async fn resume(&self) -> Result<()> {
+        if self.source == Side::Old {
+            sleep(schedule::watch_pause(self.failed_rounds.get())).await;
+        }
         self.with_replay(async |_| Ok(())).await
     }
 
     /// Catches up, and then replicates for about a second.
     pub(crate) async fn round(&self) -> Result<()> {
-        self.with_replay(Replay::round).await
+        let applied = self.progress.borrow().applied;
+        let outcome = self.with_replay(Replay::round).await;
+        let is_stuck = outcome.is_err() && self.progress.borrow().applied == applied;
+        self.failed_rounds
+            .update(|count| if is_stuck { count + 1 } else { 0 });
+        outcome
     }
 
     /// Brings the replica to the source's current revision and leases. It never retries a write.
@@ -140,7 +152,11 @@ impl<'a> Replication<'a> {
         self.compare_keys_if(|progress| unix_time().abs_diff(progress.compared_at) >= COMPARE_EVERY_SECS)
             .await?;
         if self.are_leases_due.get() && !self.is_loading.get() {
-            self.pair.compare_leases().await?;
+            if self.loads_snapshots() {
+                self.correct_ttls().await?;
+            } else {
+                self.pair.compare_leases().await?;
+            }
             self.are_leases_due.set(false);
         }
         Ok(())
@@ -160,8 +176,7 @@ impl<'a> Replication<'a> {
 
     async fn open_replay<'k>(&self, kept: &'k mut Option<Replay<'a>>) -> Result<&'k mut Replay<'a>> {
         kept.take_if(|replay| !replay.is_usable());
-        let loads_snapshots = self.fence_owner.is_none() && self.source == Side::Old;
-        if loads_snapshots {
+        if self.loads_snapshots() {
             self.load_if_needed(kept).await?;
         }
         if let Some(replay) = kept {
@@ -170,7 +185,7 @@ impl<'a> Replication<'a> {
         let (source, replica) = self.source_and_replica();
         let replay = Replay::begin(source, replica, Rc::clone(&self.progress)).await?;
         // After a load, the comparison runs concurrently. Waiting for it would build up the next backlog.
-        if !loads_snapshots {
+        if !self.loads_snapshots() {
             self.verify().await?;
         }
         Ok(kept.insert(replay))
@@ -208,6 +223,10 @@ impl<'a> Replication<'a> {
             self.are_leases_due.set(true);
         }
         Ok(())
+    }
+
+    fn loads_snapshots(&self) -> bool {
+        self.fence_owner.is_none() && self.source == Side::Old
     }
 
     fn epoch(&self) -> u64 {

@@ -46,9 +46,15 @@ impl Schedule {
         }
     }
 
-    /// Records an attempt. `loaded` is the backlog at its start, or `None` if it failed.
+    /// Records the start of a download, which counts as failed until its outcome is recorded.
+    pub(super) fn begin(&mut self, now: Instant) {
+        self.pause *= 2;
+        self.record(None, now, now);
+    }
+
+    /// Records the outcome of an attempt. `loaded` is the backlog at its start, or `None` if it failed.
     pub(super) fn record(&mut self, loaded: Option<Backlog>, started: Instant, now: Instant) {
-        self.pause = (self.pause * 2).max(now - started).clamp(MIN_PAUSE, MAX_PAUSE);
+        self.pause = self.pause.max(now - started).clamp(MIN_PAUSE, MAX_PAUSE);
         self.not_before = Some(now + self.pause);
         self.loaded = loaded;
     }
@@ -63,8 +69,15 @@ impl Schedule {
     }
 }
 
+/// Returns the pause before a watch is reopened. A replica that keeps rejecting a write would otherwise make etcd scan
+/// a growing backlog at every retry. The first failures are usually failovers, and cause no pause.
+pub(super) fn watch_pause(failures: u32) -> Duration {
+    Duration::from_secs(failures.saturating_sub(2).into()).min(MAX_WATCH_PAUSE)
+}
+
 /// For every 1,000 revisions that it sends, etcd rescans a watcher's whole backlog while it blocks writes.
 pub(super) const MAX_BACKLOG: i64 = 10_000;
+const MAX_WATCH_PAUSE: Duration = Duration::from_secs(30);
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
@@ -93,10 +106,25 @@ mod tests {
     }
 
     #[test]
+    fn an_interrupted_download_is_not_repeated_at_once() {
+        let now = Instant::now();
+        let mut schedule = Schedule::default();
+        schedule.begin(now);
+        assert_eq!(schedule.decide(Backlog::Unwatchable, now), CatchUp::Wait);
+    }
+
+    #[test]
+    fn only_repeated_failures_delay_the_next_watch() {
+        let pauses = [0, 2, 3, 10, u32::MAX].map(|failures| watch_pause(failures).as_secs());
+        assert_eq!(pauses, [0, 0, 1, 8, 30]);
+    }
+
+    #[test]
     fn failed_loads_back_off_until_the_replica_keeps_up() {
         let mut now = Instant::now();
         let mut schedule = Schedule::default();
         for factor in [1, 2, 4] {
+            schedule.begin(now);
             schedule.record(None, now, now);
             now += MIN_PAUSE * factor;
             let early = now - Duration::from_millis(1);
