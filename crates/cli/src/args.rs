@@ -499,7 +499,8 @@ fn set(lookup: &impl Fn(&str) -> Option<OsString>, name: &str) -> Option<OsStrin
 /// `arg` with the default value that `default` finds for it, if any.
 fn with_default(arg: Arg, default: impl Fn(&Arg) -> Option<OsString>) -> Arg {
     match default(&arg) {
-        Some(value) => arg.default_value(value),
+        // Clap does not count a default as the value of a required flag.
+        Some(value) => arg.default_value(value).required(false),
         None => arg,
     }
 }

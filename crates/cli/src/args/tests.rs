@@ -623,3 +623,17 @@ fn a_line_end_of_windows_is_no_part_of_a_variable() {
     let environment = [("ETCD_NAME", "a\r"), ("ETCD_HEARTBEAT_INTERVAL", "100\r")];
     assert_eq!(start_name("quorate start", &environment), "a");
 }
+
+#[test]
+fn variables_supply_the_required_flags_of_the_proxy() {
+    let parse = |data_dir| {
+        let environment = [
+            ("QUORATE_PROXY_LISTEN", "127.0.0.1:2379"),
+            ("QUORATE_PROXY_ETCD", "http://127.0.0.1:2389"),
+            ("QUORATE_PROXY_DATA_DIR", data_dir),
+        ];
+        parse_with("quorate migrate proxy", &environment)
+    };
+    assert_eq!(parse("state").err(), None);
+    assert_refused(parse(""), &["--data-dir"]);
+}
