@@ -75,6 +75,8 @@ pub(super) struct ProxyAnswer {
 }
 
 pub(super) struct EtcdFacts {
+    /// False if the private port answers gRPC, but not HTTP/1.
+    pub(super) serves_http: bool,
     pub(super) metrics: Observed<Metrics>,
     pub(super) is_v2_enabled: Observed<bool>,
     pub(super) transport: Observed<Transport>,

@@ -105,7 +105,12 @@ impl Prober<'_> {
         let parse = |page: String| {
             Metrics::parse(&page).ok_or_else(|| "its client port serves no metrics".to_owned())
         };
+        let serves_http = metrics
+            .iter()
+            .chain(&v2_stats)
+            .any(|page| page.starts_with("HTTP/"));
         Ok(EtcdFacts {
+            serves_http,
             metrics: metrics.and_then(parse),
             is_v2_enabled: v2_stats.map(|page| page.split(' ').nth(1) == Some("200")),
             transport,

@@ -164,6 +164,12 @@ impl Judge<'_> {
                 format!("etcd member {name:?} has no leader"),
                 "restore its connection to the other etcd members",
             ),
+            // The proxy cannot see those clients, because they share the connection of etcd's gRPC gateway.
+            Ok(etcd) if !etcd.serves_http => self.report(
+                Kind::Bypass,
+                format!("etcd member {name:?} does not answer HTTP requests at {}, so its JSON clients may use a port that bypasses the proxy", inspection.etcd_url),
+                "restart the member without --listen-client-http-urls, and add those addresses to the proxy's --listen",
+            ),
             Ok(_) => {}
         }
     }

@@ -61,11 +61,17 @@ impl<'a> Judge<'a> {
             Ok(cluster) => cluster,
             Err(outage) => return self.outage(side, outage),
         };
+        // After a cutover, etcd's original addresses lead to Quorate.
+        let target = if side == Side::Old && self.operation == Operation::Rollback {
+            "an etcd member's private URL"
+        } else {
+            "that cluster"
+        };
         for alarm in &cluster.alarms {
             self.report(
                 Kind::Alarm(side),
                 format!("{name} has an active alarm ({})", alarm.trim()),
-                "resolve its cause, and then run `quorate ctl alarm disarm` against that cluster",
+                format!("resolve its cause, and then run `quorate ctl alarm disarm` against {target}"),
             );
         }
         self.quota(name, cluster);

@@ -64,6 +64,7 @@ fn other_problems_block_only_a_cutover() {
             it.facts.urls[0].1 = Destination::OtherServer(reason())
         }),
         (Kind::Bypass, |it| it.proxy().inspection.bypasses.push(reason())),
+        (Kind::Bypass, |it| it.etcd_member().serves_http = false),
         (Kind::LeaseRenewal, |it| {
             it.proxy().inspection.lease_problem = Some(reason())
         }),
@@ -332,6 +333,7 @@ fn proxy(member_id: u64, name: &str) -> ProxyFacts {
             ..Inspection::default()
         },
         etcd: Ok(EtcdFacts {
+            serves_http: true,
             metrics: Ok(metrics),
             is_v2_enabled: Ok(false),
             transport: Ok(Transport::Tls(profile.clone())),
