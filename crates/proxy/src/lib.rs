@@ -22,8 +22,9 @@ mod server;
 mod socket;
 pub mod state;
 
+pub use bypass::omitted_address;
 pub use server::{Backend, Config, Health, Server};
-pub use socket::connect;
+pub use socket::{connect, covers};
 
 /// Runs the parsers of the state file and the control protocol on arbitrary input.
 #[doc(hidden)]

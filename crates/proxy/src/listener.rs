@@ -1,7 +1,8 @@
 //! Takes over etcd's public addresses, and accepts their connections.
 //!
 //! A free port does not mean that etcd has moved: it may be restarting, and would then fail to start. The proxy therefore
-//! takes a port for the first time only while etcd listens on its private one.
+//! takes a port for the first time only while etcd listens on its private one. After the migration, the same applies
+//! at every start to the cluster that was kept, because the port may belong to that cluster by then.
 
 use std::convert::Infallible;
 use std::io;
@@ -32,10 +33,16 @@ pub(crate) async fn wait_for_move(server: &Server) {
     if has_moved(server).await {
         return;
     }
-    tracing::info!(
-        "waiting for etcd to move; restart it with --listen-client-urls {}, and keep its --advertise-client-urls unchanged",
-        server.config.etcd_url
-    );
+    if has_ended(&server.state()) {
+        tracing::warn!(
+            "not listening, because the migration has ended and the cluster behind this proxy is unreachable; disable the proxy if that cluster serves the client addresses itself"
+        );
+    } else {
+        tracing::info!(
+            "waiting for etcd to move; restart it with --listen-client-urls {}, and keep its --advertise-client-urls unchanged",
+            server.config.etcd_url
+        );
+    }
     while !has_moved(server).await {
         sleep(RETRY_INTERVAL).await;
     }
@@ -64,18 +71,25 @@ pub(crate) async fn serve(server: &Arc<Server>) -> Infallible {
 }
 
 async fn has_moved(server: &Server) -> bool {
-    owns_addresses(&server.state()) || server.dial(Side::Old).await.is_ok()
+    let state = server.state();
+    let backend = match state.route() {
+        Route::To(side) => side,
+        Route::Paused | Route::Unregistered => Side::Old,
+    };
+    owns_addresses(&state) || server.dial(backend).await.is_ok()
 }
 
-/// Returns true if the proxy may listen while etcd is down.
+/// Returns true if the proxy may listen while its backend is down.
 fn owns_addresses(state: &State) -> bool {
-    if matches!(state.route(), Route::Paused | Route::To(Side::New)) {
-        return state.has_taken_over || state.directive.source() == Side::New;
+    match state.route() {
+        Route::Paused => state.has_taken_over || state.directive.source() == Side::New,
+        Route::To(Side::New) => !has_ended(state),
+        Route::To(Side::Old) | Route::Unregistered => state.has_taken_over && !has_ended(state),
     }
-    // After the migration, the operator may have moved etcd back without disabling the proxy.
-    let has_ended = state.directive.phase() == Phase::Ended
-        || state.directive.forced_rollback() == ForcedRollback::Committed;
-    state.has_taken_over && !has_ended
+}
+
+fn has_ended(state: &State) -> bool {
+    state.directive.phase() == Phase::Ended || state.directive.forced_rollback() == ForcedRollback::Committed
 }
 
 async fn take_over(server: &Arc<Server>, address: SocketAddr) -> TcpListener {

@@ -318,7 +318,7 @@ fn log_route(state: &State) {
         ),
         Route::Unregistered => tracing::warn!(
             epoch,
-            "refusing clients, because this proxy was abandoned; it registers again when etcd is the source"
+            "refusing clients, because this proxy was abandoned; it registers again when etcd is the source, unless the migration has ended. In that case, stop it, and let the cluster that was kept serve its addresses"
         ),
     }
 }

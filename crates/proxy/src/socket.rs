@@ -1,6 +1,7 @@
-//! The options that all of the proxy's TCP connections share.
+//! The options that all of the proxy's TCP connections share, and the matching of addresses.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
@@ -20,6 +21,12 @@ pub async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
     }
     configure(&stream)?;
     Ok(stream)
+}
+
+/// Returns true if a socket that listens on `listener` accepts the connections to `address`.
+#[must_use]
+pub fn covers(listener: SocketAddr, address: SocketAddr) -> bool {
+    listener == address || (listener.ip().is_unspecified() && listener.port() == address.port())
 }
 
 pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {

@@ -91,7 +91,10 @@ async fn execute(
         missing = match commit(&fence, abandoned, &reports) {
             Ok(committed) => {
                 let reports = exchange_all(&running, key, Some(&committed)).await;
-                let is_done = |report: &Contact<Directive>| matches!(report, Contact::Reached(it) if !committed.supersedes(it) && leads_to_etcd(it));
+                let is_done = |report: &Contact<Directive>| match report {
+                    Contact::Reached(it) => !committed.supersedes(it) && leads_to_etcd(it),
+                    Contact::Unreachable => false,
+                };
                 if reports.values().all(is_done) {
                     return Ok(());
                 }

@@ -1,4 +1,5 @@
-//! Finds the connections and listeners through which clients can reach etcd without passing the fence.
+//! Finds the connections and listeners through which clients can reach etcd without passing the fence, and the
+//! addresses that clients would lose when etcd moves.
 
 mod sockets;
 
@@ -14,6 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::server::Config;
+use crate::socket::covers;
 use sockets::{Snapshot, Socket};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,9 +42,13 @@ pub(crate) enum CannotCheck {
         "cannot check for clients that bypass the proxy, because etcd does not listen on {0} in the proxy's network namespace"
     )]
     NoListener(SocketAddr),
+    #[error(
+        "cannot check for clients that bypass the proxy, because listing the machine's sockets took too long"
+    )]
+    TimedOut,
 }
 
-/// What is known about the process that listens on the private address.
+/// What is known about the process that listens on etcd's address.
 struct Etcd<'a> {
     listener: &'a Socket,
     /// Absent if the process belongs to another user or container.
@@ -60,11 +66,39 @@ pub(crate) async fn find(config: &Config, peers: &[Proxy]) -> Result<Vec<String>
         .flatten()
         .flatten()
         .collect();
-    let snapshot = spawn_blocking(sockets::snapshot)
-        .await
-        .map_err(io::Error::other)??;
+    let snapshot = scan(sockets::snapshot).await?;
     let bypasses = analyze(&snapshot, config.etcd, &config.listen, &peers)?;
     Ok(bypasses.iter().map(ToString::to_string).collect())
+}
+
+/// Returns an address on which the etcd at `current` serves clients, and which `listen` does not include.
+///
+/// Its clients would be cut off when etcd moves. Only the port of `current` is examined, and only on Linux.
+pub async fn omitted_address(current: SocketAddr, listen: &[SocketAddr]) -> Option<SocketAddr> {
+    find_omitted(&scan(sockets::snapshot).await.ok()?, current, listen)
+}
+
+/// A slow scan must not make the proxy appear unreachable, because that would block a rollback.
+async fn scan(read: impl FnOnce() -> io::Result<Snapshot> + Send + 'static) -> Result<Snapshot, CannotCheck> {
+    let finished = timeout(SCAN_TIMEOUT, spawn_blocking(read))
+        .await
+        .map_err(|_| CannotCheck::TimedOut)?;
+    Ok(finished.map_err(io::Error::other)??)
+}
+
+fn find_omitted(snapshot: &Snapshot, current: SocketAddr, listen: &[SocketAddr]) -> Option<SocketAddr> {
+    let etcd = Etcd::at(snapshot, current)?;
+    let belongs_to_etcd = |listener: &&Socket| {
+        // The user alone is weak evidence, so it counts only for a member that has a public address and localhost.
+        let is_usual_pair = is_localhost(listener.local.ip()) && !current.ip().is_loopback();
+        let is_identified = etcd.inodes.is_some() || is_usual_pair || *listener == etcd.listener;
+        is_identified && etcd.may_own(listener)
+    };
+    listeners(snapshot)
+        .filter(belongs_to_etcd)
+        .map(|listener| listener.local)
+        .filter(|address| address.port() == current.port())
+        .find(|address| !listen.iter().any(|it| covers(*it, *address)))
 }
 
 fn analyze(
@@ -73,18 +107,9 @@ fn analyze(
     public: &[SocketAddr],
     peers: &[SocketAddr],
 ) -> Result<Vec<Bypass>, CannotCheck> {
-    let listeners = || snapshot.sockets.iter().filter(|socket| socket.remote.is_none());
-    let listener = listeners()
-        .find(|it| accepts(it, private))
-        .ok_or(CannotCheck::NoListener(private))?;
-    let inodes = snapshot
-        .etcd_processes
-        .iter()
-        .find(|it| it.contains(&listener.inode));
-    let etcd = Etcd { listener, inodes };
-
+    let etcd = Etcd::at(snapshot, private).ok_or(CannotCheck::NoListener(private))?;
     let mut bypasses = Vec::new();
-    for listener in listeners() {
+    for listener in listeners(snapshot) {
         let address = listener.local;
         let is_proxy = snapshot.own.contains(&listener.inode) || peers.contains(&address);
         let has_public_port = public.iter().any(|it| it.port() == address.port());
@@ -108,7 +133,16 @@ fn analyze(
     Ok(bypasses)
 }
 
-impl Etcd<'_> {
+impl<'a> Etcd<'a> {
+    fn at(snapshot: &'a Snapshot, address: SocketAddr) -> Option<Etcd<'a>> {
+        let listener = listeners(snapshot).find(|it| covers(it.local, address))?;
+        let inodes = snapshot
+            .etcd_processes
+            .iter()
+            .find(|it| it.contains(&listener.inode));
+        Some(Etcd { listener, inodes })
+    }
+
     fn may_own(&self, socket: &Socket) -> bool {
         self.inodes.map_or(socket.user == self.listener.user, |inodes| {
             inodes.contains(&socket.inode)
@@ -130,7 +164,7 @@ impl Etcd<'_> {
             .filter(|socket| {
                 socket
                     .remote
-                    .is_some_and(|it| it.ip().is_loopback() && accepts(listener, it))
+                    .is_some_and(|it| it.ip().is_loopback() && covers(listener.local, it))
             })
             .filter(|socket| !snapshot.own.contains(&socket.inode))
             .partition(|socket| self.may_own(socket));
@@ -142,9 +176,8 @@ impl Etcd<'_> {
     }
 }
 
-fn accepts(listener: &Socket, address: SocketAddr) -> bool {
-    let is_wildcard = listener.local.ip().is_unspecified() && listener.local.port() == address.port();
-    is_wildcard || listener.local == address
+fn listeners(snapshot: &Snapshot) -> impl Iterator<Item = &Socket> {
+    snapshot.sockets.iter().filter(|socket| socket.remote.is_none())
 }
 
 fn is_localhost(ip: IpAddr) -> bool {
@@ -152,6 +185,8 @@ fn is_localhost(ip: IpAddr) -> bool {
 }
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Together with the lookup, this stays below [`crate::control::TIMEOUT`].
+const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -210,6 +245,38 @@ mod tests {
         ];
         assert_eq!(check(&others, &[]), []);
         assert_eq!(check(&others, &[1, 2]), []);
+    }
+
+    #[test]
+    fn addresses_that_the_proxy_would_not_take_over_are_found() {
+        let public = listener("192.0.2.1:2379", ETCD_USER, 1);
+        let local = listener("127.0.0.1:2379", ETCD_USER, 2);
+        let wildcard = listener("[::]:2379", ETCD_USER, 3);
+        let omitted = |sockets: &[Socket], listen: &str| {
+            let snapshot = Snapshot {
+                sockets: sockets.to_vec(),
+                own: BTreeSet::new(),
+                etcd_processes: Vec::new(),
+            };
+            find_omitted(&snapshot, public.local, &[address(listen)])
+        };
+        assert_eq!(omitted(&[public, local], "192.0.2.1:2379"), Some(local.local));
+        assert_eq!(omitted(&[wildcard], "192.0.2.1:2379"), Some(wildcard.local));
+        assert_eq!(omitted(&[wildcard], "0.0.0.0:2379"), None);
+        for unrelated in [
+            listener("127.0.0.1:2379", 7, 4),
+            listener("127.0.0.1:2381", ETCD_USER, 4),
+            listener("192.0.2.2:2379", ETCD_USER, 4),
+        ] {
+            assert_eq!(omitted(&[public, unrelated], "192.0.2.1:2379"), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn hanging_scan_times_out() {
+        let (_sender, receiver) = std::sync::mpsc::channel();
+        let outcome = scan(move || receiver.recv().map_err(io::Error::other)).await;
+        assert!(matches!(outcome, Err(CannotCheck::TimedOut)));
     }
 
     #[test]

@@ -193,6 +193,19 @@ async fn public_port_is_taken_only_after_etcd_has_moved() {
     assert!(State::read(a.directory.path()).unwrap().unwrap().has_taken_over);
 }
 
+#[tokio::test]
+async fn finished_proxy_listens_only_if_quorate_is_still_behind_it() {
+    let mut a = Machine::new("a").await;
+    let endpoint = a.closed_port();
+    a.config.new_endpoints = vec![backend(endpoint)];
+    a.spawn(state(&a.identity, a.directive(5, Phase::Ended, Side::New)));
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert_eq!(a.report().await, None);
+
+    let _quorate = TcpListener::bind(endpoint).await.unwrap();
+    eventually(async || a.report().await.is_some()).await;
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn inspection_reports_only_the_connections_of_other_processes() {

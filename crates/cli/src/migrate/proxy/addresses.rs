@@ -6,7 +6,7 @@ use futures::future::join_all;
 use quorate_ctl::endpoint::without_user;
 use quorate_ctl::list;
 use quorate_etcd_api::etcdserverpb::Member;
-use quorate_proxy::{Backend, Config};
+use quorate_proxy::{Backend, Config, covers};
 use rustix::process::{Resource, getrlimit};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -90,13 +90,8 @@ pub(super) fn choose_advertised(
     own: &Member,
     members: &[Member],
 ) -> anyhow::Result<String> {
+    check_advertised(config, own)?;
     let name = &own.name;
-    let own_addresses = advertised_by(own);
-    ensure!(
-        !own_addresses.contains(&config.etcd.to_string()),
-        "etcd member {name:?} advertises its private address {}, so clients would bypass the proxy; choose an unused port for --etcd, and keep etcd's original --advertise-client-urls",
-        config.etcd
-    );
     let is_shared = |address: &String| {
         members
             .iter()
@@ -126,7 +121,7 @@ pub(super) fn choose_advertised(
                 .parse::<SocketAddr>()
                 .is_ok_and(|it| it.ip().is_loopback())
     };
-    let candidates = own_addresses
+    let candidates = advertised_by(own)
         .into_iter()
         .filter(|it| is_served(it) && !is_shared(it));
     candidates.min_by_key(is_loopback).with_context(|| {
@@ -135,6 +130,17 @@ pub(super) fn choose_advertised(
             own.client_ur_ls.join(",")
         )
     })
+}
+
+/// Refuses a member that advertises its private address.
+pub(super) fn check_advertised(config: &Config, member: &Member) -> anyhow::Result<()> {
+    ensure!(
+        !advertised_by(member).contains(&config.etcd.to_string()),
+        "etcd member {:?} advertises its private address {}, so clients would bypass the proxy; choose an unused port for --etcd, and keep etcd's original --advertise-client-urls",
+        member.name,
+        config.etcd
+    );
+    Ok(())
 }
 
 /// Refuses the member's peer port. etcd also answers gRPC requests there, so a response does not prove a client port.
@@ -190,10 +196,6 @@ fn check_routes(listen: &[SocketAddr], etcd: SocketAddr, endpoints: &[SocketAddr
         );
     }
     Ok(())
-}
-
-fn covers(listener: SocketAddr, address: SocketAddr) -> bool {
-    listener == address || (listener.ip().is_unspecified() && listener.port() == address.port())
 }
 
 fn advertised_by(member: &Member) -> Vec<String> {

@@ -8,7 +8,7 @@ use futures::StreamExt;
 use quorate_etcd_api::etcdserverpb::{Member, MemberListResponse};
 use quorate_migration::{Pairing, Proxy};
 use quorate_proxy::control::{Key, Tunnel};
-use quorate_proxy::{Config, connect};
+use quorate_proxy::{Config, connect, omitted_address};
 use quorate_replicator::{Address, Cluster, Error, staggered};
 use std::net::SocketAddr;
 
@@ -50,6 +50,12 @@ pub(super) async fn discover(
     };
     for address in config.listen.iter().chain([&config.etcd]) {
         check_client_port(*address, own)?;
+    }
+    let has_moved = socket == config.etcd;
+    if !has_moved && let Some(address) = omitted_address(socket, &config.listen).await {
+        bail!(
+            "etcd listens on {address}, which --listen does not include, so moving etcd could cut off clients; set --listen to all addresses in etcd's --listen-client-urls"
+        );
     }
     let identity = Proxy {
         name: own.name.clone(),

@@ -1,9 +1,10 @@
-//! Keeps etcd's leases alive while their owners cannot reach etcd. It does not depend on Quorate.
+//! Keeps etcd's leases alive while their owners cannot reach etcd. Renewals do not depend on Quorate.
 //!
 //! An expiry would delete keys, and make etcd diverge. One proxy renews, preferably the one next to etcd's leader, because
 //! a follower forwards renewals one by one. Two proxies that renew at the same time do no harm.
 
 use super::discovery::connect_member;
+use super::registration::update_client_urls;
 use super::{Options, retry_interval};
 use futures::future::join_all;
 use quorate_migration::directive::Route;
@@ -20,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Duty {
-    /// Only checks that renewing would work, for the preflight check.
+    /// Checks that renewing would work, for the preflight check, and that the registered client URLs are current.
     Check,
     Renew,
     /// Gives the returning clients a full TTL to reconnect.
@@ -116,7 +117,22 @@ impl Keeper<'_> {
             member.revision().await?;
         }
         self.server.set_member(Ok((id, renewer)));
+        if duty == Duty::Check
+            && let Err(error) = self.check_client_urls(&member, id).await
+        {
+            self.server.warn(&format!(
+                "cannot update etcd's registered client URLs: {}",
+                crate::describe(&error)
+            ));
+        }
         Ok(())
+    }
+
+    async fn check_client_urls(&self, member: &Cluster, id: u64) -> anyhow::Result<()> {
+        match member.members().await?.iter().find(|it| it.id == id) {
+            Some(own) => update_client_urls(self.options, self.server, own).await,
+            None => Ok(()),
+        }
     }
 
     async fn member(&mut self) -> anyhow::Result<Rc<Cluster>> {

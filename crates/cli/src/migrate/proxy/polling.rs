@@ -124,8 +124,13 @@ impl<'a> Poller<'a> {
                 return Ok(());
             }
         } else if !leads_to_etcd(&state.directive) {
+            let remedy = if state.directive.phase() == Phase::Ended {
+                "stop the proxy and let Quorate serve its addresses if that cluster was restored"
+            } else {
+                "run `quorate migrate rollback --force` if that cluster is lost"
+            };
             bail!(
-                "not forwarding clients to it, because it is not the Quorate cluster of this migration; correct --endpoints, or run `quorate migrate rollback --force` if that cluster is lost"
+                "not forwarding clients to it, because it is not the Quorate cluster of this migration; correct --endpoints, or {remedy}"
             );
         } else if !self.options.pair_again || state.key != self.first_key {
             bail!(

@@ -3,6 +3,7 @@
 use super::discovery::discover;
 use super::{Options, RETRY_INTERVAL, addresses};
 use anyhow::{Context, bail, ensure};
+use quorate_etcd_api::etcdserverpb::Member;
 use quorate_migration::directive::Route;
 use quorate_migration::requests::{self, Refusal};
 use quorate_migration::{Contact, Pairing, Phase, Proxy, Side};
@@ -33,6 +34,11 @@ pub(super) async fn first_state(options: &Options, config: &Config) -> anyhow::R
         };
         if reason != last_reason {
             tracing::warn!("waiting to register, and not serving clients yet: {reason}");
+            if quorate_proxy::connect(config.etcd).await.is_ok() {
+                tracing::warn!(
+                    "etcd's clients cannot connect until this proxy has registered; if there has been no cutover, you can restart etcd with its original --listen-client-urls meanwhile"
+                );
+            }
             last_reason = reason;
         }
         sleep(RETRY_INTERVAL).await;
@@ -67,6 +73,41 @@ pub(super) async fn register_again(
         tracing::info!(
             "registered again with Quorate cluster {:x}",
             next.key.cluster_id()
+        );
+    }
+    Ok(())
+}
+
+/// Updates the registration if the member advertises other client URLs, because Quorate lists them after a cutover.
+pub(super) async fn update_client_urls(
+    options: &Options,
+    server: &Server,
+    member: &Member,
+) -> anyhow::Result<()> {
+    let state = server.state();
+    let identity = Proxy {
+        client_urls: member.client_ur_ls.clone(),
+        ..state.identity.clone()
+    };
+    let is_outdated = |it: &State| {
+        let is_idle = it.directive.phase() == Phase::Following && it.directive.source() == Side::Old;
+        is_idle && it.route() == Route::To(Side::Old) && !it.directive.proxies.contains(&identity)
+    };
+    if identity.client_urls.is_empty() || !is_outdated(&state) {
+        return Ok(());
+    }
+    addresses::check_advertised(server.config(), member)?;
+
+    let quorate = options.quorate()?;
+    let pairing = quorate.pairing().await?;
+    let latest = state_of(&pairing, identity.clone())?;
+    if latest.key == state.key && is_outdated(&latest) {
+        quorate
+            .store(pairing.epoch, requests::register(&pairing, identity)?)
+            .await?;
+        tracing::info!(
+            "registered etcd's new client URLs {}",
+            member.client_ur_ls.join(",")
         );
     }
     Ok(())
