@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate::NodeId;
 use quorate::health::{Cause, Effect, Finding};
+use quorate_kv::follow::Side;
 use quorate_kv::{AuthSwitch, Caller, Feature};
 use serde_json::{Value, json};
 
@@ -221,7 +222,17 @@ fn is_auth_off(node: &Node) -> bool {
 
 /// A witness applies no entries, and so knows nothing about the migration.
 fn known_state(node: &Node) -> Option<State> {
-    (!node.is_witness()).then(|| node.shared().migration.state())
+    if node.is_witness() {
+        return None;
+    }
+    let mut state = node.shared().migration.state();
+    // The lag must include the writes since the last heartbeat, because a forced rollback could lose them too.
+    if let Some(pairing) = &mut state.pairing
+        && pairing.source() == Side::New
+    {
+        pairing.source_revision = pairing.source_revision.max(node.shared().revision().0);
+    }
+    Some(state)
 }
 
 pub(super) const READ_ONLY: &str =
@@ -233,7 +244,7 @@ const TIME_TO_REMOVE_FLAG: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
 mod tests {
-    use quorate_kv::follow::{Pairing, Phase, Side};
+    use quorate_kv::follow::{Pairing, Phase};
 
     use super::*;
     use crate::migration::state::SILENT_AFTER;
