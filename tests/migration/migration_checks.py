@@ -64,7 +64,10 @@ def users_and_alarms(node: Node) -> Json:
 
 
 def status(migration: Migration) -> Json:
-    return migration.run("status", "--output", "json", *migration.client_flags(), code=None).json
+    output = migration.run("status", "--output", "json", *migration.client_flags(), code=None)
+    if not output.stdout:
+        raise Unanswered(output.stderr)
+    return output.json
 
 
 def wait_for_problem(migration: Migration, cause: str, words: str = "") -> Json:

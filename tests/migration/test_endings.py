@@ -4,7 +4,7 @@ import signal
 from collections.abc import Callable
 
 import pytest
-from launcher import Unanswered
+from launcher import Node, Unanswered
 from live_migration import Migration, Security, endpoints, private
 from migration_checks import (
     PREFLIGHT_FAILED,
@@ -28,6 +28,7 @@ def test_finish_with_quorate(new_migration: Callable[..., Migration], managed: b
         assert "--yes" in migration.migrate("finish", code=1).text
         assert "Quorate stays in service" in migration.finish().text
         migration.migrate("rollback", code=1)
+        assert discovered_urls(migration.etcd.listed[0]) == original_urls
 
         for etcd, quorate, proxy in map(migration.machine, range(3)):
             for node in (etcd, proxy, quorate):
@@ -35,10 +36,14 @@ def test_finish_with_quorate(new_migration: Callable[..., Migration], managed: b
             quorate.flags += ["--listen-client-urls", endpoints([etcd, quorate]), "--advertise-client-urls", etcd.client_url]
             migration.quorate.start(quorate)
             clients.wait_for_writes(migration.etcd.listed)
-            members = etcd.call("cluster/member/list", {})["members"]
-            assert {url for member in members for url in member["clientURLs"]} == original_urls
+            assert etcd.client_url in discovered_urls(etcd)
 
+    assert discovered_urls(etcd) == original_urls
     migration.wait("a healthy status", lambda: status(migration)["state"] == "healthy", every=0.5)
+
+
+def discovered_urls(node: Node) -> set[str]:
+    return {url for member in node.call("cluster/member/list", {})["members"] for url in member["clientURLs"]}
 
 
 def test_finish_with_etcd(single: Migration) -> None:
