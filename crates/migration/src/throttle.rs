@@ -31,8 +31,8 @@ pub fn plan(pairing: &Pairing) -> Plan {
 
 /// Returns the limit to use after the lag has failed to shrink. Repeated calls end with a pause.
 #[must_use]
-pub fn tighten(write_limit: Option<u64>, write_rate: u64) -> u64 {
-    write_limit.map_or(write_rate, |limit| limit.min(write_rate)) / 2
+pub fn tighten(write_limit: Option<u64>, replication_rate: u64) -> u64 {
+    write_limit.map_or(replication_rate, |limit| limit.min(replication_rate)) / 2
 }
 
 fn plan_for(lag: u64, write_rate: u64, capacity: Option<u64>) -> Plan {

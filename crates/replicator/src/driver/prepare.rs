@@ -1,6 +1,6 @@
 //! Prepares a cutover or rollback. Everything that is slow or likely to fail happens here, while clients still write.
 
-use super::{Driver, Job};
+use super::{Driver, HEARTBEAT, Job};
 use crate::{Error, Renewals, Result, preflight};
 use futures::future::join_all;
 use quorate_migration::replicator::{Abort, Outcome, is_overridden};
@@ -17,6 +17,10 @@ impl Driver<'_> {
         }
         // The preflight check contacts the proxies itself, and this problem may concern one that was just abandoned.
         self.problems.clear(Job::Proxies);
+        // The limit applies during the checks too, or the lag would outgrow the estimate that the operator accepted.
+        let plan = throttle::plan(&self.current());
+        self.update_takeover(|takeover| takeover.write_limit = plan.write_limit);
+
         select! {
             error = Box::pin(self.replay(|| ())) => Err(error),
             outcome = Box::pin(self.check_and_catch_up()) => outcome,
@@ -45,8 +49,6 @@ impl Driver<'_> {
         self.copy_users().await?;
         self.pair.compare_leases().await?;
 
-        let plan = throttle::plan(&self.current());
-        self.update_takeover(|takeover| takeover.write_limit = plan.write_limit);
         self.reduce_lag().await?;
         if source.side == Side::Old {
             self.pair.compare_key_counts().await?;
@@ -89,6 +91,8 @@ impl Driver<'_> {
     }
 
     async fn throttle_until_stalled(&self) -> Error {
+        // A measurement that began before the first limit was published would lower that limit needlessly.
+        sleep(2 * HEARTBEAT).await;
         let mut before = self.current();
         let mut smallest_lag = i64::MAX;
         let mut last_progress = Instant::now();
@@ -99,17 +103,18 @@ impl Driver<'_> {
             let written = now.source_revision - before.source_revision;
             // Throttling cannot help a replica that accepts nothing.
             let is_outpaced = replicated > 0 && written > replicated * 3 / 4;
-            if is_outpaced && now.source() == Side::New {
-                let rate = replicated.unsigned_abs() / PROGRESS_INTERVAL.as_secs();
-                self.update_takeover(|it| it.write_limit = Some(throttle::tighten(it.write_limit, rate)));
-            }
-            // The lag grows until a lower limit takes effect. The limit only falls, so this ends.
-            let has_tightened = write_limit(&now) != write_limit(&before);
-            if now.lag() < smallest_lag || has_tightened {
+            if is_outpaced
+                && self.tighten_write_limit(replicated.unsigned_abs() / PROGRESS_INTERVAL.as_secs())
+            {
+                // The measurement starts over once a heartbeat has published the limit. Limits only fall, so this ends.
+                sleep(2 * HEARTBEAT).await;
+                smallest_lag = i64::MAX;
+                last_progress = Instant::now();
+            } else if now.lag() < smallest_lag {
                 smallest_lag = now.lag();
                 last_progress = Instant::now();
             }
-            before = now;
+            before = self.current();
         }
         let (_, replica) = self.source_and_replica();
         let remedy = before
@@ -122,10 +127,19 @@ impl Driver<'_> {
             before.lag()
         ))
     }
-}
 
-fn write_limit(pairing: &quorate_migration::Pairing) -> Option<u64> {
-    pairing.takeover.as_ref()?.write_limit
+    /// Returns false if the source cannot throttle its clients any further.
+    fn tighten_write_limit(&self, replication_rate: u64) -> bool {
+        let can_throttle = self
+            .current()
+            .takeover
+            .is_some_and(|it| it.write_limit != Some(0));
+        if !can_throttle || self.source() == Side::Old {
+            return false;
+        }
+        self.update_takeover(|it| it.write_limit = Some(throttle::tighten(it.write_limit, replication_rate)));
+        true
+    }
 }
 
 const POLL: Duration = Duration::from_millis(20);
