@@ -13,7 +13,7 @@ use quorate_migration::Side;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -55,16 +55,14 @@ impl Cluster {
             {
                 return Err(error.clone());
             }
-            let mut reason = "no member responded".to_owned();
-            let connect = Box::pin(self.connect(&mut reason));
-            let connected = timeout(self.connector.request_timeout(), connect).await;
+            let connected = Box::pin(self.connect()).await;
             // A fence without proxies changes the valid credentials, so a rejection may be outdated immediately.
-            if let Ok(Err(error @ Error::Login { .. })) = &connected
+            if let Err(error @ Error::Login { .. }) = &connected
                 && !self.may_have_fence_user
             {
                 self.rejection.replace(Some((Instant::now(), error.clone())));
             }
-            *current = Some(Rc::new(connected.map_err(|_| self.unreachable(reason))??));
+            *current = Some(Rc::new(connected?));
         }
     }
 
@@ -90,8 +88,11 @@ impl Cluster {
         error
     }
 
-    /// Tries the members until one is usable. `last_failure` outlives the caller's timeout.
-    async fn connect(&self, last_failure: &mut String) -> Result<Connection> {
+    /// Tries the members until one is usable. The deadline does not interrupt a login, whose requests have their own
+    /// timeouts. Otherwise a slow server would be asked to check the same password forever.
+    async fn connect(&self) -> Result<Connection> {
+        let deadline = Instant::now() + self.connector.request_timeout();
+        let mut last_failure = "no member responded".to_owned();
         loop {
             let route_changes = self.route_changes.get();
             let addresses = self.addresses();
@@ -99,7 +100,9 @@ impl Cluster {
             let reach =
                 async |(index, address): (usize, &Address)| (index, self.connector.connect(address).await);
             let mut attempts = staggered(rotated.take(addresses.len()).map(reach));
-            while let Some((index, channel)) = attempts.next().await {
+            while Instant::now() < deadline
+                && let Ok(Some((index, channel))) = timeout_at(deadline, attempts.next()).await
+            {
                 let admitted = match channel {
                     Ok(channel) => {
                         // If this member hangs, the next call starts with another one.
@@ -109,7 +112,7 @@ impl Cluster {
                     Err(reason) => Err(self.unreachable(reason)),
                 };
                 if let Err(Error::Unreachable { reason, .. }) = admitted {
-                    *last_failure = format!("{}: {reason}", addresses[index].url);
+                    last_failure = format!("{}: {reason}", addresses[index].url);
                     continue;
                 }
                 self.first_member.set(index);
@@ -118,8 +121,8 @@ impl Cluster {
                     ..admitted?
                 });
             }
-            if self.admission == Admission::Responding {
-                return Err(self.unreachable(last_failure.clone()));
+            if self.admission == Admission::Responding || Instant::now() >= deadline {
+                return Err(self.unreachable(last_failure));
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -152,7 +155,9 @@ impl Cluster {
     }
 
     async fn log_in_as(&self, channel: Channel, user: Option<(&str, &str)>) -> Result<Connection> {
-        let token = self.connector.log_in(channel.clone(), user).await;
+        let login = self.connector.log_in(channel.clone(), user);
+        let token = timeout(self.connector.request_timeout(), login).await;
+        let token = token.map_err(|_| self.unreachable("the login timed out".to_owned()))?;
         let token = token.map_err(|status| Error::of_status(self.side, &status))?;
         let connection = self.admit(channel, token.clone()).await?;
         self.token.replace(Some(token));

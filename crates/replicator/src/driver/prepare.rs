@@ -73,15 +73,18 @@ impl Driver<'_> {
     async fn reduce_lag(&self) -> Result<()> {
         let (source, _) = self.source_and_replica();
         let catch_up = async {
+            let mut tolerance = PREFERRED_LAG;
             loop {
                 let start = Instant::now();
                 let goal = source.revision().await?;
                 while self.data().verify().await? < goal {
                     sleep(POLL).await;
                 }
-                if start.elapsed() < MAX_LAG {
+                if start.elapsed() < tolerance {
                     return Ok(());
                 }
+                // Slow disks or links may never achieve the preferred lag.
+                tolerance = MAX_LAG.min(tolerance * 5 / 4);
             }
         };
         select! {
@@ -144,6 +147,7 @@ impl Driver<'_> {
 
 const POLL: Duration = Duration::from_millis(20);
 /// Clients are paused only when the replica is less than this far behind.
-const MAX_LAG: Duration = Duration::from_millis(400);
+const MAX_LAG: Duration = Duration::from_secs(1);
+const PREFERRED_LAG: Duration = Duration::from_millis(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
