@@ -75,9 +75,7 @@ impl Cluster {
     pub fn failed(&self, connection: &Connection, status: &Status) -> Error {
         let error = Error::of_status(self.side, status);
         if let Error::Login { .. } = error {
-            self.token
-                .borrow_mut()
-                .take_if(|token| *token == connection.token);
+            self.discard_token(connection);
             self.needs_login.set(true);
             connection.is_broken.set(true);
         } else if let Error::Unreachable { .. } = error
@@ -86,6 +84,13 @@ impl Cluster {
             self.first_member.update(|index| index + 1);
         }
         error
+    }
+
+    /// Keeps later connections from reusing this connection's token.
+    pub(super) fn discard_token(&self, connection: &Connection) {
+        self.token
+            .borrow_mut()
+            .take_if(|token| *token == connection.token);
     }
 
     /// Tries the members until one is usable. The deadline does not interrupt a login, whose requests have their own

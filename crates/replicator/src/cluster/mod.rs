@@ -322,7 +322,12 @@ impl Cluster {
         answer: impl Future<Output = Result<T, Status>>,
     ) -> Result<T> {
         let answer = timeout(self.connector.request_timeout(), answer).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("request timed out")));
+        let answer = answer.unwrap_or_else(|_| {
+            // etcd checks a token only after applying the log index in it. A restore restarts the log, so etcd then
+            // hangs on an earlier token instead of rejecting it.
+            self.discard_token(connection);
+            Err(Status::unavailable("request timed out"))
+        });
         answer.map_err(|status| self.failed(connection, &status))
     }
 
