@@ -17,24 +17,31 @@ PATH=$scratch/bin:$PATH
 
 # unit NAME: runs as the packages' units do on the machine $machine.
 unit() {
-    local command=(etcd) data=etcd/default
-    if [[ $1 == quorate-follow@* ]]; then
-        read -ra command < <(sed -n 's/^FLAGS=//p' "$scratch/$machine/etc/default/${1/@/-}")
-        exec env -i PATH="$PATH" TMPDIR="$scratch" quorate ctl follow "${1#*@}" "${command[@]}"
-    fi
-    [ "$1" = etcd ] || command=(quorate start) data=quorate
-    # shellcheck disable=SC2046  # one word a variable
-    exec env -i PATH="$PATH" ETCD_DATA_DIR="$scratch/$machine/var/lib/$data" $(cat "$scratch/$machine/etc/default/$1") "${command[@]}"
+    local root=$scratch/$machine command files
+    unset "${!ETCD@}" "${!QUORATE@}"
+    set -a
+    case $1 in
+    etcd) command=(etcd) ETCD_DATA_DIR=$root/var/lib/etcd/default ;;
+    quorate) command=(quorate start) ETCD_DATA_DIR=$root/var/lib/quorate ;;
+    quorate-proxy) command=(quorate migrate proxy) QUORATE_PROXY_DATA_DIR=$root/var/lib/quorate-proxy ;;
+    esac
+    mapfile -t files < <(sed -n 's/^EnvironmentFile=-//p' "$root/etc/systemd/system/$1.service.d"/*.conf 2>/dev/null)
+    eval "$(cat "$root/etc/default/$1" "${files[@]}" 2>/dev/null)"
+    exec "${command[@]}"
 }
 
 systemctl() {
-    local name=${*: -1}$machine
-    case "$1 ${*: -1}" in
+    [ "$1" != --quiet ] || shift
+    local service=${*: -1}
+    local name=$service$machine
+    case "$*" in
     "start my-service") touch "$scratch/go" && launch my-service my_service ;;
     "stop my-service") rm "$scratch/go" && { finish my-service || true; } ;;
-    "restart my-service") systemctl stop my-service && systemctl start my-service ;;
-    enable* | start*) [ -v "running[$name]" ] || launch "$name" unit "${*: -1}" ;;
-    disable* | stop*) [ ! -v "running[$name]" ] || finish "$name" TERM || true ;;
+    restart*) systemctl stop "$service" && systemctl start "$service" ;;
+    "enable --now"* | start*) [ -v "running[$name]" ] || launch "$name" unit "$service" ;;
+    "disable --now"* | stop*) [ ! -v "running[$name]" ] || finish "$name" TERM || true ;;
+    show*MainPID*) echo "${running[$name]:-0}" ;;
+    enable* | daemon-reload) ;;
     *) return 1 ;;
     esac
 }
@@ -42,13 +49,20 @@ scp() { cp "$1" "$scratch/$(tr -d : <<<"${2##*.}")/"; }
 install() { if [ "$1" = -d ]; then mkdir -p "${*: -1}"; else command install "$@"; fi; }
 chown() { [ -e "${*: -1}" ]; }
 # The page waits for as long as it takes, and a test must not.
-sleep() { [ "$SECONDS" -lt 240 ] || { echo "FAILED: it waits in vain" >&2 && exit 1; }; command sleep 0.1; }
+sleep() { [ "$SECONDS" -lt "${time_limit:-240}" ] || { echo "FAILED: it waits in vain" >&2 && exit 1; }; command sleep 0.1; }
+
+# localized FILE...: prints the files with the name, addresses and paths of the machine $machine.
+localized() {
+    sed "s/^NAME=a HOST=10.0.0.1/NAME=${names[$machine]} HOST=10.0.0.$machine/
+        s#--name a \(--initial-advertise-peer-urls https://10.0.0.\)1#--name ${names[$machine]} \1$machine#
+        s/10\.0\.0\./$net/g; s/127\.0\.0\.1:2389/${net}10$machine:2389/
+        s#/var/lib/\|/etc/#$scratch/$machine&#g" "$@"
+}
 
 # on MACHINE FILE: runs a block of the page in the shell of a machine. Every command in it must succeed.
 on() {
     local machine=$1 text errors=0
-    text=$(sed "s/^NAME=a HOST=10.0.0.1/NAME=${names[$machine]} HOST=10.0.0.$machine/; s/10\.0\.0\./$net/g
-        s#/var/lib/\|/etc/#$scratch/$machine&#g" "$scratch/shell/1" "$2")
+    text=$(localized "$scratch/shell/1" "$2")
     cd "$scratch/$machine" || exit
     trap 'errors=$((errors + 1))' ERR
     eval "$text" >"$scratch/step.log" 2>&1

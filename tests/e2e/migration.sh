@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Follows docs/3-run/migration.md with a real etcd: three members and a client that writes all the time move to Quorate and
-# back, first through backups and then side by side. Then an etcd that was killed moves.
+# Runs the code blocks of docs/3-run/migration.md against three etcd members with mutual TLS and authentication: a live
+# migration that is canceled, one that loses Quorate, one that finishes, and the offline migration in both directions.
+# The same clients run throughout the live migrations. Finally, it restores the database file of a killed etcd.
 # It uses the etcd, etcdctl and etcdutl on the path.
 #
 #   tests/e2e/migration.sh target/release/quorate
@@ -15,34 +16,89 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/machines.sh
 command -v etcdutl >/dev/null || ln -s "$(command -v etcdctl)" "$scratch/bin/etcdutl"
 
-client() { etcdctl --endpoints "$endpoints" "$@"; }
-read_settings() { endpoints=$(<"$scratch/1/etc/default/my-service"); }
+time_limit=900
+repository=$PWD
+leases_by_revision=()
+page=docs/3-run/migration.md
+pki=$scratch/pki
+urls=https://${all//,/,https://}
+# The application authenticates with its certificate, and the operator with a password that needs quoting.
+application=(env -i PATH="$PATH" etcdctl --cacert "$pki/ca.pem" --cert "$pki/app.pem" --key "$pki/app.key")
+password=$'a "b" $c\\d:e'
 
-# my_service: writes one key after the other, and notes those that were acknowledged.
+client() { "${application[@]}" --endpoints "$urls" "$@"; }
+client_at() { "${application[@]}" --endpoints "https://$net$1" "${@:2}"; }
+version_of() { "$@" --version | sed -n 's/^etcd Version: //p'; }
+
+# my_service: writes one key after the other, and records those that were acknowledged.
 my_service() {
     local key
-    unset ETCDCTL_ENDPOINTS
-    read_settings
     while [ -e "$scratch/go" ]; do
         key=written/$(date +%s%N)
         client put "$key" yes >/dev/null && echo "$key" >>"$scratch/acknowledged"
+        sleep 1
     done
 }
 
-# section HEADING [COMMAND]: runs the blocks of a section, and the command after each, with the block's file.
+# Runs the packaged script on the machine $machine. This shell owns the services, so it executes the calls of systemctl.
+quorate-migrate-host() {
+    local words script
+    cat - <(localized "$repository/packaging/quorate-migrate-host") >"$scratch/script" <<'EOF'
+systemctl() { local code output; echo "$*" >&7; read -r code output <&8; printf %s "$output"; return "$code"; }
+runuser() { "${@:4}"; }
+chown() { :; }
+EOF
+    [ ! -v script_timeout ] || sed -i "s/TIMEOUT_SECONDS=.*/TIMEOUT_SECONDS=$script_timeout/" "$scratch/script"
+    rm -f "$scratch"/{calls,results}
+    mkfifo "$scratch"/{calls,results}
+    bash "$scratch/script" "$@" 7>"$scratch/calls" 8<"$scratch/results" &
+    script=$!
+    while read -ra words <&7; do
+        systemctl "${words[@]}" >"$scratch/result"
+        echo "$? $(<"$scratch/result")" >&8
+    done 7<"$scratch/calls" 8>"$scratch/results"
+    wait "$script"
+}
+
+# refuses COMMAND PATTERN: the script fails on the first machine, and neither starts nor stops etcd.
+refuses() {
+    local machine=1 before=${running[etcd1]:-}
+    quorate-migrate-host "$1" >"$scratch/refusal" 2>&1
+    check_like "$1 is refused" "^1 .*$2" "$? $(<"$scratch/refusal")"
+    check "the refused $1 leaves etcd alone" "$before" "${running[etcd1]:-}"
+}
+
+# section HEADING [NUMBER...]: runs these blocks of a section, or all of them.
 section() {
-    local steps number step machine
-    blocks docs/3-run/migration.md "$1" sh "$scratch/$1"
-    steps=("$scratch/$1"/*)
-    for number in $(seq ${#steps[@]}); do
-        step=$scratch/$1/$number
-        case $(head -1 "$step") in
-        "# On every member"*) for machine in 1 2 3; do on "$machine" "$step"; done ;;
-        *) on 1 "$step" ;;
+    local directory=$scratch/$1 numbers=("${@:2}") number machine
+    [ -d "$directory" ] || blocks "$page" "$1" sh "$directory"
+    [ $# -gt 1 ] || mapfile -t numbers < <(find "$directory" -type f -printf '%f\n' | sort -n)
+    # There is no terminal on which to confirm.
+    sed -i '/--yes/! s/rollback --force/& --yes/' "$directory"/*
+    for number in "${numbers[@]}"; do
+        case $(head -1 "$directory/$number") in
+        "# On every machine"*) for machine in 1 2 3; do on "$machine" "$directory/$number"; done ;;
+        *) on 1 "$directory/$number" ;;
         esac
-        "${2:-true}" "$step"
     done
 }
+
+# A slow disk degrades the cluster, which is irrelevant here.
+normalized() { sed 's/[0-9]//g; s/revisions/revision/; s/^Degraded/Healthy/'; }
+
+# shows NUMBER: repeats the command of a console block until it prints the documented lines.
+shows() {
+    local machine=1 block=$scratch/console/$1 deadline=$((SECONDS + 90)) command output missing
+    command=$(localized "$block" | sed -n 's/^\$ //p')
+    while [ "$SECONDS" -lt "$deadline" ]; do
+        output=$(QUORATE_DATA_DIR=$scratch/1/var/lib/quorate $command 2>&1)
+        missing=$(sed '1d; /^…$/d' "$block" | normalized | grep -vxFf <(normalized <<<"$output")) || break
+        sleep 1
+    done
+    check "$command prints the documented lines: $output" "" "$missing"
+}
+
+await_preflight() { until quorate migrate check --endpoints "https://${net}1:2479" >"$scratch/preflight" 2>&1; do sleep 1; done; }
 
 await_writes() {
     local before
@@ -50,73 +106,164 @@ await_writes() {
     until [ "$(wc -l <"$scratch/acknowledged")" -gt $((before + $1)) ]; do sleep 1; done
 }
 
-# serves NAME VERSION [PORT]: the client goes on writing, and every member is of that program and has all that was acknowledged.
+# serves STAGE PROGRAM...: the client still writes, and each original address leads to that program and to all data.
 serves() {
-    local machine port=${3:-2379}
+    local address revision id
     await_writes 5
-    sort "$scratch/acknowledged" >"$scratch/expected"
-    for machine in 1 2 3; do
-        set -- "$1" "$2" --endpoints "$net$machine:$port"
-        check_like "$1 answers" "\"Version\" : \"$2\"" "$(etcdctl "${@:3}" endpoint status -w fields)"
-        check "$1 has every acknowledged write" "" \
-            "$(etcdctl "${@:3}" get --prefix written/ --keys-only | sort | comm -13 - "$scratch/expected")"
-    done
-    check "$1 has the history" $'kept\nold' "$(etcdctl "${@:3}" get kept --rev 2)"
-    check_like "$1 has the lease" "keys\(\[kept\]\)" "$(etcdctl "${@:3}" lease timetolive --keys "$lease")"
-}
-
-version_of() { "$@" --version | sed -n 's/^etcd Version: //p'; }
-
-there_and_back() {
-    local machine url
-    blocks docs/3-run/migration.md "Before you begin" sh "$scratch/shell"
-    for machine in 1 2 3; do
-        url=http://$net$machine
-        mkdir -p "$scratch/$machine"/{etc/default,var/lib/etcd}
-        printf 'ETCD_%s\n' "NAME=${names[$machine]}" "DATA_DIR=$scratch/$machine/var/lib/etcd/default" \
-            {LISTEN,ADVERTISE}"_CLIENT_URLS=$url:2379" {LISTEN,INITIAL_ADVERTISE}"_PEER_URLS=$url:2380" \
-            "INITIAL_CLUSTER=a=http://${net}1:2380,b=http://${net}2:2380,c=http://${net}3:2380" >"$scratch/$machine/etc/default/etcd"
-        systemctl enable etcd
-    done
-    until etcdctl --endpoints "$all" endpoint health >/dev/null 2>&1; do sleep 1; done
-    lease=$(etcdctl --endpoints "$all" lease grant 3000 | cut -d' ' -f2)
-    etcdctl --endpoints "$all" put kept old >/dev/null
-    etcdctl --endpoints "$all" put kept new --lease "$lease" >/dev/null
-    echo "$all" >"$scratch/1/etc/default/my-service"
-    touch "$scratch/acknowledged"
-    systemctl start my-service
-    serves "etcd, at first" "$(version_of etcd)"
-    section "From etcd to Quorate"
-    serves Quorate "$(version_of quorate start)"
-    section "From Quorate to etcd"
-    serves "etcd, at last" "$(version_of etcd)"
-}
-
-# after_block FILE: the client still writes, and replaces the key `block` under a new lease. After a switch, etcd must get that too.
-after_block() {
-    local id
-    await_writes 1
-    read_settings
     id=$(client lease grant 3000 | cut -d' ' -f2)
-    leases_by_revision[$(client put block "$id" --lease "$id" -w fields | sed -n 's/^"Revision" : //p')]=$id
-    grep -q '^follow switch' "$1" || return 0
-    serves "Quorate, through the relays" "$(version_of quorate start)" 2579
-    set -- etcdctl --endpoints "$all" --user quorate-follower:quorate-follower get block --print-value-only
-    await "$id" "$@"
-    check "etcd stays current" "$id" "$("$@")"
-    check_like "etcd refuses clients" "user name is empty" "$(etcdctl --endpoints "$all" put stray yes 2>&1)"
-}
-
-side_by_side() {
-    local machine=1 revision id leases_by_revision=()
-    rm -r "$scratch"/[123]/var/lib/quorate
-    section "Live migration" after_block
-    serves "Quorate, alone" "$(version_of quorate start)" 2479
+    leases_by_revision[$(client put stage "$id" --lease "$id" -w fields | sed -n 's/^"Revision" : //p')]=$id
+    sort "$scratch/acknowledged" >"$scratch/expected"
+    for address in {1,2,3}:2379; do
+        check_like "$1: $2 answers" "\"Version\" : \"$(version_of "${@:2}")\"" "$(client_at "$address" endpoint status -w fields)"
+        check "$1: no acknowledged write is missing" "" \
+            "$(client_at "$address" get --prefix written/ --keys-only | sort | comm -13 - "$scratch/expected")"
+    done
+    check "$1: discovery finds the original URLs" "$urls" "$(client member list | awk -F ', ' '{print $5}' | sort | paste -sd,)"
+    check_like "$1: the first lease has its key" "keys\(\[kept\]\)" "$(client lease timetolive --keys "$lease")"
     for revision in "${!leases_by_revision[@]}"; do
         id=${leases_by_revision[revision]}
-        check "Quorate has the revision $revision" "$id" "$(client get block --rev "$revision" --print-value-only)"
-        check_like "Quorate has its lease" "granted with TTL\(3000s\)" "$(client lease timetolive "$id")"
+        check "$1: revision $revision exists" "$id" "$(client get stage --rev "$revision" --print-value-only)"
+        check_like "$1: its lease exists" "granted with TTL\(3000s\)" "$(client lease timetolive "$id")"
     done
+}
+
+certificate() {
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" \
+        -keyout "$pki/$1.key" -out "$pki/$1.pem" "${@:2}" 2>/dev/null
+}
+issue() { certificate "$@" -CA "$pki/ca.pem" -CAkey "$pki/ca.key" -addext basicConstraints=CA:FALSE; }
+
+start_etcd() {
+    local machine name url
+    mkdir "$pki"
+    certificate ca
+    issue admin
+    issue app
+    for machine in 1 2 3; do
+        name=${names[$machine]}
+        url=https://$net$machine
+        # etcd checks a peer's source address, which is 127.0.0.1 on the loopback interface.
+        issue "$name" -addext "subjectAltName=IP:$net$machine,IP:127.0.0.1"
+        mkdir -p "$scratch/$machine"/{etc/{default,systemd/system},var/lib/etcd}
+        ln -s "$pki" "$scratch/$machine/etc/etcd"
+        cp packaging/deb/default "$scratch/$machine/etc/default/quorate"
+        printf 'ETCD_%s\n' "NAME=$name" "DATA_DIR=$scratch/$machine/var/lib/etcd/default" BCRYPT_COST=4 \
+            {LISTEN,ADVERTISE}"_CLIENT_URLS=$url:2379" {LISTEN,INITIAL_ADVERTISE}"_PEER_URLS=$url:2380" \
+            {,PEER_}{"CERT_FILE=$pki/$name.pem","KEY_FILE=$pki/$name.key","TRUSTED_CA_FILE=$pki/ca.pem",CLIENT_CERT_AUTH=true} \
+            "LISTEN_METRICS_URLS=http://$net$machine:2381" \
+            "INITIAL_CLUSTER=a=https://${net}1:2380,b=https://${net}2:2380,c=https://${net}3:2380" >"$scratch/$machine/etc/default/etcd"
+        systemctl start etcd
+    done
+    until client endpoint health >/dev/null 2>&1; do sleep 1; done
+    for name in root app; do
+        client user add "$name" --new-user-password "$password"
+        client role add "$name"
+        client user grant-role "$name" root
+    done
+    client auth enable
+}
+
+start_clients() {
+    local machine=1
+    lease=$(client lease grant 3000 | cut -d' ' -f2)
+    client put kept yes --lease "$lease" >/dev/null
+    touch "$scratch/acknowledged"
+    systemctl start my-service
+    launch watcher "${application[@]}" --endpoints "$urls" watch --prefix written/ --rev 1
+    launch holder "${application[@]}" --endpoints "$urls" lock --ttl 30 mutex
+    serves "at first" etcd
+}
+
+evaluate_and_prepare() {
+    rm -rf "$scratch"/[123]/var/lib/quorate
+    section "Live migration" 1
+    shows 1
+    check_like "the replica refuses writes" "read-only" "$(client_at 1:2479 put stray yes 2>&1)"
+    section "Live migration" 2
+    shows 2
+    serves "behind the proxies" etcd
+}
+
+cancel() {
+    section "Canceling a live migration"
+    serves "after canceling" etcd
+    check "canceling leaves no settings behind" "" "$(grep -rl '^[^#]' "$scratch"/[123]/etc | grep -v default/etcd)"
+}
+
+canceled_evaluation() {
+    local machine=3 before=${running[etcd1]}
+    refuses prepare "no migration is in progress"
+    ETCDCTL_USER=root:wrong refuses evaluate "cannot use etcd"
+    section "Live migration" 1 1
+    shows 1
+    machine=1 systemctl stop quorate
+    script_timeout=2 refuses prepare "did not register"
+    machine=1 systemctl start quorate
+    systemctl stop etcd
+    refuses prepare "could cause quorum loss"
+    systemctl start etcd
+    cancel
+    check "an evaluation never restarts etcd" "$before" "${running[etcd1]}"
+    refuses evaluate "must start empty"
+}
+
+lost_quorate() {
+    local machine
+    evaluate_and_prepare
+    for machine in 1 2 3; do finish "quorate$machine" KILL; done
+    serves "without the replica" etcd
+    for machine in 1 2 3; do systemctl start quorate; done
+    await_preflight
+    section "Live migration" 3
+    serves "before Quorate is lost" quorate start
+
+    # A forced rollback loses unreplicated writes, so the writer is suspended until there are none.
+    kill -STOP "${running[my-service]}"
+    while pgrep --parent "${running[my-service]}" --runstates R,S,D >/dev/null; do sleep 1; done
+    client put replicated yes >/dev/null
+    await yes client_at 101:2389 --insecure-skip-tls-verify get replicated --print-value-only
+    for machine in 1 2 3; do finish "quorate$machine" KILL; done
+    kill -CONT "${running[my-service]}"
+    section "Troubleshooting a live migration" 1
+    serves "after the forced rollback" etcd
+    cancel
+}
+
+finished_migration() {
+    evaluate_and_prepare
+    section "Live migration" 3 2
+    serves "after the cutover" quorate start
+    refuses keep-etcd "the clients are using Quorate"
+    refuses keep-quorate "cannot confirm that the migration has ended"
+
+    client_at 101:2389 --insecure-skip-tls-verify put stray yes >/dev/null
+    until [[ $(quorate status --data-dir "$scratch/1/var/lib/quorate" -w json) == *migration_diverged* ]]; do sleep 1; done
+    section "Troubleshooting a live migration" 2 3 4
+    await_preflight
+    section "Live migration" 4
+    serves "after the rollback" etcd
+    section "Live migration" 3 5 6
+    serves "after finishing" quorate start
+}
+
+missed_events() { grep ^written/ "$scratch/watcher" | sort | comm -13 - "$scratch/expected"; }
+
+check_connected_clients() {
+    await "" missed_events
+    check "one watch has seen every write" "" "$(missed_events)"
+    check "it has seen none twice" "" "$(grep ^written/ "$scratch/watcher" | sort | uniq -d)"
+    check_like "the lock is still held" "^$(head -1 "$scratch/holder") mutex/" "$(client get --prefix mutex --keys-only) $(<"$scratch/holder")"
+    finish watcher TERM
+    finish holder TERM
+}
+
+offline_migrations() {
+    local machine=1
+    section "From Quorate to etcd"
+    serves "after the offline migration to etcd" etcd
+    rm -r "$scratch"/[123]/var/lib/quorate
+    section "From etcd to Quorate"
+    serves "after the offline migration to Quorate" quorate start
     systemctl stop my-service
     for machine in 1 2 3; do finish "quorate$machine" KILL; done
 }
@@ -132,6 +279,7 @@ restore() { quorate snapshot restore "$1" --data-dir "$scratch/$2" --skip-hash-c
 
 after_a_crash() {
     local n db=$scratch/lone.etcd/member/snap/db
+    unset ETCDCTL_{CACERT,CERT,KEY,USER}
     export ETCDCTL_ENDPOINTS=${net}4:2379
     # So the file is behind for certain, not by luck.
     lone_etcd --backend-batch-interval 1h
@@ -155,7 +303,16 @@ after_a_crash() {
     check_like "after an orderly stop the file has all" "contains all writes.*4 keys at revision 5" "$(restore "$db" of-file)"
 }
 
-there_and_back
-side_by_side
+blocks "$page" "Before you begin" sh "$scratch/shell"
+blocks "$page" "Live migration" console "$scratch/console"
+sed -i "s/PASSWORD/\$password/" "$scratch/shell/1"
+start_etcd >/dev/null
+on 1 /dev/null
+start_clients
+canceled_evaluation
+lost_quorate
+finished_migration
+check_connected_clients
+offline_migrations
 after_a_crash
 summary

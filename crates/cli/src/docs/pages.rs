@@ -71,6 +71,7 @@ pub(super) static PAGES: &[Page] = &[
     page!("configuration", "docs/", "6-reference/configuration.md"),
     page!("cli", "docs/", "6-reference/cli.md"),
     page!("ctl", "docs/", "6-reference/ctl.md"),
+    page!("ctl-follow", "docs/", "6-reference/ctl-follow.md"),
     page!("exit-codes", "docs/", "6-reference/exit-codes.md"),
     page!("helm-values", "docs/", "6-reference/helm-values.md"),
     page!("limits", "docs/", "6-reference/limits.md"),
@@ -131,6 +132,11 @@ pub(super) const MOVED_SECTIONS: &[(&str, &str, &str)] = &[
         "replacing-a-failed-member",
     ),
     ("disaster-recovery", "two-histories", "split-brain"),
+    (
+        "migration",
+        "if-a-lost-cluster-returns",
+        "troubleshooting-a-live-migration",
+    ),
     (
         "migration",
         "when-something-fails",

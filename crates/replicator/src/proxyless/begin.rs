@@ -64,7 +64,7 @@ impl Pair {
             return Err(Error::Configuration(
                 "the migration has already ended; to start a new migration, recreate the replica cluster \
                  from a new snapshot of the writable cluster; see \
-                 `quorate docs migration troubleshooting-a-live-migration`"
+                 `quorate docs ctl-follow troubleshooting`"
                     .to_owned(),
             ));
         }

@@ -158,7 +158,7 @@ pub(crate) const FORCED_OPEN: &str = "was forcibly made writable, so both cluste
      (split brain); choose the cluster to keep with `quorate ctl follow end --force --keep CLUSTER`";
 pub(crate) const TAKEN: &str = "belongs to another migration with a different Quorate cluster; set \
      --endpoints to that Quorate cluster. If that cluster is permanently lost, see \
-     `quorate docs migration troubleshooting-a-live-migration`";
+     `quorate docs ctl-follow troubleshooting`";
 const ALARM_PREFIX: u64 = 0xf011;
 const EPOCH_BITS: u64 = 0xffff_ffff;
 /// More epochs than a replicator goes through before it finds the cluster open.

@@ -141,7 +141,7 @@ fn warn_of_missing_writes(pair: &Pair, end: &Pairing, revision: i64, final_revis
     pair.warn(&format!(
         "warning: the {kept} cluster {loss}; writes that the {other} cluster acknowledged after revision \
          {revision} were not replicated, so keep that cluster's data directories to recover those writes; \
-         see `quorate docs migration if-a-lost-cluster-returns`"
+         see `quorate docs ctl-follow if-a-lost-cluster-returns`"
     ));
 }
 
