@@ -3,14 +3,14 @@
 # Quorate's leader and then the primary are killed.
 #
 #   tests/e2e/patroni_postgres.sh target/release/quorate
-#   tests/e2e/patroni_postgres.sh target/release/quorate follow [FLAG...]     runs tests/follow/with_patroni.py instead
+#   tests/e2e/patroni_postgres.sh target/release/quorate migration [FLAG...]     runs tests/migration/with_patroni.py instead
 #
 # As root on Debian it installs what it needs (postgresql, python3-venv, and Patroni from PyPI) and runs the databases
 # as the user postgres, for PostgreSQL runs as anybody but root. Ends with the line "N passed, N failed"; the exit code
 # is 0 if nothing failed.
 set -euo pipefail
 
-[ $# -eq 1 ] || [ "${2:-}" = follow ] || { echo "usage: $0 QUORATE [follow [FLAG...]]" >&2; exit 2; }
+[ $# -eq 1 ] || [ "${2:-}" = migration ] || { echo "usage: $0 QUORATE [migration [FLAG...]]" >&2; exit 2; }
 quorate=$(realpath "$1")
 caller=$PWD
 cd "$(dirname "$0")"
@@ -41,7 +41,7 @@ chmod 711 "$scratch"
 mkdir "$scratch/databases"
 [ "$(id -u)" -ne 0 ] || chown postgres:postgres "$scratch/databases"
 if [ $# -gt 1 ]; then
-    env -C "$caller" "$scratch/venv/bin/python" "$PWD/../follow/with_patroni.py" "$quorate" "$scratch/databases" "$(programs)" "${@:3}"
+    env -C "$caller" "$scratch/venv/bin/python" "$PWD/../migration/with_patroni.py" "$quorate" "$scratch/databases" "$(programs)" "${@:3}"
     exit
 fi
 open_cluster "$quorate"

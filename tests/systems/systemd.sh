@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Uses the Debian package under a real systemd. It runs inside tests/systems/vm: `.ci/run systemd`.
 #
-# Its folder has new.deb, old.deb of the last release, the rig, burst.py and tests/e2e/lib.sh.
+# Its folder has new.deb, old.deb of the last release, the rig, burst.py, tests/e2e/lib.sh, Debian's etcd and
+# etcd.service, and a self-signed certificate for 127.0.0.1 in etcd.pem and etcd.key.
 set -uo pipefail
 [ "$PWD" = /in ] || { echo "this script changes the system: run it by .ci/run systemd" >&2 && exit 2; }
 # shellcheck source=tests/e2e/lib.sh
@@ -156,6 +157,81 @@ follows() {
     finish copy KILL
 }
 
+# Installs etcd as its package does, with mutual TLS and a root password that needs quoting.
+start_etcd() {
+    adduser --system --group --quiet --home /var/lib/etcd etcd
+    install etcd /usr/bin/
+    install -m 644 etcd.service /lib/systemd/system/
+    install -D -m 640 -g etcd -t /etc/etcd etcd.pem etcd.key
+    printf 'ETCD_%s\n' {LISTEN,ADVERTISE}_CLIENT_URLS=https://127.0.0.1:2379 {CERT,TRUSTED_CA}_FILE=/etc/etcd/etcd.pem \
+        KEY_FILE=/etc/etcd/etcd.key CLIENT_CERT_AUTH=true BCRYPT_COST=4 >/etc/default/etcd
+    systemctl --quiet enable --now etcd
+    export ETCDCTL_{CACERT,CERT}=/etc/etcd/etcd.pem ETCDCTL_KEY=/etc/etcd/etcd.key
+    local login=$'root:a "b" $c\\d'
+    ctl user add "$login"
+    ctl user grant-role root root
+    ctl auth enable
+    export ETCDCTL_USER=$login
+}
+
+succeeds() { check_like "$* succeeds" "exit code 0$" "$("$@" 2>&1; echo "exit code $?")"; }
+migrate() { quorate migrate "$@" --endpoints https://127.0.0.1:2479; }
+preflight_code() { migrate check >/dev/null 2>&1; echo $?; }
+proxy_property() { systemctl show --value --property "$1" quorate-proxy; }
+
+prepares_migration() {
+    dpkg --purge quorate >/dev/null
+    umount /var/lib/quorate && sed -i /quorate/d /etc/fstab
+    rm -rf /var/lib/quorate /etc/systemd/system.control/quorate.service.d
+    dpkg --install new.deb >/dev/null
+    check "the proxy does not start automatically" inactive "$(proxy_property ActiveState)"
+    start_etcd >/dev/null
+    ctl put key etcd >/dev/null
+
+    check_like "an unreadable key is reported" "quorate cannot read .*etcd.key" "$(quorate-migrate-host evaluate 2>&1)"
+    adduser --quiet quorate etcd
+    succeeds quorate-migrate-host evaluate
+    succeeds quorate-migrate-host prepare
+    check_like "the proxy has etcd's port" "pid=$(proxy_property MainPID)," "$(ss -Hltnp 'sport = 2379')"
+    check "only the unit's user can read the proxy's state" "700 quorate" "$(stat -c '%a %U' /var/lib/quorate-proxy)"
+    check_like "the package cannot be removed" "refusing to remove" "$(dpkg --remove quorate 2>&1)"
+
+    systemctl stop quorate
+    kill -9 "$(proxy_property MainPID)"
+    await 1 proxy_property NRestarts
+    await etcd value
+    check "a killed proxy restarts and serves without Quorate" "1 etcd" "$(proxy_property NRestarts) $(value)"
+    succeeds quorate-migrate-host keep-etcd
+    check_like "etcd has its port again" '"etcd"' "$(ss -Hltnp 'sport = 2379')"
+    rm -r /var/lib/quorate
+    succeeds quorate-migrate-host evaluate
+    succeeds quorate-migrate-host prepare
+}
+
+migrates() {
+    local before
+    await 0 preflight_code
+    exec 3<>/dev/tcp/127.0.0.1/2389
+    check "the sandboxed proxy detects a client that bypasses it" 3 "$(preflight_code)"
+    exec 3>&-
+    succeeds migrate cutover
+    ctl put key quorate >/dev/null
+    succeeds migrate rollback
+    check "etcd has the write that Quorate accepted" quorate "$(value)"
+    succeeds migrate cutover
+
+    before=$(proxy_property MainPID)
+    dpkg --install new.deb >/dev/null
+    systemctl stop etcd
+    check "the proxy survives an upgrade and a stop of etcd" "$before quorate" "$(proxy_property MainPID) $(value)"
+    succeeds migrate finish --yes
+    succeeds quorate-migrate-host keep-quorate
+    check "only Quorate starts at boot" "enabled disabled disabled" "$(systemctl is-enabled quorate quorate-proxy etcd | xargs)"
+    succeeds systemctl start etcd
+    check_like "Quorate keeps the port if etcd is started" "pid=$(property MainPID)," "$(ss -Hltnp 'sport = 2379')"
+    check "Quorate serves the data" quorate "$(value)"
+}
+
 check "control groups have version 2" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
 installs old.deb "^(Serves|Serving) clients"
 upgrades
@@ -166,5 +242,7 @@ recovers
 mounts_late
 keeps_to_its_memory
 follows
+prepares_migration
+migrates
 [ "$failed" -eq 0 ] || journalctl --unit 'quorate*' --lines 40 --output cat --no-pager
 summary
