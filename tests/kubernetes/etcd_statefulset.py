@@ -54,6 +54,7 @@ spec:
         image: localhost/etcd:test
         securityContext: {runAsNonRoot: true, runAsUser: 1001, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
         ports: [{name: etcd-client, containerPort: 2379}]
+        resources: {requests: {cpu: 200m}}
         volumeMounts: [{name: data, mountPath: /var/lib/etcd}, {name: tls, mountPath: /tls}]
         readinessProbe: {httpGet: {path: /health, port: 2381}, periodSeconds: 2, timeoutSeconds: 5}
         livenessProbe: {tcpSocket: {port: etcd-client}, failureThreshold: 10}

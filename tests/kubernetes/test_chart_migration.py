@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.chart_cluster(volumes=10), pytest.mark.usefixtures("un
 
 GUIDE = "migration-helm.md"
 INSTALL, PREPARE, CUT_OVER, ROLL_BACK, FINISH = code_blocks(GUIDE, "Live migration")
-MOVE_SERVICE, KEEP_ONLY_PROXIES = code_blocks(GUIDE, "Moving the Service")
+MOVE_SERVICE, KEEP_ONLY_PROXIES, STOP_ETCD = code_blocks(GUIDE, "Moving the Service")
 FORCE_ROLLBACK, UNINSTALL, REMOVE_PROXIES = code_blocks(GUIDE, "Canceling a live migration")
 
 
@@ -48,8 +48,8 @@ def follow(etcd: Etcd, *steps: str) -> None:
         print(script, etcd.machine.run(*command, cwd=etcd.machine.scratch), sep="", flush=True)
 
 
-def move_service(etcd: Etcd) -> None:
-    follow(etcd, MOVE_SERVICE)
+def stop_etcd(etcd: Etcd) -> None:
+    follow(etcd, STOP_ETCD)
     wait_for("etcd's pods are gone", lambda: not etcd.machine.run("kubectl", "get", "pods", "-l", "app=etcd", "-o", "name"))
 
 
@@ -66,10 +66,10 @@ def test_live_migration_with_rollback(etcd: Etcd, client: Client) -> None:
     follow(etcd, ROLL_BACK)
     assert client.check() == etcd_id
 
-    follow(etcd, CUT_OVER, FINISH, KEEP_ONLY_PROXIES)
+    follow(etcd, CUT_OVER, FINISH, MOVE_SERVICE, KEEP_ONLY_PROXIES)
     etcd.wait_for_rollout()
     assert {client.check(pod) for pod in PODS} == {quorate_id}
-    move_service(etcd)
+    stop_etcd(etcd)
     assert client.check() == quorate_id
     assert '"enabled":true' in etcd.ctl("auth", "status")
 
@@ -120,8 +120,8 @@ def test_offline_migration(etcd: Etcd, client: Client) -> None:
     etcd_id = client.check()
     follow(etcd, install)
     client.close()
-    follow(etcd, copy)
-    move_service(etcd)
+    follow(etcd, copy, MOVE_SERVICE)
+    stop_etcd(etcd)
     client.start()
     assert client.check() != etcd_id
     assert '"enabled":true' in etcd.ctl("auth", "status")

@@ -227,6 +227,11 @@ def test_proxy_patch_rejects_unsupported_etcd(tmp_path: Path, container: dict[st
     assert error in render_proxy_patch(tmp_path, container, exit_code=1)
 
 
+@pytest.mark.parametrize(("resources", "requests"), [({}, 0), ({"requests": {"cpu": 1}}, 1), ({"limits": {"cpu": 1}}, 1)])
+def test_proxy_requests_cpu_only_if_etcd_does(tmp_path: Path, resources: object, requests: int) -> None:
+    assert render_proxy_patch(tmp_path, {"args": [LISTEN], "resources": resources}).count('"cpu"') == requests
+
+
 def test_rendering_is_deterministic() -> None:
     first = render(SECURED)
     assert render(SECURED) == first

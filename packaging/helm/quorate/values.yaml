@@ -163,7 +163,7 @@ migration:
   # a patch that adds the proxy to that StatefulSet, and the NetworkPolicy admits its pods. Setting this value restarts
   # no pods.
   statefulSet: ""
-  # Resource requests and limits for the proxy container in each etcd pod.
+  # Resource requests and limits for the proxy container in each etcd pod. The CPU request is omitted if etcd has none.
   proxyResources:
     requests:
       cpu: 100m

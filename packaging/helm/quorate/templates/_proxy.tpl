@@ -154,7 +154,12 @@ containers:
       tcpSocket: {port: {{ .port }}}
       periodSeconds: 2
       timeoutSeconds: 5
-    resources: {{ toJson $values.migration.proxyResources }}
+    {{- /* Containers share a pod's CPU in proportion to their requests, so ours would starve an etcd that has none. */}}
+    {{- $resources := $values.migration.proxyResources | default dict | deepCopy }}
+    {{- if not (or ((.etcd.resources).requests).cpu ((.etcd.resources).limits).cpu) }}
+    {{- $_ := unset ($resources.requests | default dict) "cpu" }}
+    {{- end }}
+    resources: {{ toJson $resources }}
     volumeMounts:
       - {{ include "quorate.proxyStateMount" . }}
 {{- if $use }}
