@@ -43,7 +43,7 @@ pub(crate) enum CannotCheck {
     )]
     NoListener(SocketAddr),
     #[error(
-        "cannot check for clients that bypass the proxy, because listing the machine's sockets took too long"
+        "cannot check for clients that bypass the proxy, because listing the machine's sockets took too long; retry when the machine is less busy"
     )]
     TimedOut,
 }
@@ -66,7 +66,11 @@ pub(crate) async fn find(config: &Config, peers: &[Proxy]) -> Result<Vec<String>
         .flatten()
         .flatten()
         .collect();
-    let snapshot = scan(sockets::snapshot).await?;
+    let snapshot = match scan(sockets::snapshot).await {
+        // A retry can succeed, so this blocks a cutover as a bypass does.
+        Err(error @ CannotCheck::TimedOut) => return Ok(vec![error.to_string()]),
+        outcome => outcome?,
+    };
     let bypasses = analyze(&snapshot, config.etcd, &config.listen, &peers)?;
     Ok(bypasses.iter().map(ToString::to_string).collect())
 }
