@@ -108,7 +108,9 @@ def p99_during(migration: Migration, work: Callable[[], None]) -> float:
 
 def measure_pauses(migration: Migration, options: argparse.Namespace) -> bool:
     member = migration.etcd.listed[0]
+    print("granting the leases", file=sys.stderr)
     leases = grant_leases(member, options.leases)
+    print("starting the replica and the proxies", file=sys.stderr)
     migration.evaluate()
     migration.prepare()
     pauses = []
