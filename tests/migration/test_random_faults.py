@@ -128,6 +128,8 @@ def test_random_faults(triple: Migration, rng: random.Random, pytestconfig: pyte
     assert lease_ids(members[0]) == leases
     for node in (*triple.quorate.nodes, *triple.proxies.nodes):
         assert "panicked" not in node.whole_log(), node.name
+    if outcomes.total() >= 40:
+        assert len(outcomes) == 4, f"the faults did not reach every outcome: {outcomes}"
     record_property("acknowledged writes", len(clients.acknowledged))
     for outcome, count in sorted(outcomes.items()):
         record_property(outcome, count)
