@@ -7,23 +7,15 @@ use quorate_ctl::output;
 use quorate_migration::directive::{Directive, ForcedRollback, Reports, Route};
 use quorate_migration::replicator::is_overridden;
 use quorate_migration::{Contact, Pairing, Proxy};
-use quorate_proxy::control::{self, Key};
+use quorate_proxy::control;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// Sends the directive of a committed pairing to its proxies, and returns their reports.
-pub(super) async fn collect(pairing: &Pairing) -> Reports {
-    match Directive::of(pairing).zip(Key::of(pairing)) {
-        Some((directive, key)) => control::exchange_all(&directive.proxies, &key, Some(&directive)).await,
-        None => Reports::new(),
-    }
-}
 
 /// Waits until all proxies except the `excused` ones have confirmed the pairing.
 pub(super) async fn wait(pairing: &Pairing, excused: &[String]) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
-        let reports = collect(pairing).await;
+        let reports = control::publish(pairing).await;
         check_not_overridden(pairing, &reports)?;
         let mut names = pending(pairing, &reports);
         names.retain(|name| !excused.contains(name));
@@ -39,7 +31,7 @@ pub(super) async fn wait(pairing: &Pairing, excused: &[String]) -> anyhow::Resul
 
 /// Confirms a state that an earlier command reached. The operator may have stopped proxies since then.
 pub(super) async fn recheck(pairing: &Pairing) -> anyhow::Result<()> {
-    let mut reports = collect(pairing).await;
+    let mut reports = control::publish(pairing).await;
     reports.retain(|_, report| *report == Contact::Unreachable);
     let unreachable: Vec<String> = reports.into_keys().collect();
     if !unreachable.is_empty() {

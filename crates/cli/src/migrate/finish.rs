@@ -85,7 +85,7 @@ async fn end(pair: &Pair, kept: Side, abandoned: &[String]) -> anyhow::Result<Pa
 }
 
 async fn propose(current: &Pairing, abandoned: &[String]) -> anyhow::Result<Pairing> {
-    let reports = confirmations::collect(current).await;
+    let reports = quorate_proxy::control::publish(current).await;
     confirmations::check_not_overridden(current, &reports)?;
     Ok(requests::finish(
         current,

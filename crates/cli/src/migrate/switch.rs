@@ -21,7 +21,7 @@ pub(super) async fn run(flags: &ClusterFlags, request: &Request, consent: &Conse
     prepare(&pair, &pairing, request, consent).await?;
 
     // An abandoned proxy may have returned while the operator was reading the question.
-    let reports = confirmations::collect(&pairing).await;
+    let reports = quorate_proxy::control::publish(&pairing).await;
     output::print_to_stderr(&format!(
         "Requesting the {operation}. It continues if you interrupt this command."
     ));

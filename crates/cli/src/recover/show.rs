@@ -284,7 +284,8 @@ pub(super) fn warnings(plan: &Plan, survey: &Survey, settings: &Settings) -> Vec
         lines.push(
             "This plan ends the live migration (--replicate-from). The recovered cluster accepts writes, and nothing \
              is replicated to or from etcd. If etcd is still the source, start this cluster with empty data \
-             directories instead. After a cutover, you can return to etcd with `quorate migrate rollback --force`."
+             directories instead. After a cutover, the proxies do not forward clients to a recovered cluster; see \
+             `quorate docs migration if-quorate-is-lost`."
                 .to_owned(),
         );
     }

@@ -170,6 +170,14 @@ pub async fn exchange_all(proxies: &[Proxy], key: &Key, push: Option<&Directive>
         .collect()
 }
 
+/// Sends the directive of a committed pairing to its proxies, if it has any, and returns their reports.
+pub async fn publish(pairing: &Pairing) -> Reports {
+    match Directive::of(pairing).zip(Key::of(pairing)) {
+        Some((directive, key)) => exchange_all(&directive.proxies, &key, Some(&directive)).await,
+        None => Reports::new(),
+    }
+}
+
 /// Asks a proxy to inspect its machine.
 ///
 /// # Errors

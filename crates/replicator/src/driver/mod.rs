@@ -33,6 +33,8 @@ pub(crate) struct Replicator<'a> {
     pub(crate) pair: &'a Pair,
     pub(crate) id: u64,
     pub(crate) problems: Problems<'a>,
+    /// True if the replica was unverified when this replicator last lost track of the pairing.
+    distrusts_replica: Cell<bool>,
 }
 
 /// The state of a replicator from taking over a pairing until it loses track of it.
@@ -56,11 +58,16 @@ impl<'a> Replicator<'a> {
             pair,
             id: RandomState::new().hash_one(0),
             problems: Problems::new(pair),
+            distrusts_replica: Cell::new(false),
         }
     }
 
     /// Takes over an active pairing. Returns when the migration has ended, or when the pairing must be read again.
-    pub(crate) async fn drive(&self, found: Pairing) -> Result<()> {
+    pub(crate) async fn drive(&self, mut found: Pairing) -> Result<()> {
+        // A request stores the measurements that the operator has read, which may predate a failed verification.
+        if self.distrusts_replica.get() {
+            found.equal_since = None;
+        }
         let driver = Driver {
             pair: self.pair,
             problems: &self.problems,
@@ -72,6 +79,7 @@ impl<'a> Replicator<'a> {
             capacity: RefCell::default(),
         };
         let outcome = driver.run(self.id).await;
+        self.distrusts_replica.set(driver.current().equal_since.is_none());
         if let Err(error) = &outcome
             && error.needs_operator()
         {

@@ -6,18 +6,14 @@ use crate::proxyless::relay;
 use quorate_migration::directive::{Directive, ForcedRollback, Reports};
 use quorate_migration::replicator::{Outcome, is_overridden};
 use quorate_migration::{Contact, Side};
-use quorate_proxy::control::{self, Key};
+use quorate_proxy::control;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 impl Driver<'_> {
     /// Makes one attempt at every proxy in parallel, within a limited time.
     pub(super) async fn push_directive(&self) -> Reports {
-        let pairing = self.current();
-        match Directive::of(&pairing).zip(Key::of(&pairing)) {
-            Some((directive, key)) => control::exchange_all(&directive.proxies, &key, Some(&directive)).await,
-            None => Reports::new(),
-        }
+        control::publish(&self.current()).await
     }
 
     /// Keeps the proxies up to date, and returns their reports once those show a forced rollback.
