@@ -101,7 +101,12 @@ impl Prober<'_> {
             observe(old.page(&address, "/v2/stats/self")),
             self.transport(proxy, &address.url, Tunnel::ReadOld),
         );
-        contact?;
+        if contact.is_err() && metrics.is_ok() {
+            // The member is running. If it is busy, the other probes may have made it miss the short dial timeout.
+            observe(old.connector.connect(&address)).await?;
+        } else {
+            contact?;
+        }
         let parse = |page: String| {
             Metrics::parse(&page).ok_or_else(|| "its client port serves no metrics".to_owned())
         };
