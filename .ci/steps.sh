@@ -80,7 +80,7 @@ step_unit_tests() { check "unit tests" cargo test --lib --bins --no-fail-fast --
 
 # The tests that are too long for `cargo test`, and the tests of the tools.
 step_long_tests() {
-    local core=(--package=quorate-{raft,wal,segments,node,kv,sim,lab,bbolt,archive})
+    local core=(--package=quorate-{raft,wal,segments,node,kv,sim,lab,bbolt,archive,migration})
     QUORATE_LONG_TESTS=1 PROPTEST_CASES=500 \
         check "long tests of the core" cargo test --no-fail-fast --profile long-tests "${core[@]}" --tests -- --include-ignored
     check "long tests of the server" cargo test --no-fail-fast --test api --test e2e -- --ignored
@@ -205,12 +205,21 @@ step_recover_all() {
 
 # Backups go from etcd to Quorate and back, and so does a running cluster.
 step_backups() {
-    needs etcdctl:etcd-client etcd:etcd-server && build_release || return
+    needs_migration || return
     script snapshot
+    scenarios "cutover and rollback" 600 tests/migration -m quick
+}
+
+needs_migration() { needs etcdctl:etcd-client etcd:etcd-server openssl && build_release; }
+
+# All scenarios of a live migration, with a few random faults, and the commands of the migration guide.
+step_migration() {
+    needs_migration && needs_go_client || return
+    scenarios "live migration" 1800 tests/migration -n 3 --faults=20
     script migration
 }
 
-# Quorate follows an etcd and another Quorate, finds differences, and switches under faults.
+# `quorate ctl follow` replicates an etcd and another Quorate, finds differences, and cuts over under faults.
 step_follow() {
     needs etcdctl:etcd-client etcd:etcd-server faketime && build_release || return
     check "following etcd" timeout 900 tests/follow/follow_trials.py "$quorate" "$(command -v etcd)"
@@ -249,13 +258,17 @@ step_differences() {
 # Clients in Go, Rust and JavaScript while leaders are killed, and etcdctl 3.5.
 step_more_clients() {
     needs curl && build_release || return
-    { have go && [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || debian golang-go golang-etcd-server-dev ||
-        skip "golang-etcd-server-dev is not installed"; } && script go_client
+    needs_go_client && script go_client
     needs protoc:protobuf-compiler openssl && script rust_client
     needs npm:nodejs,npm && script js_client
     with_etcdctl 3.5.1
     # This version names its authority as no other does, which any call shows.
     with_etcdctl 3.5.0 keys watches locks schemes
+}
+
+needs_go_client() {
+    have go && [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || debian golang-go golang-etcd-server-dev ||
+        skip "golang-etcd-server-dev is not installed"
 }
 
 # with_etcdctl VERSION [SECTION...]
@@ -536,7 +549,10 @@ for_arm64() (
 step_systemd() {
     local old=$scratch/${releases[-1]} files=$scratch/vm
     needs_namespaces && needs qemu-system-x86_64:qemu-system-x86 mmdebstrap mke2fs:e2fsprogs && needs_mdbook || return
-    step_build_releases && build_release && packaging/build release && mkdir "$files" || return
+    step_build_releases && needs_migration && packaging/build release && mkdir "$files" || return
+    cp /usr/bin/etcd /lib/systemd/system/etcd.service "$files" || return
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=etcd \
+        -addext subjectAltName=IP:127.0.0.1 -keyout "$files/etcd.key" -out "$files/etcd.pem" || return
     # The last release's own script packs the program that is built already.
     # shellcheck disable=SC2016  # that script expands it
     sed -i 's|^program ".*|strip -o "$out/quorate" quorate|' "$old/packaging/build"
@@ -580,13 +596,16 @@ step_long_crowd() {
     check "ten minutes in ten times the crowd" "$rig" crowd --times 10
 }
 
-# 200 switches with a fault, and 20 round trips each under Kubernetes and Patroni. It needs what `kubernetes` needs.
+# Live migrations with 200 faults, with planted bugs, and under Kubernetes and Patroni. It needs what `kubernetes` needs.
 step_switches() {
-    build_release || return
-    check "200 faults" tests/follow/follow_trials.py "$quorate" "$(command -v etcd)" --only faults --faults 40 --seeds {1..5} --jobs 3
+    needs_migration && needs_go_client || return
+    scenarios "200 faults" 3600 tests/migration/test_{random_faults,cutover}.py --long &&
+        check "planted bugs" "$venv/bin/python" -B tests/migration/planted_bugs.py
+    check "200 faults without proxies" \
+        tests/follow/follow_trials.py "$quorate" "$(command -v etcd)" --only faults --faults 40 --seeds {1..5} --jobs 3
     scenarios "Kubernetes" 3600 --capture=no tests/kubernetes/test_switches.py
-    check "Patroni" tests/e2e/patroni_postgres.sh "$quorate" follow
-    check "Patroni with authentication" tests/e2e/patroni_postgres.sh "$quorate" follow --auth
+    check "Patroni" tests/e2e/patroni_postgres.sh "$quorate" migration
+    check "Patroni without authentication" tests/e2e/patroni_postgres.sh "$quorate" migration --no-auth
 }
 
 # A real Kubernetes with 1 GB of Secrets, an undo, kubeadm and the Helm chart. It needs root and control groups of version 1.

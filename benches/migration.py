@@ -1,5 +1,5 @@
 #!/usr/bin/env -S python3 -B
-"""Measures what a live migration costs etcd's clients. The exit code is 1 if a result misses its goal.
+"""Measures what a live migration costs etcd's clients. The exit code is 1 if a result exceeds its limit.
 
 backlog, deletion  etcd's p99 put latency while Quorate catches up, and for the same time with Quorate stopped
 leases             the longest write pause of a cutover and of a rollback
@@ -52,7 +52,7 @@ def main() -> None:
             except (Failure, AssertionError) as error:
                 sys.exit(f"{migration.quorate.last_lines()}\n{name} failed: {error}")
     if missed:
-        sys.exit(f"missed the goal: {', '.join(missed)}")
+        sys.exit(f"exceeded the limit: {', '.join(missed)}")
 
 
 def executable(name: str) -> Path:
@@ -87,7 +87,7 @@ def measure_catch_up(migration: Migration, title: str) -> bool:
     alone = p99_during(migration, lambda: time.sleep(seconds))
 
     print(f"{title}: replicated and verified in {seconds:.1f} s, with a peak memory of {memory:.0f} MB")
-    print(f"  etcd's p99: {alone:.1f} ms alone, {loaded:.1f} ms meanwhile ({loaded / alone:.1f}x; goal: {MAX_LATENCY_RATIO}x)")
+    print(f"  etcd's p99: {alone:.1f} ms alone, {loaded:.1f} ms meanwhile ({loaded / alone:.1f}x; limit: {MAX_LATENCY_RATIO}x)")
     return loaded <= MAX_LATENCY_RATIO * alone
 
 
@@ -127,7 +127,7 @@ def measure_pauses(migration: Migration, options: argparse.Namespace) -> bool:
 
     member_memory = max(map(peak_megabytes, migration.quorate.listed))
     proxy_memory = max(map(peak_megabytes, migration.proxies.listed))
-    print(f"  longest pause: {max(pauses):.2f} s (goal: {MAX_PAUSE_SECONDS} s)")
+    print(f"  longest pause: {max(pauses):.2f} s (limit: {MAX_PAUSE_SECONDS} s)")
     print(f"  peak memory: {member_memory:.0f} MB for a member, {proxy_memory:.0f} MB for a proxy")
     return max(pauses) <= MAX_PAUSE_SECONDS
 
