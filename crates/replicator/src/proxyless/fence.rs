@@ -123,6 +123,14 @@ impl Cluster {
     }
 
     async fn copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {
+        match self.try_copy_pairing(pairing, writable).await {
+            // Another job of this replicator may have stored the same epoch first. The retry repeats all checks.
+            Err(Error::Stale) => self.try_copy_pairing(pairing, writable).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn try_copy_pairing(&self, pairing: &Pairing, writable: Side) -> Result<()> {
         let stored = self.pairing().await?;
         let mut copy = pairing.clone();
         copy.is_closed = writable == Side::New;
