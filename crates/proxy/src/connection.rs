@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::control::wire::{PREAMBLE, REJECTION, Request, Response, Session};
-use crate::control::{Error, Key, Report, TIMEOUT};
+use crate::control::{Error, INSPECTION_TIMEOUT, Key, Report, TIMEOUT};
 use crate::gate::Pass;
 use crate::server::Server;
 use crate::socket;
@@ -60,7 +60,10 @@ async fn serve_control(server: &Arc<Server>, mut caller: TcpStream) -> Result<()
             bounded(server.adopt(&key, directive)).await?;
             report(server, &key)?
         }
-        Request::Inspect(()) => Response::Inspection(bounded(server.inspect()).await?),
+        Request::Inspect(()) => {
+            let inspection = timeout(INSPECTION_TIMEOUT, server.inspect()).await;
+            Response::Inspection(inspection.map_err(|_| Error::TimedOut)?)
+        }
         Request::ReadOld(()) => return serve_unfenced(&session, caller, server.dial(Side::Old).await).await,
         Request::ProbeNew(index) => {
             return serve_unfenced(&session, caller, server.dial_new(index as usize).await).await;

@@ -66,7 +66,7 @@ pub(crate) async fn find(config: &Config, peers: &[Proxy]) -> Result<Vec<String>
         .flatten()
         .flatten()
         .collect();
-    let snapshot = match scan(sockets::snapshot).await {
+    let snapshot = match scan(SCAN_TIMEOUT, sockets::snapshot).await {
         // A retry can succeed, so this blocks a cutover as a bypass does.
         Err(error @ CannotCheck::TimedOut) => return Ok(vec![error.to_string()]),
         outcome => outcome?,
@@ -79,12 +79,19 @@ pub(crate) async fn find(config: &Config, peers: &[Proxy]) -> Result<Vec<String>
 ///
 /// Its clients would be cut off when etcd moves. Only the port of `current` is examined, and only on Linux.
 pub async fn omitted_address(current: SocketAddr, listen: &[SocketAddr]) -> Option<SocketAddr> {
-    find_omitted(&scan(sockets::snapshot).await.ok()?, current, listen)
+    find_omitted(
+        &scan(SCAN_TIMEOUT, sockets::snapshot).await.ok()?,
+        current,
+        listen,
+    )
 }
 
 /// A slow scan must not make the proxy appear unreachable, because that would block a rollback.
-async fn scan(read: impl FnOnce() -> io::Result<Snapshot> + Send + 'static) -> Result<Snapshot, CannotCheck> {
-    let finished = timeout(SCAN_TIMEOUT, spawn_blocking(read))
+async fn scan(
+    limit: Duration,
+    read: impl FnOnce() -> io::Result<Snapshot> + Send + 'static,
+) -> Result<Snapshot, CannotCheck> {
+    let finished = timeout(limit, spawn_blocking(read))
         .await
         .map_err(|_| CannotCheck::TimedOut)?;
     Ok(finished.map_err(io::Error::other)??)
@@ -189,8 +196,8 @@ fn is_localhost(ip: IpAddr) -> bool {
 }
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
-/// Together with the lookup, this stays below [`crate::control::TIMEOUT`].
-const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Together with the lookup, this stays below [`crate::control::INSPECTION_TIMEOUT`].
+const SCAN_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[cfg(test)]
 mod tests {
@@ -279,7 +286,7 @@ mod tests {
     #[tokio::test]
     async fn hanging_scan_times_out() {
         let (_sender, receiver) = std::sync::mpsc::channel();
-        let outcome = scan(move || receiver.recv().map_err(io::Error::other)).await;
+        let outcome = scan(Duration::ZERO, move || receiver.recv().map_err(io::Error::other)).await;
         assert!(matches!(outcome, Err(CannotCheck::TimedOut)));
     }
 

@@ -1,7 +1,7 @@
 //! Requests to a proxy. They use its client port, so a migration needs no additional firewall rule.
 //!
 //! Each connection carries one request and one response, which are authenticated with the pairing's [`Key`] but not
-//! encrypted. Every function returns within [`TIMEOUT`].
+//! encrypted. Every function except [`inspect`] returns within [`TIMEOUT`].
 
 pub(crate) mod wire;
 
@@ -13,7 +13,7 @@ use prost::{Enumeration, Message};
 use quorate_migration::directive::{Directive, Reports};
 use quorate_migration::{Contact, Pairing, Proxy, ProxySecret};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::socket;
 use wire::{Request, Response, Session};
@@ -105,7 +105,7 @@ pub enum Error {
     /// The connection failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// No response arrived within [`TIMEOUT`].
+    /// No response arrived in time.
     #[error("the proxy did not answer in time")]
     TimedOut,
     /// Another server has the address.
@@ -217,18 +217,32 @@ pub(crate) async fn contact(proxy: &Proxy, key: &Key, push: Option<&Directive>) 
 }
 
 async fn call(address: &str, key: &Key, request: Request) -> Result<(Response, TcpStream), Error> {
-    let attempt = async {
+    let started = Instant::now();
+    let is_inspection = matches!(request, Request::Inspect(()));
+    let limit = if is_inspection {
+        INSPECTION_TIMEOUT
+    } else {
+        TIMEOUT
+    };
+    let send = async {
         let mut stream = socket::connect(address).await?;
         let session = Session::initiate(&mut stream, key).await?;
         session.send_request(&mut stream, request).await?;
-        let response = session.receive_response(&mut stream).await?;
-        if let Response::Failed(reason) = response {
-            return Err(Error::Failed(reason));
-        }
-        Ok((response, stream))
+        Ok::<_, Error>((session, stream))
     };
-    timeout(TIMEOUT, attempt).await.map_err(|_| Error::TimedOut)?
+    let (session, mut stream) = timeout_at(started + TIMEOUT, send)
+        .await
+        .map_err(|_| Error::TimedOut)??;
+    let response = timeout_at(started + limit, session.receive_response(&mut stream))
+        .await
+        .map_err(|_| Error::TimedOut)??;
+    if let Response::Failed(reason) = response {
+        return Err(Error::Failed(reason));
+    }
+    Ok((response, stream))
 }
 
 /// The longest time that a request takes. A proxy also ignores a request that was delayed for longer.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
+/// An inspection lists all sockets of a machine that may be busy. It never runs while clients are paused.
+pub(crate) const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
