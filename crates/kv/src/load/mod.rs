@@ -10,7 +10,7 @@
 //!   owner must not serve it then: see [`Keyspace::check_complete`](crate::Keyspace::check_complete).
 //! - An entry is validated before it changes anything.
 //!
-//! [`plan`] makes the entries, and `apply.rs` applies them. The items of this module may change in any release.
+//! `plan.rs` makes the entries, and `apply.rs` applies them. The items of this module may change in any release.
 
 mod apply;
 mod plan;

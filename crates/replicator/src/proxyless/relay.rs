@@ -3,7 +3,7 @@
 //! - It forwards bytes without parsing them, so TLS and authentication stay between the client and the member.
 //! - During a cutover it closes its connections and lets new ones wait. To clients, this looks like a member restart.
 //! - If it misses a cutover, a Quorate refuses the writes. An etcd would accept those of root, so traffic to and from the
-//!   old cluster needs a [`RelayLease`].
+//!   old cluster needs a `RelayLease`.
 
 use super::relay_lease::RelayLease;
 use crate::error::{Error, Result};
