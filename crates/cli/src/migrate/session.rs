@@ -75,8 +75,8 @@ async fn quorate_endpoints(
 fn explain(error: Error) -> anyhow::Error {
     if let Error::Unreachable { reason, .. } = &error {
         anyhow!(
-            "cannot reach Quorate ({reason}); set --endpoints to its own client URLs and check `quorate status`. If \
-             Quorate was lost after a cutover, run `quorate migrate rollback --force --data-dir DIR` next to a proxy"
+            "Quorate is unavailable ({reason}); check that --endpoints lists its client URLs, and run `quorate status` \
+             for the cause. If it has lost its quorum, see `quorate docs migration if-quorate-is-lost`"
         )
     } else if let Error::Configuration(_) = &error {
         anyhow!(
