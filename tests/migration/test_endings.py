@@ -78,7 +78,7 @@ def test_quorate_that_returns_after_a_forced_rollback_changes_nothing(single: Mi
     assert "nothing was changed" in single.force_rollback("--yes", code=1).text
     single.start(etcd)
     revision = single.revision(private(etcd))
-    assert "--force" in single.migrate("rollback", code=1).text
+    assert "quorate docs migration if-quorate-is-lost" in single.migrate("rollback", code=1).text
     assert "--yes" in single.force_rollback(code=1).text
 
     assert "WILL BE LOST" in single.force_rollback("--yes").text
