@@ -55,7 +55,9 @@ def test_lag_behind_an_unreachable_etcd_is_unknown(single: Migration) -> None:
 
     wait_for_problem(single, "migration_stalled")
 
-    assert reported_lags(single) == [None, None, -1]
+    # The gauge keeps its last measurement, and the other gauge marks it as outdated.
+    assert reported_lags(single) == [None, None, 0]
+    assert metric(single.quorate.listed[0], FAILING) == 1
 
 
 @pytest.mark.parametrize("token", ["etcd-cluster", "another-cluster-id"])

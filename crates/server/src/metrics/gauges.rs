@@ -136,7 +136,7 @@ const FOLLOWING: &[Row] = &[
     ),
     (
         "quorate_follow_lag_revisions",
-        "Replication lag during live migration, in revisions, or -1 if it is unknown",
+        "Last measured replication lag during live migration, in revisions",
         Member(diagnosis::lag_gauge),
     ),
     (

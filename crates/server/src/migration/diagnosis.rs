@@ -160,10 +160,12 @@ pub(crate) fn following_json(node: &Node) -> Option<Value> {
     Some(json!({"closed": state.is_fenced(), "lag": lag_gauge(node), "failing": is_failing(node)}))
 }
 
-/// Returns the lag in revisions, 0 without a migration, or -1 if it is unknown.
+/// Returns the last measured lag in revisions, or 0 without a migration.
+///
+/// Alerts and scripts compare it with thresholds, so it has no special value for an unknown lag.
 pub(crate) fn lag_gauge(node: &Node) -> i64 {
     let state = known_state(node).filter(|state| state.stage().needs_replicator());
-    state.map_or(0, |state| state.lag(Instant::now()).unwrap_or(-1))
+    state.map_or(0, |state| state.last_measured_lag())
 }
 
 /// True if the replicator is silent or has a problem.

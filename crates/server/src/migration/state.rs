@@ -138,6 +138,11 @@ impl State {
         self.pairing.as_ref().filter(|_| is_known).map(Pairing::lag)
     }
 
+    /// The lag at the last measurement, which may be outdated.
+    pub(super) fn last_measured_lag(&self) -> i64 {
+        self.pairing.as_ref().map_or(0, Pairing::lag)
+    }
+
     /// The revisions per second that clients may write. The limit lapses with the replicator, which alone can lift it.
     pub(super) fn write_limit(&self, now: Instant) -> Option<u64> {
         self.as_source()?.write_limit.filter(|_| !self.is_silent(now))
