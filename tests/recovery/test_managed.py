@@ -31,6 +31,8 @@ def test_quorum_loss_continues_with_newest_survivor(deployment: Deployment) -> N
     a.stop()
     revision = deployment.write(b)
     lose_disks(deployment, *lost)
+    # A leader that has not stepped down yet would replicate its writes to the older survivor.
+    deployment.wait("the loss of the leader", lambda: "no leader, intact" in deployment.recover(b, "--dry-run", code=None).text)
     start_waiting(deployment, a)
 
     with unchanged(deployment):
