@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the code blocks of docs/3-run/migration.md against three etcd members with mutual TLS and authentication: a live
 # migration that is canceled, one that loses Quorate, one that finishes, and the offline migration in both directions.
-# The same clients run throughout the live migrations. Finally, it restores the database file of a killed etcd.
+# The same clients run throughout the live migrations. It then recovers Quorate before and after a cutover.
+# Finally, it restores the database file of a killed etcd.
 # It uses the etcd, etcdctl and etcdutl on the path.
 #
 #   tests/e2e/migration.sh target/release/quorate
@@ -16,7 +17,7 @@ cd "$(dirname "$0")/../.." || exit
 . tests/e2e/machines.sh
 command -v etcdutl >/dev/null || ln -s "$(command -v etcdctl)" "$scratch/bin/etcdutl"
 
-time_limit=900
+time_limit=1200
 repository=$PWD
 leases_by_revision=()
 page=docs/3-run/migration.md
@@ -264,6 +265,36 @@ offline_migrations() {
     rm -r "$scratch"/[123]/var/lib/quorate
     section "From etcd to Quorate"
     serves "after the offline migration to Quorate" quorate start
+}
+
+recover_quorate() {
+    local data=$scratch/1/var/lib/quorate
+    client_at 1:2379 snapshot save "$scratch/recovery.db" >/dev/null 2>&1
+    quorate recover --data-dir "$data" --keep "$scratch/recovery.db" --yes >"$scratch/recovery" 2>&1
+    check_like "Quorate is recovered" "^0 " "$? $(<"$scratch/recovery")"
+    until [[ $(quorate status --data-dir "$data" -w json) == *migration_skipped* ]]; do sleep 1; done
+    until quorate ctl --endpoints "${urls//:2379/:2479}" endpoint health >/dev/null 2>&1; do sleep 1; done
+}
+
+recovered_quorate() {
+    local machine
+    rm -r "$scratch"/[123]/var/lib/etcd/default.old
+    section "From Quorate to etcd"
+    for machine in 1 2 3; do cp packaging/deb/default "$scratch/$machine/etc/default/quorate"; done
+    evaluate_and_prepare
+    recover_quorate
+    refuses keep-quorate "etcd may have later writes"
+    cancel
+
+    evaluate_and_prepare
+    section "Live migration" 3
+    systemctl stop my-service
+    recover_quorate
+    # A recovery compacts the history.
+    leases_by_revision=()
+    section "Live migration" 6
+    systemctl start my-service
+    serves "after the recovery" quorate start
     systemctl stop my-service
     for machine in 1 2 3; do finish "quorate$machine" KILL; done
 }
@@ -314,5 +345,6 @@ lost_quorate
 finished_migration
 check_connected_clients
 offline_migrations
+recovered_quorate
 after_a_crash
 summary

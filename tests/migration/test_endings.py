@@ -117,6 +117,26 @@ def test_forced_rollback_needs_every_proxy_that_is_not_abandoned(triple: Migrati
     assert_served_by_etcd(triple)
 
 
+def test_proxy_that_missed_the_end_lets_leases_expire(triple: Migration) -> None:
+    member, _, stale = triple.machine(2)
+    triple.cutover()
+    triple.quorate.kill_all()
+    stale.kill()
+    triple.force_rollback("--yes", "--abandon", member.name)
+    for etcd, _, proxy in map(triple.machine, range(2)):
+        proxy.stop()
+        etcd.stop()
+        etcd.flags.clear()
+        triple.start(etcd)
+        triple.revision(etcd)
+
+    triple.start(stale)
+
+    triple.wait_for_log(stale, "not renewing etcd's leases")
+    etcd.call("lease/grant", {"ID": 7, "TTL": 3})
+    triple.wait("the lease to expire", lambda: 7 not in lease_ids(etcd))
+
+
 def test_forced_cutover_after_losing_etcd(single: Migration) -> None:
     etcd = single.etcd.listed[0]
     leases = grant_leases(etcd, 2)

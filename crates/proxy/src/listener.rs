@@ -17,9 +17,10 @@ use quorate_migration::{Phase, Side};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::connection::{self, Capacity};
+use crate::enrollment::leads_to_etcd;
 use crate::server::Server;
 use crate::state::State;
 
@@ -27,6 +28,31 @@ use crate::state::State;
 struct Slots {
     general: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
+}
+
+/// Waits until an etcd that is the source shows which port it uses. It may have been moved back while the proxy was
+/// stopped, and at boot the proxy starts first. The wait costs clients nothing, because their backend is down.
+///
+/// The wait is limited, because a forced cutover needs the confirmation of a proxy whose etcd is lost.
+pub(crate) async fn let_etcd_start_first(server: &Arc<Server>) {
+    let may_have_moved_back = |state: State| owns_addresses(&state) && leads_to_etcd(&state.directive);
+    let is_in_use = |address: &SocketAddr| {
+        quorate_connections::bind(*address, &server.config.listen, |_| Ok(()))
+            .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+    };
+    let waiting = async {
+        while may_have_moved_back(server.state()) && server.dial(Side::Old).await.is_err() {
+            server.warn(&format!(
+                "not listening yet, because etcd is not running on {}; start it, or disable this proxy if etcd was moved back",
+                server.config.etcd_url
+            ));
+            if server.config.listen.iter().any(is_in_use) {
+                server.update(|state| state.has_taken_over = false).await;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let _ = timeout(ETCD_START_TIMEOUT, waiting).await;
 }
 
 pub(crate) async fn wait_for_move(server: &Server) {
@@ -160,6 +186,7 @@ async fn accept(server: &Arc<Server>, listener: &TcpListener, slots: &Slots) -> 
     }
 }
 
+const ETCD_START_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// All clients reconnect at once after a fence. The kernel lowers this to its own limit.
 const BACKLOG: i32 = 65_535;

@@ -90,6 +90,7 @@ impl Server {
 
     /// Takes over the public addresses once etcd has left them, and serves them until the future is dropped.
     pub async fn run(self: Arc<Self>) -> Infallible {
+        listener::let_etcd_start_first(&self).await;
         listener::wait_for_move(&self).await;
         let state = self.state();
         let reports = ask_peers(&state).await;
@@ -149,6 +150,11 @@ impl Server {
         if !stays_foreign {
             *known = health;
         }
+    }
+
+    /// Returns true if an endpoint of the new cluster has confirmed this proxy's pairing in its last answer.
+    pub fn has_serving_endpoint(&self) -> bool {
+        self.health.lock().contains(&Health::Serving)
     }
 
     /// Records the ID and role of the etcd member, or the reason why leases cannot be renewed through it.

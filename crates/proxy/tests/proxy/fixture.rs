@@ -161,11 +161,15 @@ pub(crate) fn state(identity: &Proxy, directive: Directive) -> State {
     }
 }
 
-/// Asserts that the backend's next connection starts with this byte.
+/// Asserts that the backend's next connection starts with this byte. It skips the empty probe of a starting proxy.
 pub(crate) async fn expect_client(backend: &TcpListener, byte: u8) -> TcpStream {
-    let (mut stream, _) = timeout(DEADLINE, backend.accept()).await.unwrap().unwrap();
-    assert_eq!(stream.read_u8().await.unwrap(), byte);
-    stream
+    loop {
+        let (mut stream, _) = timeout(DEADLINE, backend.accept()).await.unwrap().unwrap();
+        if stream.peek(&mut [0]).await.unwrap() > 0 {
+            assert_eq!(stream.read_u8().await.unwrap(), byte);
+            return stream;
+        }
+    }
 }
 
 pub(crate) async fn expect_closed(stream: &mut TcpStream) {

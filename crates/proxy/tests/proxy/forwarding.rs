@@ -194,6 +194,20 @@ async fn public_port_is_taken_only_after_etcd_has_moved() {
 }
 
 #[tokio::test]
+async fn proxy_that_starts_first_leaves_the_port_to_an_etcd_that_was_moved_back() {
+    let mut a = Machine::new("a").await;
+    a.config.etcd = a.closed_port();
+    let server = a.spawn(state(&a.identity, a.directive(1, Phase::Following, Side::Old)));
+    for _ in 0..2 {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        let _etcd = TcpListener::bind(a.config.listen[0])
+            .await
+            .expect("etcd can start on its public port");
+        eventually(async || !server.state().has_taken_over).await;
+    }
+}
+
+#[tokio::test]
 async fn finished_proxy_listens_only_if_quorate_is_still_behind_it() {
     let mut a = Machine::new("a").await;
     let endpoint = a.closed_port();

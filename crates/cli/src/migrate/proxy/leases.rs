@@ -4,7 +4,7 @@
 //! a follower forwards renewals one by one. Two proxies that renew at the same time do no harm.
 
 use super::discovery::connect_member;
-use super::registration::update_client_urls;
+use super::registration::{has_left, update_client_urls};
 use super::{Options, retry_interval};
 use futures::future::join_all;
 use quorate_migration::directive::Route;
@@ -110,7 +110,16 @@ impl Keeper<'_> {
         } else {
             Renewer::AtFollower
         };
-        if duty != Duty::Check && self.is_responsible(renewer).await {
+        let (is_responsible, is_stale) = tokio::join!(
+            async { duty != Duty::Check && self.is_responsible(renewer).await },
+            async { duty == Duty::Renew && self.is_stale().await },
+        );
+        if is_stale {
+            self.server.warn(
+                "not renewing etcd's leases, because Quorate does not confirm this migration and another machine has left it; if the migration is over, disable this proxy",
+            );
+        }
+        if is_responsible && !is_stale {
             renewals.renew(&member).await?;
         } else {
             // Listing the leases starts with the same read, which needs a quorum and valid credentials.
@@ -156,6 +165,23 @@ impl Keeper<'_> {
             outcome = connect_member(&etcd, config, config.etcd, &names).await;
         }
         Ok(Rc::clone(self.member.insert(Rc::new(outcome?))))
+    }
+
+    /// Returns true if the migration seems to have ended without this proxy. etcd may then have clients again, and the
+    /// locks of those that crash must expire.
+    ///
+    /// Silence is no evidence, because a rollback needs the leases after an outage of any length. The result is not
+    /// remembered, so a peer that drops a connection costs only one round.
+    async fn is_stale(&self) -> bool {
+        if self.server.has_serving_endpoint() {
+            return false;
+        }
+        let state = self.server.state();
+        let peers = state.peers();
+        let answers = peers
+            .iter()
+            .map(|peer| timeout(PEER_TIMEOUT, has_left(peer, &state)));
+        join_all(answers).await.contains(&Ok(true))
     }
 
     async fn is_responsible(&self, renewer: Renewer) -> bool {

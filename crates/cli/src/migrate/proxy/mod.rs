@@ -12,10 +12,11 @@ mod registration;
 use crate::{logging, process};
 use anyhow::Context;
 use clap::Args;
-use quorate_ctl::{ClusterFlags, connector};
+use quorate_ctl::{ClusterFlags, connector, output};
 use quorate_migration::Side;
-use quorate_proxy::Server;
-use quorate_proxy::state::StateFile;
+use quorate_migration::directive::Route;
+use quorate_proxy::state::{State, StateFile};
+use quorate_proxy::{Server, control};
 use quorate_replicator::{Cluster, Error};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -42,6 +43,9 @@ pub(crate) struct Options {
     /// Recover lost state from Quorate alone if no other proxy answers. After a forced rollback, this causes split brain
     #[arg(long, env = "QUORATE_PROXY_ASSUME_NO_FORCED_ROLLBACK")]
     assume_no_forced_rollback: bool,
+    /// Print where this proxy sends its clients (etcd, quorate or none), and exit. Used by quorate-migrate-host
+    #[arg(long, hide = true)]
+    print_route: bool,
     /// Minimum severity of log messages
     #[arg(long, value_enum, env = "QUORATE_PROXY_LOG_LEVEL", default_value = "info")]
     log_level: logging::Level,
@@ -53,6 +57,9 @@ pub(crate) struct Options {
 }
 
 pub(super) async fn run(options: Options) -> anyhow::Result<()> {
+    if options.print_route {
+        return print_route(&options).await;
+    }
     logging::start(options.log_level, options.log_format)?;
     process::settle();
     let stop = crate::start::stop_signal()?;
@@ -63,6 +70,19 @@ pub(super) async fn run(options: Options) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// Asks the other proxies too, because this one may have been abandoned during a rollback.
+async fn print_route(options: &Options) -> anyhow::Result<()> {
+    let state = State::read(&options.data_dir)?.context("this proxy has not registered")?;
+    let reports = control::exchange_all(&state.peers(), &state.key, None).await;
+    output::print(
+        match state.directive.at_startup(&reports).route(&state.identity) {
+            Route::To(Side::Old) => "etcd\n",
+            Route::To(Side::New) => "quorate\n",
+            Route::Paused | Route::Unregistered => "none\n",
+        },
+    )
 }
 
 async fn serve(options: &Options) -> anyhow::Result<Infallible> {

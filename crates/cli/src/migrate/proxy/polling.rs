@@ -127,7 +127,7 @@ impl<'a> Poller<'a> {
             let remedy = if state.directive.phase() == Phase::Ended {
                 "stop the proxy and let Quorate serve its addresses if that cluster was restored"
             } else {
-                "run `quorate migrate rollback --force` if that cluster is lost"
+                "see `quorate docs migration if-quorate-is-lost` if that cluster was lost or recovered"
             };
             bail!(
                 "not forwarding clients to it, because it is not the Quorate cluster of this migration; correct --endpoints, or {remedy}"

@@ -171,8 +171,8 @@ async fn recover(options: &Options, mut state: State) -> anyhow::Result<State> {
     Ok(state)
 }
 
-/// Returns true if the peer's address is served by a proxy of another pairing, or by etcd itself.
-async fn has_left(peer: &Proxy, state: &State) -> bool {
+/// Returns true if the peer's address is served by a proxy of another pairing, or by a cluster itself.
+pub(super) async fn has_left(peer: &Proxy, state: &State) -> bool {
     let answer = control::exchange(&peer.address, &state.key, None).await;
     matches!(answer, Err(control::Error::WrongKey | control::Error::NotAProxy))
 }
