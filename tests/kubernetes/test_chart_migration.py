@@ -56,13 +56,15 @@ def stop_etcd(etcd: Etcd) -> None:
 @pytest.mark.parametrize("scheme", ["https"])
 def test_live_migration_with_rollback(etcd: Etcd, client: Client) -> None:
     etcd_id = client.check()
-    follow(etcd, INSTALL, PREPARE)
+    follow(etcd, INSTALL, PREPARE.replace("--reuse-values", "--reuse-values --set migration.protectProxy=true"))
     etcd.wait_for_rollout()
     assert client.check() == etcd_id
 
     follow(etcd, CUT_OVER)
     quorate_id = client.check()
     assert quorate_id != etcd_id
+    for change in (REMOVE_PROXIES, "kubectl set env statefulset/etcd -c etcd ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379"):
+        assert "migration.protectProxy=false" in etcd.machine.attempt("bash", "-c", change).stderr
     follow(etcd, ROLL_BACK)
     assert client.check() == etcd_id
 

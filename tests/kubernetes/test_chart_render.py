@@ -62,6 +62,7 @@ INVALID_VALUES = {
     "migration.from=http://etcd:2379,tls.clients=true": "etcd's clients do not use TLS",
     "migration.from=http://etcd:2379,auth.secret=root": "users are replicated from etcd",
     "migration.from=http://etcd:2379,migration.statefulSet=etcd": 'cannot find StatefulSet "etcd"',
+    "migration.statefulSet=etcd,migration.protectProxy=true": "requires ValidatingAdmissionPolicy",
 }
 
 
@@ -326,6 +327,21 @@ def test_parent_chart_controls_user_and_group_ids(tmp_path: Path, values: str, i
     (parent / "values.yaml").write_text(f"quorate: {values}")
     manifests = output("helm", "template", "parent", parent)
     assert set(find_all("(?:runAs[A-Za-z]+|fsGroup): .*", manifests)) == {"runAsNonRoot: true", *ids}
+
+
+def test_admission_policy_is_optional_and_named_after_the_namespace() -> None:
+    flags = ["--api-versions", "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy", "--namespace", "shop"]
+    assert "AdmissionPolicy" not in render("migration.statefulSet=etcd", *flags)
+    manifests = template("migration-policy", "migration.statefulSet=etcd,migration.protectProxy=true", *flags)
+    assert find_all("^  (?:name|namespace|policyName): (.*)", manifests) == ["quorate-migration.shop"] * 3
+
+
+def test_proxy_patch_refuses_a_rollout_of_several_pods_at_once(tmp_path: Path) -> None:
+    chart = tmp_path / "quorate"
+    shutil.copytree(CHART, chart)
+    etcd = "spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 2}}}"
+    (chart / "templates/patch.yaml").write_text('{{ include "quorate.proxyPatch" (list . (fromYaml "' + etcd + '")) }}')
+    assert "maxUnavailable=2" in output("helm", "template", "quorate", chart, exit_code=1)
 
 
 def test_null_removes_user_id() -> None:

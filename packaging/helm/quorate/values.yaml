@@ -163,6 +163,9 @@ migration:
   # a patch that adds the proxy to that StatefulSet, and the NetworkPolicy admits its pods. Setting this value restarts
   # no pods.
   statefulSet: ""
+  # Create a ValidatingAdmissionPolicy that rejects updates of `migration.statefulSet` that remove the proxy or change
+  # the other containers. Requires Kubernetes 1.30 or later, and permission to create cluster-wide admission policies.
+  protectProxy: false
   # Resource requests and limits for the proxy container in each etcd pod. The CPU request is omitted if etcd has none.
   proxyResources:
     requests:

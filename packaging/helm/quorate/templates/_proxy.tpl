@@ -7,6 +7,10 @@ reason, the patch stores its inverse in an annotation of the StatefulSet.
 {{- define "quorate.proxyPatch" -}}
 {{- $root := first . -}}
 {{- $set := last . -}}
+{{- $unavailable := (($set.spec.updateStrategy).rollingUpdate).maxUnavailable | default 1 | toString -}}
+{{- if ne $unavailable "1" -}}
+  {{- fail (printf "etcd's StatefulSet has maxUnavailable=%s, so a failure of Quorate during the rollout could affect several pods; set spec.updateStrategy.rollingUpdate.maxUnavailable to 1" $unavailable) -}}
+{{- end -}}
 {{- $pod := $set.spec.template.spec -}}
 {{- $listener := include "quorate.etcdListener" $pod | fromJson -}}
 {{- $etcd := index $pod.containers (int $listener.container) -}}
