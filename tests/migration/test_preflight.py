@@ -1,12 +1,13 @@
 """A failed preflight check lists every problem with its fix, and changes nothing."""
 
+import re
 import subprocess
 from collections.abc import Callable
 from contextlib import closing
 
 import pytest
 from launcher import CLIENT_PORT, Node
-from live_migration import Migration, Security, private
+from live_migration import ROOT_PASSWORD, Migration, Security, private
 from migration_checks import (
     PREFLIGHT_FAILED,
     assert_read_only,
@@ -16,7 +17,7 @@ from migration_checks import (
 )
 from migration_clients import Session, writing
 from migration_data import put
-from operator_tools import create_authority, issue_certificate
+from operator_tools import create_authority, issue_certificate, run_command
 
 
 def test_all_problems_are_listed_and_nothing_changes(new_migration: Callable[..., Migration]) -> None:
@@ -48,6 +49,7 @@ def test_all_problems_are_listed_and_nothing_changes(new_migration: Callable[...
         matching = [error for error in errors if error["kind"] == kind and subject in error["problem"]]
         assert matching, f"no {kind} error names {subject}"
         assert matching[0]["fix"] in refusal.text
+    assert "IpAddress" not in refusal.text
     assert_served_by_etcd(migration)
     assert_read_only(misnamed)
 
@@ -123,3 +125,48 @@ def test_cutover_is_refused_while_a_process_is_down(triple: Migration, victim: s
 
     assert not clients.disconnected.is_set()
     assert_read_only(triple.quorate.listed[0])
+
+
+@pytest.mark.parametrize("security", [Security.PASSWORDS, Security.MUTUAL_TLS])
+def test_request_limits_are_compared(new_migration: Callable[..., Migration], security: Security) -> None:
+    migration = new_migration(security=security)
+    migration.etcd.listed[0].flags += ["--max-txn-ops=1000", "--max-request-bytes=3000000"]
+    migration.start_etcd()
+    migration.evaluate()
+
+    problems = [error["problem"] for error in preflight_errors(migration) if error["kind"] == "request-limit"]
+
+    assert [problem.split(",")[0] for problem in problems] == [
+        "--max-request-bytes is 3000000 in etcd and 1572864 in Quorate",
+        "--max-txn-ops is 1000 in etcd and 128 in Quorate",
+    ]
+
+
+def test_check_causes_no_failed_handshake(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration(security=Security.MUTUAL_TLS).begin()
+
+    assert "TLS handshake failed" not in migration.quorate.listed[0].log()
+
+
+def test_password_is_read_from_standard_input(new_migration: Callable[..., Migration]) -> None:
+    migration = new_migration(security=Security.PASSWORDS).begin()
+    quorate = migration.quorate
+    command = [str(quorate.binary), "migrate", "check", "--user=root", "--endpoints", quorate.listed[0].client_url]
+
+    run_command(command, quorate.variables(), stdin=f"{ROOT_PASSWORD}\r\n".encode("utf-8-sig"))
+    refusal = run_command(command, quorate.variables(), stdin=b"wrong\n", code=1).text
+
+    assert "request to Quorate failed" in refusal
+    assert "--cert" not in refusal
+
+
+@pytest.mark.parametrize("kept", ["etcd", "quorate"])
+def test_finish_refers_to_existing_guides(single: Migration, kept: str) -> None:
+    if kept == "quorate":
+        single.cutover()
+
+    guides = dict(re.findall(r"`quorate docs (\S+) (\S+)`", single.finish().stdout))
+
+    assert list(guides) == ["migration", "migration-helm", "kubernetes-control-plane"]
+    for page, section in guides.items():
+        single.run("docs", page, section)

@@ -273,6 +273,10 @@ impl Connector for Dialer {
         Box::pin(async move { timeout(limit, target?.open_tcp()).await? })
     }
 
+    fn tls(&self) -> Option<&quorate_tls::Connector> {
+        self.tls.connector.as_deref()
+    }
+
     fn request_timeout(&self) -> Duration {
         self.request_timeout
     }

@@ -160,11 +160,7 @@ fn asked_password() -> &'static str {
         if std::io::stdin().is_terminal() {
             crate::terminal::secret("Password: ").unwrap_or_default()
         } else {
-            std::io::stdin()
-                .lines()
-                .next()
-                .and_then(Result::ok)
-                .unwrap_or_default()
+            crate::terminal::line().unwrap_or_default()
         }
     })
 }

@@ -40,7 +40,7 @@ pub(super) fn new_password(name: &str, interactive: bool) -> Result<String, Fail
     Ok(first)
 }
 
-/// One line of standard input, without its end.
+/// One line of standard input, without its end and without a byte order mark.
 ///
 /// # Errors
 ///
@@ -50,7 +50,10 @@ pub(super) fn line() -> Result<String, Failure> {
     let read = io::stdin().lock().read_line(&mut line);
     match read.context("cannot read standard input")? {
         0 => Err(Failure::error("unexpected end of standard input")),
-        _ => Ok(line.trim_end_matches(['\n', '\r']).to_string()),
+        _ => Ok(line
+            .trim_start_matches('\u{feff}')
+            .trim_end_matches(['\n', '\r'])
+            .to_string()),
     }
 }
 

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::CertificateDer;
@@ -12,10 +13,11 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ClientConfig, ClientConnection, SignatureScheme};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Name};
 
 use crate::connect::{AcceptAnyServer, server_name};
-use crate::{HandshakeError, Protocol};
+use crate::{Connector, HandshakeError, Protocol};
 
 /// A server's certificate, and the client certificates that it asks for. This type may change in any release.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,14 +33,23 @@ pub struct ServerProfile {
 }
 
 impl ServerProfile {
-    /// Starts a handshake with `host`, and aborts it once the server has presented its certificate. This needs no client
-    /// certificate. The caller must set a deadline.
+    /// Makes a handshake with `host`, and sends no data. The caller must set a deadline.
+    ///
+    /// The certificate of `client` only keeps the server from logging a failed handshake. The profile is the same if
+    /// that certificate is missing or rejected.
     ///
     /// # Errors
-    /// If the handshake fails before that point, or the certificate is malformed.
-    pub async fn read(host: &str, mut stream: TcpStream) -> Result<ServerProfile, HandshakeError> {
+    /// If the handshake fails before the server has presented its certificate, or that is malformed.
+    pub async fn read(
+        host: &str,
+        mut stream: TcpStream,
+        client: Option<&Connector>,
+    ) -> Result<ServerProfile, HandshakeError> {
         let provider = Protocol::default().provider();
-        let request = Arc::new(CertificateRequest::default());
+        let request = Arc::new(CertificateRequest {
+            authorities: OnceLock::new(),
+            client: client.map(Connector::client_certificate),
+        });
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
             .dangerous()
@@ -49,7 +60,9 @@ impl ServerProfile {
         // In both TLS 1.2 and 1.3, rustls handles a certificate request before it exposes the server's certificate.
         loop {
             if let Some([certificate, ..]) = connection.peer_certificates() {
-                return ServerProfile::parse(certificate, request.authorities.get().cloned());
+                let profile = ServerProfile::parse(certificate, request.authorities.get().cloned());
+                let _ = timeout(CLOSE_TIMEOUT, close(&mut connection, &mut stream)).await;
+                return profile;
             }
             advance(&mut connection, &mut stream).await?;
         }
@@ -73,13 +86,30 @@ impl ServerProfile {
     }
 }
 
-/// Sends the pending handshake messages, and processes the next bytes from the server.
-async fn advance(connection: &mut ClientConnection, stream: &mut TcpStream) -> Result<(), HandshakeError> {
+/// Completes the handshake, and closes the connection cleanly.
+async fn close(connection: &mut ClientConnection, stream: &mut TcpStream) -> Result<(), HandshakeError> {
+    while connection.is_handshaking() {
+        advance(connection, stream).await?;
+    }
+    connection.send_close_notify();
+    flush(connection, stream).await?;
+    stream.shutdown().await?;
+    // Closing a socket that has unread session tickets would reset the connection.
+    tokio::io::copy(stream, &mut tokio::io::sink()).await?;
+    Ok(())
+}
+
+async fn flush(connection: &mut ClientConnection, stream: &mut TcpStream) -> Result<(), HandshakeError> {
     let mut outgoing = Vec::new();
     while connection.wants_write() {
         connection.write_tls(&mut outgoing)?;
     }
-    stream.write_all(&outgoing).await?;
+    Ok(stream.write_all(&outgoing).await?)
+}
+
+/// Sends the pending handshake messages, and processes the next bytes from the server.
+async fn advance(connection: &mut ClientConnection, stream: &mut TcpStream) -> Result<(), HandshakeError> {
+    flush(connection, stream).await?;
 
     let mut incoming = Vec::with_capacity(4096);
     stream.read_buf(&mut incoming).await?;
@@ -107,23 +137,26 @@ fn host_of(name: &GeneralName<'_>) -> Option<String> {
     v4.or(v6).ok().map(|address| address.to_string())
 }
 
-/// Records the server's request for a client certificate, and presents none.
-#[derive(Debug, Default)]
+/// Records the server's request for a client certificate, and passes it on to `client`.
+#[derive(Debug)]
 struct CertificateRequest {
     authorities: OnceLock<Vec<String>>,
+    client: Option<Arc<dyn ResolvesClientCert>>,
 }
 
 impl ResolvesClientCert for CertificateRequest {
-    fn resolve(&self, authorities: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+    fn resolve(&self, authorities: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let names = authorities
             .iter()
             .filter_map(|name| X509Name::from_der(name).ok());
         self.authorities
             .get_or_init(|| names.map(|(_, name)| name.to_string()).collect());
-        None
+        self.client.as_ref()?.resolve(authorities, schemes)
     }
 
     fn has_certs(&self) -> bool {
-        false
+        self.client.as_ref().is_some_and(|it| it.has_certs())
     }
 }
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

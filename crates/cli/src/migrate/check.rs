@@ -1,6 +1,6 @@
 //! `quorate migrate check`, and the presentation of findings.
 
-use super::{Failure, Flags, operation_name, session};
+use super::{Failure, Flags, operation_name, revisions, session};
 use crate::snapshot::Output;
 use anyhow::ensure;
 use quorate_ctl::output;
@@ -65,9 +65,9 @@ fn to_text(pairing: &Pairing, findings: &Findings) -> String {
     let mut lines = vec![
         format!("Source:   {}", cluster_name(pairing.source())),
         format!(
-            "Replica:  {} (last measured lag: {} revisions)",
+            "Replica:  {} (last measured lag: {})",
             cluster_name(to),
-            pairing.lag()
+            revisions(pairing.lag())
         ),
     ];
     if let Some(revision) = verified_revision(pairing) {

@@ -29,13 +29,19 @@ pub(super) fn summary(kept: Side) -> &'static str {
     match kept {
         Side::New => {
             "The migration has ended, and Quorate stays in service.\n\
-             Next, on one machine at a time: stop and disable etcd and the proxy, and restart Quorate on etcd's \
-             original client URLs without --replicate-from."
+             Next, follow the steps for your setup:\n\
+             - Debian package: run `quorate-migrate-host keep-quorate` on one machine at a time.\n\
+             - Other machines: see keep-quorate in `quorate docs migration manual-setup`.\n\
+             - Helm: see the last steps of `quorate docs migration-helm live-migration`.\n\
+             - kubeadm: see the last steps of `quorate docs kubernetes-control-plane live-migration`."
         }
         Side::Old => {
             "The migration has ended, and etcd stays in service. You can stop the Quorate cluster.\n\
-             Next, on one machine at a time: stop and disable the proxy, if there is one, and restart etcd with its \
-             original --listen-client-urls."
+             Next, follow the steps for your setup:\n\
+             - Debian package: run `quorate-migrate-host keep-etcd` on one machine at a time.\n\
+             - Other machines: see keep-etcd in `quorate docs migration manual-setup`.\n\
+             - Helm: see `quorate docs migration-helm canceling-a-live-migration`.\n\
+             - kubeadm: see `quorate docs kubernetes-control-plane canceling-a-live-migration`."
         }
     }
 }

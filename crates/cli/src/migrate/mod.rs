@@ -16,12 +16,12 @@ mod session;
 mod switch;
 
 use crate::snapshot::Output;
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use quorate_ctl::{ClusterFlags, output};
 use quorate_migration::Side;
-use quorate_replicator::preflight::Request;
+use quorate_replicator::preflight::{Request, name_clusters};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -42,8 +42,8 @@ enum Action {
     /// List everything that would prevent a cutover or rollback, without changing anything
     ///
     /// While etcd serves the clients, this checks a cutover: the members, data, alarms and quotas of both clusters, the
-    /// proxies and any client that bypasses them, the TLS settings, use of the v2 API, and whether etcd can keep up
-    /// afterward. While Quorate serves them, it checks a rollback and estimates its duration.
+    /// proxies and any client that bypasses them, the TLS settings, the request limits, use of the v2 API, and whether
+    /// etcd can keep up afterward. While Quorate serves them, it checks a rollback and estimates its duration.
     #[command(after_help = help::CHECK)]
     Check {
         /// Output format
@@ -119,7 +119,7 @@ struct Consent {
 pub(crate) enum Failure {
     #[error("the preflight check failed, and nothing was changed; fix the errors, and run the command again")]
     Preflight,
-    #[error("the outcome is unknown: {0}; check `quorate status`, and run the command again")]
+    #[error("the outcome is unknown: {}; check `quorate status`, and run the command again", name_clusters(.0))]
     Unknown(String),
     #[error(
         "the change is committed, but the proxies of members {0:?} have not confirmed it, so their clients may be \
@@ -134,7 +134,11 @@ pub(crate) enum Failure {
 ///
 /// Fails with a [`Failure`] if the exit code is not 1.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
-    match options.action {
+    dispatch(options.action).await.map_err(with_cluster_names)
+}
+
+async fn dispatch(action: Action) -> anyhow::Result<()> {
+    match action {
         Action::Proxy(options) => proxy::run(*options).await,
         Action::Check { output, flags } => check::run(&flags, output).await,
         Action::Cutover {
@@ -211,5 +215,39 @@ fn operation_name(to: Side) -> &'static str {
     match to {
         Side::New => "cutover",
         Side::Old => "rollback",
+    }
+}
+
+/// A [`Failure`] already names the clusters, so it keeps its type and exit code.
+fn with_cluster_names(error: anyhow::Error) -> anyhow::Error {
+    let message = format!("{error:#}");
+    let named = name_clusters(&message);
+    if named == message { error } else { anyhow!(named) }
+}
+
+fn revisions(count: i64) -> String {
+    match count {
+        1 => "1 revision".to_owned(),
+        _ => format!("{count} revisions"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_clusters_and_keep_their_exit_code() {
+        let error = with_cluster_names(anyhow!("the old cluster is down"));
+        assert_eq!(error.to_string(), "etcd is down");
+
+        let error = with_cluster_names(Failure::Unknown("the new cluster is down".to_owned()).into());
+        assert!(error.is::<Failure>());
+        assert!(error.to_string().contains("Quorate is down"));
+    }
+
+    #[test]
+    fn one_revision_is_singular() {
+        assert_eq!([0, 1].map(revisions), ["0 revisions", "1 revision"]);
     }
 }

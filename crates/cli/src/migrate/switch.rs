@@ -1,6 +1,6 @@
 //! `quorate migrate cutover` and `quorate migrate rollback`.
 
-use super::{Consent, Failure, check, confirmations, finish, operation_name, request, session};
+use super::{Consent, Failure, check, confirmations, finish, operation_name, request, revisions, session};
 use anyhow::ensure;
 use quorate_ctl::{ClusterFlags, output};
 use quorate_migration::directive::Reports;
@@ -38,8 +38,9 @@ pub(super) async fn run(flags: &ClusterFlags, request: &Request, consent: &Conse
     if result.phase() == Phase::Ended {
         output::print_to_stderr(&format!(
             "warning: the {operation} ended the migration. If it was forced, writes after revision {} may be missing, \
-             so keep the other cluster's data directories.",
-            result.target_revision
+             so keep {}'s data directories.",
+            result.target_revision,
+            preflight::cluster_name(request.to.other())
         ));
     }
     confirmations::wait(&result, &[]).await?;
@@ -63,9 +64,9 @@ async fn prepare(pair: &Pair, pairing: &Pairing, request: &Request, consent: &Co
     if request.is_forced {
         output::print_to_stderr(&format!(
             "If etcd is unreachable, the migration ends and no rollback is possible. Any writes after revision {} \
-             may then be lost. The last measured lag was {} revisions.",
+             may then be lost. The last measured lag was {}.",
             pairing.target_revision,
-            pairing.lag()
+            revisions(pairing.lag())
         ));
     }
     if request.is_forced || !request.abandoned.is_empty() {
@@ -82,11 +83,12 @@ fn propose(current: &Pairing, request: &Request, reports: &Reports) -> Result<Pa
     } else {
         requests::abandon(current, &names, reports)?
     };
-    if request.is_forced {
-        requests::force_cutover(&remaining)
+    let next = if request.is_forced {
+        requests::force_cutover(&remaining)?
     } else {
-        requests::switch(&remaining, request.to)
-    }
+        requests::switch(&remaining, request.to)?
+    };
+    Ok(requests::defer_abandonment(current, next))
 }
 
 /// Omits the members that never had a proxy, or whose proxy an earlier command has abandoned.
@@ -133,7 +135,9 @@ mod tests {
         };
         for _ in 0..2 {
             pairing.set_phase(Phase::Following);
-            pairing = propose(&pairing, &request, &Reports::new()).unwrap();
+            let requested = propose(&pairing, &request, &Reports::new()).unwrap();
+            assert_eq!(registered(&requested, &names), registered(&pairing, &names));
+            pairing = requests::complete_abandonment(&requested);
             assert_eq!(pairing.phase(), Phase::Preparing);
             assert_eq!(registered(&pairing, &names), ["a"]);
         }

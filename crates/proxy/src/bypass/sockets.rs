@@ -1,9 +1,10 @@
 //! Reads the TCP sockets of this network namespace from Linux's `/proc`.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::{fs, io};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Socket {
@@ -41,16 +42,18 @@ pub(super) fn snapshot() -> io::Result<Snapshot> {
 }
 
 fn table() -> io::Result<BTreeSet<Socket>> {
-    let ipv4 = fs::read_to_string("/proc/net/tcp")?;
-    let ipv6 = match fs::read_to_string("/proc/net/tcp6") {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        outcome => outcome?,
-    };
-    Ok(ipv4
-        .lines()
-        .chain(ipv6.lines())
-        .filter_map(parse_socket)
-        .collect())
+    let mut sockets = parse_table(BufReader::new(File::open("/proc/net/tcp")?))?;
+    match File::open("/proc/net/tcp6") {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        file => sockets.extend(parse_table(BufReader::new(file?))?),
+    }
+    Ok(sockets)
+}
+
+/// Clients with short connections leave tens of thousands of sockets in `TIME_WAIT`, so the table is not held in memory.
+fn parse_table(table: impl BufRead) -> io::Result<BTreeSet<Socket>> {
+    let sockets = table.lines().map(|line| Ok(parse_socket(&line?)));
+    sockets.filter_map(Result::transpose).collect()
 }
 
 fn inodes(process: &Path) -> io::Result<BTreeSet<u64>> {
@@ -67,11 +70,11 @@ fn inodes(process: &Path) -> io::Result<BTreeSet<u64>> {
 }
 
 fn parse_socket(line: &str) -> Option<Socket> {
-    let columns: Vec<&str> = line.split_whitespace().collect();
-    let [_, local, remote, state, _, _, _, user, _, inode, ..] = columns[..] else {
-        return None;
-    };
-    let remote = match state {
+    // Most lines are discarded because of their state, so the rest of a line is split only after that check.
+    let mut columns = line.split_ascii_whitespace();
+    let local = columns.nth(1)?;
+    let remote = columns.next()?;
+    let remote = match columns.next()? {
         LISTENING => None,
         ESTABLISHED => Some(parse_address(remote)?),
         _ => return None,
@@ -79,8 +82,8 @@ fn parse_socket(line: &str) -> Option<Socket> {
     Some(Socket {
         local: parse_address(local)?,
         remote,
-        user: user.parse().ok()?,
-        inode: inode.parse().ok()?,
+        user: columns.nth(3)?.parse().ok()?,
+        inode: columns.nth(1)?.parse().ok()?,
     })
 }
 
@@ -111,6 +114,21 @@ const LISTENING: &str = "0A";
 #[cfg(all(test, target_endian = "little"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn closed_connections_are_skipped() {
+        let table =
+            "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
+   0: 0100007F:094B 00000000:0000 0A 00000000:00000000 00:00000000 00000000   100        0 42 1
+   1: 0100007F:9C40 0100007F:094B 06 00000000:00000000 03:00000001 00000000     0        0 0 3";
+        let listener = Socket {
+            local: "127.0.0.1:2379".parse().unwrap(),
+            remote: None,
+            user: 100,
+            inode: 42,
+        };
+        assert_eq!(parse_table(table.as_bytes()).unwrap(), [listener].into());
+    }
 
     #[test]
     fn addresses_of_both_families_are_parsed() {

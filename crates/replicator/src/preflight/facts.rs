@@ -34,6 +34,13 @@ pub(super) struct ClusterFacts {
     pub(super) used_bytes: u64,
     pub(super) quota_bytes: Option<u64>,
     pub(super) members: Vec<MemberFacts>,
+    /// A rollback does not examine them.
+    pub(super) limits: Option<Limits>,
+}
+
+pub(super) struct Limits {
+    pub(super) request_bytes: Observed<u64>,
+    pub(super) txn_ops: Observed<u64>,
 }
 
 pub(super) struct MemberFacts {

@@ -101,6 +101,15 @@ pub enum Kind {
     /// Quorate's TLS configuration may not suit every client.
     #[display("tls-risk")]
     TlsRisk,
+    /// Quorate would reject requests that etcd accepts.
+    #[display("request-limit")]
+    RequestLimit,
+    /// The request limits differ in a way that does not block a cutover.
+    #[display("request-limit-risk")]
+    RequestLimitRisk,
+    /// etcd also serves clients on its peer port, which no proxy fences.
+    #[display("peer-port")]
+    PeerPort,
     /// Clients use the v2 API.
     #[display("v2-in-use")]
     V2InUse,
@@ -152,10 +161,13 @@ impl Kind {
             | Kind::Quota
             | Kind::LeaseRenewal
             | Kind::Tls
+            | Kind::RequestLimit
             | Kind::V2InUse => operation == Operation::Cutover,
             Kind::Replication
             | Kind::Abandoned
             | Kind::TlsRisk
+            | Kind::RequestLimitRisk
+            | Kind::PeerPort
             | Kind::V2Enabled
             | Kind::Capacity
             | Kind::Tokens

@@ -9,7 +9,8 @@ use quorate_migration::{Pairing, Side};
 use quorate_proxy::control::Key;
 use tokio::time::{sleep, timeout};
 
-use super::facts::{ClusterFacts, Destination, Facts, MemberFacts, Outage, ProxyFacts, Replication};
+use super::facts::{ClusterFacts, Destination, Facts, Limits, MemberFacts, Outage, ProxyFacts, Replication};
+use super::limits::{max_request_bytes, max_txn_ops};
 use super::probe::{DEADLINE, Prober, observe};
 use crate::{Cluster, Error, Pair, unix_time};
 
@@ -20,8 +21,8 @@ pub(super) async fn facts(pair: &Pair, pairing: &Pairing, to: Side) -> Facts {
     let key = Key::of(pairing).unwrap_or_default();
     let prober = Prober { pair, key, to };
     let (mut old, mut new, auth, proxies) = tokio::join!(
-        cluster(&pair.old),
-        cluster(&pair.new),
+        cluster(&pair.old, to),
+        cluster(&pair.new, to),
         // Both clusters have the same users, and this request would be a proposal in etcd.
         observe(pair.new.call::<AuthStatusResponse>("Auth/AuthStatus", &())),
         join_all(takeover.proxies.iter().map(|proxy| prober.proxy(proxy))),
@@ -87,7 +88,7 @@ pub(super) async fn replication(pair: &Pair, first: &Pairing, to: Side) -> Repli
     state
 }
 
-async fn cluster(cluster: &Cluster) -> Result<ClusterFacts, Outage> {
+async fn cluster(cluster: &Cluster, to: Side) -> Result<ClusterFacts, Outage> {
     // The first attempt can fail because of a single member. The second one then uses another.
     let read = async {
         match cluster.revision().await {
@@ -115,7 +116,20 @@ async fn cluster(cluster: &Cluster) -> Result<ClusterFacts, Outage> {
         used_bytes: status.db_size_in_use.unsigned_abs(),
         quota_bytes,
         members: members.into_iter().map(listed_member).collect(),
+        limits: match to {
+            Side::New => Some(limits(cluster).await),
+            Side::Old => None,
+        },
     })
+}
+
+async fn limits(cluster: &Cluster) -> Limits {
+    let (request_bytes, txn_ops) =
+        tokio::join!(observe(max_request_bytes(cluster)), observe(max_txn_ops(cluster)));
+    Limits {
+        request_bytes,
+        txn_ops,
+    }
 }
 
 fn listed_member(member: Member) -> MemberFacts {

@@ -10,6 +10,7 @@ mod facts;
 mod findings;
 mod gather;
 mod judge;
+mod limits;
 mod metrics;
 mod probe;
 
@@ -61,4 +62,13 @@ pub fn cluster_name(side: Side) -> &'static str {
         Side::Old => "etcd",
         Side::New => "Quorate",
     }
+}
+
+/// Names etcd and Quorate in a message of the code that is shared with `quorate ctl follow`, whose flags call the
+/// clusters "old" and "new".
+#[must_use]
+pub fn name_clusters(message: &str) -> String {
+    message
+        .replace("the old cluster", cluster_name(Side::Old))
+        .replace("the new cluster", cluster_name(Side::New))
 }

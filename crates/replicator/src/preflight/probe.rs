@@ -156,7 +156,7 @@ impl Prober<'_> {
             return Ok(Transport::Plaintext);
         }
         let host = host_of(url).unwrap_or_default();
-        observe(ServerProfile::read(&host, stream))
+        observe(ServerProfile::read(&host, stream, self.pair.old.connector.tls()))
             .await
             .map(Transport::Tls)
     }

@@ -139,8 +139,8 @@ fn current_step(pairing: &Pairing) -> Option<String> {
                 Some(limit) => format!(", and writes are throttled to {limit} revisions/s"),
             };
             Some(format!(
-                "Preparing: {replica} is {} revisions behind{limit}.",
-                pairing.lag()
+                "Preparing: {replica} is {} behind{limit}.",
+                super::revisions(pairing.lag())
             ))
         }
         Phase::Draining => Some(format!(

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use quorate_tls::ServerProfile;
 
 use super::Judge;
-use crate::preflight::facts::{EndpointFacts, EtcdFacts, ProxyAnswer, Transport};
+use crate::preflight::cluster_name;
+use crate::preflight::facts::{EndpointFacts, EtcdFacts, Observed, ProxyAnswer, Transport};
 use crate::preflight::findings::{Kind, Operation};
 
 impl Judge<'_> {
@@ -45,7 +46,7 @@ impl Judge<'_> {
             Ok(false) => return,
             Ok(true) => self.report(
                 Kind::Tokens,
-                "authentication tokens become invalid when the clients move to the other cluster",
+                format!("authentication tokens become invalid when the clients move to {}", cluster_name(self.request.to)),
                 fix,
             ),
             Err(reason) => self.report(
@@ -68,6 +69,56 @@ impl Judge<'_> {
                 } else {
                     "do not add users or change passwords until the migration is finished, or set them again after a rollback"
                 },
+            );
+        }
+    }
+
+    pub(super) fn request_limits(&mut self) {
+        if let (Ok(old), Ok(new)) = (&self.facts.old, &self.facts.new)
+            && let (Some(old), Some(new)) = (&old.limits, &new.limits)
+        {
+            self.request_limit(
+                "--max-request-bytes",
+                &old.request_bytes,
+                &new.request_bytes,
+                HIGHEST_REQUEST_LIMIT,
+            );
+            self.request_limit("--max-txn-ops", &old.txn_ops, &new.txn_ops, u64::MAX);
+        }
+    }
+
+    /// `highest` is the highest value that Quorate supports.
+    fn request_limit(&mut self, flag: &str, old: &Observed<u64>, new: &Observed<u64>, highest: u64) {
+        let (old, new) = match (old, new) {
+            (Ok(old), Ok(new)) => (*old, *new),
+            (Err(reason), _) | (_, Err(reason)) => {
+                return self.report(
+                    Kind::Unchecked,
+                    format!("could not compare {flag} of etcd and Quorate ({reason})"),
+                    "make sure that both clusters use the same value",
+                );
+            }
+        };
+        let difference = format!("{flag} is {old} in etcd and {new} in Quorate");
+        let goal = old.min(highest);
+        if new < goal {
+            self.report(
+                Kind::RequestLimit,
+                format!("{difference}, so Quorate would reject requests that etcd accepts"),
+                format!("restart every Quorate member with {flag}={goal}"),
+            );
+        } else if new < old {
+            self.report(
+                Kind::RequestLimitRisk,
+                format!("{difference}, which supports no higher value"),
+                "make sure that no client sends larger requests",
+            );
+        } else if new > old {
+            // The existing clients stay within etcd's limit.
+            self.report(
+                Kind::RequestLimitRisk,
+                format!("{difference}, so a write that only Quorate accepts would block a rollback"),
+                "use the same value in both clusters until the migration is finished",
             );
         }
     }
@@ -113,12 +164,30 @@ impl Judge<'_> {
                 format!("the proxy of etcd member {name:?} cannot reach Quorate at {url} ({reason})"),
                 "start that Quorate member, or correct the proxy's --endpoints",
             ),
+            (Err(reason), Ok(Transport::Tls(new))) if reason.contains("not valid for name") => {
+                self.name_mismatch(name, answer, url, new);
+            }
             (Err(reason), Ok(_)) => self.report(
                 Kind::Endpoint,
                 format!("a client of etcd member {name:?} cannot use Quorate at {url} ({reason})"),
                 "check that this Quorate member is healthy, that its --cert-file is signed by etcd's CA, and that its \
                  --trusted-ca-file and --client-cert-auth match etcd's",
             ),
+        }
+    }
+
+    /// Reports a trial connection that failed because of the certificate's names, unless another error lists them.
+    fn name_mismatch(&mut self, name: &str, answer: &ProxyAnswer, url: &str, new: &ServerProfile) {
+        let are_names_listed = answer.etcd.as_ref().is_ok_and(
+            |etcd| matches!(&etcd.transport, Ok(Transport::Tls(old)) if !missing_names(old, new).is_empty()),
+        );
+        // In a failover, that list is only a warning.
+        if !are_names_listed || self.operation == Operation::Failover {
+            self.report(
+                Kind::Endpoint,
+                format!("the certificate of Quorate at {url} is not valid for the client URL of etcd member {name:?}"),
+                "add the host of that client URL to Quorate's certificate",
+            );
         }
     }
 
@@ -152,8 +221,7 @@ impl Judge<'_> {
     }
 
     fn server_certificate(&mut self, name: &str, url: &str, old: &ServerProfile, new: &ServerProfile) {
-        let mut missing = old.names.clone();
-        missing.retain(|name| !new.names.iter().any(|pattern| covers(pattern, name)));
+        let missing = missing_names(old, new);
         if !missing.is_empty() {
             self.report(
                 Kind::Tls,
@@ -213,6 +281,12 @@ impl Judge<'_> {
     }
 }
 
+fn missing_names(old: &ServerProfile, new: &ServerProfile) -> Vec<String> {
+    let mut missing = old.names.clone();
+    missing.retain(|name| !new.names.iter().any(|pattern| covers(pattern, name)));
+    missing
+}
+
 /// Returns true if a certificate for `pattern` is valid for `name`. A wildcard matches exactly one DNS label.
 fn covers(pattern: &str, name: &str) -> bool {
     match (pattern.strip_prefix("*."), name.split_once('.')) {
@@ -222,3 +296,5 @@ fn covers(pattern: &str, name: &str) -> bool {
 }
 
 const SECONDS_PER_WEEK: i64 = 7 * 24 * 60 * 60;
+/// Quorate caps `--max-request-bytes` at this value.
+const HIGHEST_REQUEST_LIMIT: u64 = 10 << 20;

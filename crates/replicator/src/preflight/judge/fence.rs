@@ -24,6 +24,20 @@ impl Judge<'_> {
         }
     }
 
+    /// Such clients cannot be detected. The socket table does not distinguish them from a peer on the same machine or
+    /// behind NAT, and etcd's metrics do not distinguish the ports.
+    pub(super) fn peer_port(&mut self) {
+        if let Ok(etcd) = &self.facts.old
+            && (etcd.version.starts_with("3.4.") || etcd.version.starts_with("3.5."))
+        {
+            self.report(
+                Kind::PeerPort,
+                "etcd 3.4 and 3.5 can also serve clients on the peer port, and such clients would not move to Quorate",
+                "make sure that no client uses one of etcd's peer URLs as its endpoint",
+            );
+        }
+    }
+
     fn abandoned(&mut self, name: &str) {
         let proxy = self.facts.proxies.iter().find(|it| it.name == name);
         let member = self.facts.etcd_members().find(|it| it.name == name);

@@ -9,7 +9,7 @@ use quorate_migration::{Pairing, Side, Takeover};
 
 use super::facts::{ClusterFacts, Facts, Outage, Replication};
 use super::findings::{Finding, Findings, Kind, Operation};
-use super::{Request, cluster_name};
+use super::{Request, cluster_name, name_clusters};
 
 pub(super) fn judge(facts: &Facts, pairing: &Pairing, request: &Request) -> Findings {
     let is_etcd_lost = matches!(facts.old, Err(Outage::Unreachable(_)));
@@ -38,6 +38,8 @@ pub(super) fn judge(facts: &Facts, pairing: &Pairing, request: &Request) -> Find
         judge.clients();
     }
     if operation == Operation::Cutover {
+        judge.peer_port();
+        judge.request_limits();
         judge.capacity(takeover.write_rate, old_capacity);
     }
 
@@ -212,8 +214,8 @@ impl<'a> Judge<'a> {
         let finding = Finding {
             severity: kind.severity(self.operation),
             kind,
-            problem: problem.into(),
-            fix: fix.into(),
+            problem: name_clusters(&problem.into()),
+            fix: name_clusters(&fix.into()),
         };
         // Several proxies can lead to the same Quorate member.
         if !self.findings.contains(&finding) {

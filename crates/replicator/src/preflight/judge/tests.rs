@@ -72,6 +72,10 @@ fn other_problems_block_only_a_cutover() {
             it.endpoint().identity.as_mut().unwrap().is_paired = false
         }),
         (Kind::Endpoint, |it| it.endpoint().identity = Err(reason())),
+        (Kind::RequestLimit, |it| limits(it.etcd()).txn_ops = Ok(129)),
+        (Kind::RequestLimit, |it| {
+            limits(it.quorate()).request_bytes = Ok(1000)
+        }),
         (Kind::V2InUse, |it| it.metrics().has_v2_requests = true),
     ];
     for (kind, change) in cases {
@@ -102,6 +106,30 @@ fn tls_settings_must_suit_the_existing_clients() {
 }
 
 #[test]
+fn a_missing_name_causes_exactly_one_error() {
+    let mut scenario = Scenario::new(Side::New);
+    scenario.endpoint().identity = Err("certificate not valid for name \"a\"".to_owned());
+    assert_eq!(scenario.errors(), [Kind::Endpoint]);
+
+    scenario.profile().names.clear();
+    assert_eq!(scenario.errors(), [Kind::Tls]);
+
+    scenario.request.is_forced = true;
+    scenario.lose_etcd();
+    assert_eq!(scenario.errors(), [Kind::Endpoint]);
+}
+
+#[test]
+fn relayed_problems_name_etcd_and_quorate() {
+    let mut scenario = Scenario::new(Side::New);
+    scenario.pairing.problems = vec!["the old cluster is ahead; check the new cluster".to_owned()];
+    assert_eq!(
+        scenario.judge().all[0].to_string(),
+        "the replicator reports: etcd is ahead; check Quorate"
+    );
+}
+
+#[test]
 fn risks_and_skipped_checks_are_warnings() {
     let cases: &[(Kind, Change)] = &[
         (Kind::Unchecked, |it| it.etcd().quota_bytes = None),
@@ -113,6 +141,14 @@ fn risks_and_skipped_checks_are_warnings() {
         (Kind::Unchecked, |it| {
             it.proxy().inspection.cannot_check = Some(reason())
         }),
+        (Kind::Unchecked, |it| limits(it.etcd()).txn_ops = Err(reason())),
+        (Kind::RequestLimitRisk, |it| {
+            limits(it.quorate()).txn_ops = Ok(129)
+        }),
+        (Kind::RequestLimitRisk, |it| {
+            limits(it.etcd()).request_bytes = Ok(32 << 20)
+        }),
+        (Kind::PeerPort, |it| it.etcd().version = "3.5.16".to_owned()),
         (Kind::Capacity, |it| it.takeover().write_rate = 401),
         (Kind::V2Enabled, |it| it.etcd_member().is_v2_enabled = Ok(true)),
         (Kind::TlsRisk, |it| it.profile().issuer = "CN=other".to_owned()),
@@ -139,7 +175,13 @@ fn all_findings_are_reported_with_errors_first() {
         .push("a client is connected; stop it".to_owned());
     assert_eq!(
         scenario.kinds(),
-        [Kind::Bypass, Kind::Tls, Kind::Tokens, Kind::Passwords]
+        [
+            Kind::Bypass,
+            Kind::Tls,
+            Kind::Tokens,
+            Kind::Passwords,
+            Kind::PeerPort
+        ]
     );
     assert_eq!(scenario.judge().all[0].fix, "stop it");
 }
@@ -296,12 +338,20 @@ impl Scenario {
 
 fn cluster() -> ClusterFacts {
     ClusterFacts {
-        version: "3.5.16".to_owned(),
+        version: "3.6.4".to_owned(),
         alarms: Vec::new(),
+        limits: Some(Limits {
+            request_bytes: Ok(10 << 20),
+            txn_ops: Ok(128),
+        }),
         used_bytes: 10,
         quota_bytes: Some(100),
         members: vec![member(1, "a"), member(2, "b")],
     }
+}
+
+fn limits(cluster: &mut ClusterFacts) -> &mut Limits {
+    cluster.limits.as_mut().unwrap()
 }
 
 fn member(id: u64, name: &str) -> MemberFacts {
