@@ -100,6 +100,9 @@ pub struct Takeover {
     /// Present while the new cluster's data is incomplete. The keyspace maintains it, and ignores the value in an entry.
     #[prost(message, optional, tag = "10")]
     pub load: Option<LoadState>,
+    /// The names of the proxies that are removed once the requested cutover or rollback has passed its preflight check.
+    #[prost(string, repeated, tag = "11")]
+    pub to_abandon: Vec<String>,
 }
 
 /// A random key that the new cluster shares with its proxies. `Debug` does not print it.

@@ -58,6 +58,7 @@ fn advance(current: &Pairing, phase: Phase, source: Side) -> Pairing {
         if !matches!(phase, Phase::Preparing | Phase::Draining) {
             takeover.is_forced = false;
             takeover.write_limit = None;
+            takeover.to_abandon.clear();
         }
     }
     next

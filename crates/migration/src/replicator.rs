@@ -10,6 +10,7 @@
 //! cannot commit anything, and a confirmation counts only for the attempt that asked for it.
 
 use crate::directive::{Directive, ForcedRollback, Reports, reached};
+use crate::requests::{check_abandoned, complete_abandonment};
 use crate::{Pairing, Phase, Side, advance};
 
 /// What the replicator does next.
@@ -30,6 +31,7 @@ pub enum Task {
     /// [`is_overridden`] holds.
     Replicate,
     /// Runs the preflight check and reduces the lag, while clients still write. Ends with [`Outcome::Prepared`].
+    /// If the request abandons proxies, it first runs only the check, and ends with [`Outcome::Reported`].
     Prepare,
     /// Sends the directive to the proxies until none is [lagging](Directive::lagging) or time is up. Ends with
     /// [`Outcome::Reported`]. It must never fail with [`Abort::Unreachable`], which a forced cutover waives.
@@ -133,6 +135,7 @@ pub fn decide(pairing: &Pairing, outcome: Outcome) -> Decision {
         (Phase::Following, _) => Decision::Run(Task::Replicate),
 
         (Phase::Preparing, Outcome::Stored) => Decision::Run(Task::Prepare),
+        (Phase::Preparing, Outcome::Reported(reports)) => abandon(pairing, &reports),
         (Phase::Preparing, Outcome::Prepared) => enter(Phase::Draining),
         (Phase::Preparing, Outcome::Failed(reason)) if is_waived(pairing, &reason) => enter(Phase::Draining),
         (Phase::Preparing, Outcome::Failed(reason)) => Decision::Store(aborted(pairing, &reason)),
@@ -153,6 +156,17 @@ pub fn is_overridden(pairing: &Pairing, reports: &Reports) -> bool {
     };
     let overrides = |it: &Directive| it.forced_rollback() == ForcedRollback::Committed && it.supersedes(&own);
     pairing.source() == Side::New && reached(reports).any(overrides)
+}
+
+/// Stores the same state as an abandonment that is followed by a request, so the preparation starts over.
+fn abandon(pairing: &Pairing, reports: &Reports) -> Decision {
+    let takeover = pairing.takeover.clone().unwrap_or_default();
+    Decision::Store(
+        match check_abandoned(&takeover.proxies, &takeover.to_abandon, reports) {
+            Ok(()) => complete_abandonment(pairing),
+            Err(refusal) => aborted(pairing, &Abort::Problem(refusal.to_string())),
+        },
+    )
 }
 
 fn drain(pairing: &Pairing, outcome: Outcome) -> Decision {
@@ -231,4 +245,38 @@ fn is_waived(pairing: &Pairing, reason: &Abort) -> bool {
         .as_ref()
         .is_some_and(|takeover| takeover.is_forced);
     is_forced && *reason == Abort::Unreachable(Side::Old)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Contact, Proxy, requests};
+
+    #[test]
+    fn a_proxy_is_abandoned_only_if_the_preflight_check_passes() {
+        let proxies = ["a", "b"].map(|name| Proxy {
+            name: name.to_owned(),
+            ..Proxy::default()
+        });
+        let mut idle = Pairing::default();
+        idle.set_phase(Phase::Following);
+        idle.takeover.get_or_insert_default().proxies = proxies.to_vec();
+        let remaining = requests::abandon(&idle, &["b".to_owned()], &Reports::new()).unwrap();
+        let request = requests::defer_abandonment(&idle, requests::switch(&remaining, Side::New).unwrap());
+
+        let returned = [("b".to_owned(), Contact::Reached(Directive::default()))];
+        for (outcome, phase, kept) in [
+            (Outcome::Failed(Abort::NotFenced), Phase::Settling, 2),
+            (Outcome::Reported(returned.into()), Phase::Settling, 2),
+            (Outcome::Reported(Reports::new()), Phase::Preparing, 1),
+        ] {
+            let Decision::Store(next) = decide(&request, outcome) else {
+                panic!("nothing was stored");
+            };
+            assert_eq!(next.phase(), phase);
+            let takeover = next.takeover.unwrap();
+            assert_eq!(takeover.proxies, proxies[..kept]);
+            assert!(takeover.to_abandon.is_empty());
+        }
+    }
 }

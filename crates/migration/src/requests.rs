@@ -107,6 +107,33 @@ pub fn abandon(current: &Pairing, names: &[String], reports: &Reports) -> Result
     Ok(next)
 }
 
+/// Keeps the proxies that `request` abandons until the replicator's preflight check has passed.
+///
+/// They could not be added back after a failure, for the reason given at [`register`].
+#[must_use]
+pub fn defer_abandonment(current: &Pairing, mut request: Pairing) -> Pairing {
+    if let (Some(before), Some(after)) = (&current.takeover, &mut request.takeover) {
+        let removed = before
+            .proxies
+            .iter()
+            .filter(|proxy| !after.proxies.contains(proxy));
+        after.to_abandon = removed.map(|proxy| proxy.name.clone()).collect();
+        after.proxies.clone_from(&before.proxies);
+    }
+    request
+}
+
+/// Removes the proxies that [`defer_abandonment`] has kept.
+#[must_use]
+pub fn complete_abandonment(current: &Pairing) -> Pairing {
+    let mut next = advance(current, current.phase(), current.source());
+    if let Some(takeover) = &mut next.takeover {
+        let names = std::mem::take(&mut takeover.to_abandon);
+        takeover.proxies.retain(|proxy| !names.contains(&proxy.name));
+    }
+    next
+}
+
 /// Ends the migration. The source stays in service, and the replica stays fenced.
 ///
 /// # Errors

@@ -38,6 +38,11 @@ pub trait Connector {
 
     /// Returns the flags that set the credentials, for error messages.
     fn login_flags(&self) -> &'static str;
+
+    /// Returns the TLS settings, which include any client certificate.
+    fn tls(&self) -> Option<&quorate_tls::Connector> {
+        None
+    }
 }
 
 /// A route to one member.

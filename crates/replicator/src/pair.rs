@@ -44,6 +44,12 @@ impl Pair {
         }
     }
 
+    /// Returns a number that grows while data is compared or downloaded.
+    pub(crate) fn work_done(&self) -> u64 {
+        let downloaded = self.snapshots.as_ref().map_or(0, |store| store.received_bytes());
+        self.old.steps.get() + self.new.steps.get() + downloaded
+    }
+
     /// Returns the source and the replica.
     pub fn source_and_replica(&self, source: Side) -> (&Cluster, &Cluster) {
         match source {

@@ -358,7 +358,7 @@ impl Server {
 
     fn host_replicator(&mut self, router: Arc<dyn RequestHandler>, connections: &Arc<ClientConnections>) {
         let is_chosen = watch::Sender::new(false);
-        let (host, listener) = ReplicatorHost::new(is_chosen.subscribe());
+        let (host, listener) = ReplicatorHost::new(&self.node, is_chosen.subscribe());
         self.replicator_host = Some(host);
         self.spawn(hosting::choose_host(Arc::clone(&self.node), is_chosen));
 

@@ -13,6 +13,7 @@ use std::io::{self, Seek, Write};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -25,6 +26,7 @@ pub(crate) struct Downloads {
     /// The free space that a download must leave.
     reserved_bytes: u64,
     remedy: &'static str,
+    received_bytes: Arc<AtomicU64>,
 }
 
 impl Downloads {
@@ -34,6 +36,7 @@ impl Downloads {
             directory,
             reserved_bytes: MEMBER_RESERVE_BYTES,
             remedy: "free up space on that volume, or defragment etcd",
+            received_bytes: Arc::default(),
         }
     }
 
@@ -43,6 +46,7 @@ impl Downloads {
             directory: std::env::temp_dir(),
             reserved_bytes: 0,
             remedy: "set TMPDIR to a directory with enough free space",
+            received_bytes: Arc::default(),
         }
     }
 
@@ -59,6 +63,8 @@ impl Downloads {
         let mut buffer = first.blob.to_vec();
         while let Some(message) = next_message(&mut stream).await? {
             buffer.extend_from_slice(&message.blob);
+            self.received_bytes
+                .fetch_add(message.blob.len() as u64, Ordering::Relaxed);
             if buffer.len() >= WRITE_BYTES {
                 file = self.append(file, std::mem::take(&mut buffer)).await?;
             }
@@ -119,6 +125,10 @@ impl SnapshotStore for Downloads {
                 .await?
                 .map_err(io::Error::other)
         })
+    }
+
+    fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     fn download(

@@ -26,6 +26,20 @@ pub(super) async fn supervise(server: &Server, old: Option<&OldCluster>) -> Infa
             never = keep_running(host, old) => match never {},
             () = host.until_dismissed() => tracing::info!("stopping the replicator on this member"),
         }
+        until_files_are_usable(host, old).await;
+    }
+}
+
+/// A member that was dismissed because of its files is not chosen again until it has read them.
+async fn until_files_are_usable(host: &ReplicatorHost, old: &OldCluster) {
+    loop {
+        let old = old.clone();
+        let outcome = on_own_thread(move || ready(old.client().map(drop))).await;
+        host.report_files(&outcome);
+        if outcome.is_ok() {
+            return;
+        }
+        tokio::time::sleep(RESTART_DELAY).await;
     }
 }
 
@@ -41,8 +55,10 @@ async fn keep_running(host: &ReplicatorHost, old: &OldCluster) -> Infallible {
 }
 
 async fn replicate(host: ReplicatorHost, old: OldCluster) -> anyhow::Result<()> {
+    let client = old.client();
+    host.report_files(&client);
     let new = connector::in_process(move || ready(host.connect()));
-    let pair = Pair::new(old.client()?, new).with_snapshots(Rc::new(old.downloads));
+    let pair = Pair::new(client?, new).with_snapshots(Rc::new(old.downloads));
     quorate_replicator::host(&pair).await;
     Ok(())
 }

@@ -24,6 +24,7 @@ fn pairing() -> Pairing {
         is_diverged: true,
         write_rate: 4,
         old_capacity: Some(5),
+        to_abandon: Vec::new(),
         load: None,
     };
     Pairing {

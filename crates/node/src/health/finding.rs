@@ -274,9 +274,8 @@ causes! {
         "Start all members, and wait for the load to complete. The source keeps serving its clients.";
     /// The replicator of a live migration is not running, or reports a problem.
     MigrationStalled = "migration_stalled",
-        "The source keeps serving its clients. Start all members, and fix the replicator's problems, which \
-         are in the leader's log and which `quorate status` shows to root. If you use `quorate ctl follow run`, \
-         start it, and check `quorate ctl follow status`.";
+        "The source keeps serving its clients. Start all members, and fix the problems in the replicator's log. \
+         With --replicate-from, that is normally the leader's log.";
     /// The two clusters of a live migration have different data.
     MigrationDiverged = "migration_diverged",
         "The source keeps serving its clients. Stop any client that writes to the replica, and run \
@@ -288,7 +287,7 @@ causes! {
     /// The cluster is configured as a replica, but has its own data.
     MigrationSkipped = "migration_skipped",
         "A recovery or restore also has this effect, because it ends a live migration. If this cluster should \
-         serve the clients, stop the other cluster and remove --replicate-from. If the other cluster serves them, \
+         serve the clients, stop etcd and remove --replicate-from. If etcd serves them, \
          keep clients away from this one, and replace it with a cluster that has empty data directories and a new \
          backup location.";
     /// A live migration has ended in favor of the other cluster.

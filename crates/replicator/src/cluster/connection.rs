@@ -8,6 +8,7 @@ use crate::data::users::FOLLOWER;
 use crate::{Address, Error, Result, Service, Token, staggered};
 use futures::StreamExt;
 use prost::Message;
+use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::RangeResponse;
 use quorate_migration::Side;
 use std::cell::Cell;
@@ -153,9 +154,14 @@ impl Cluster {
             }
         }
         let flags = self.connector.login_flags();
+        let remedy = if reason.contains(EtcdError::AuthFailed.message()) {
+            "check the name and password, and use"
+        } else {
+            "use"
+        };
         Err(Error::Login {
             side: self.side,
-            reason: format!("{reason}; use {flags} to authenticate as a user with the root role"),
+            reason: format!("{reason}; {remedy} {flags} to authenticate as a user with the root role"),
         })
     }
 

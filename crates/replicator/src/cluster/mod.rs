@@ -56,6 +56,8 @@ pub struct Cluster {
     oldest: Cell<i64>,
     /// The users as they were last read with their passwords.
     pub(crate) known_users: RefCell<Option<Users>>,
+    /// The number of calls of [`Self::note_progress`].
+    pub(crate) steps: Cell<u64>,
 }
 
 impl Cluster {
@@ -79,7 +81,13 @@ impl Cluster {
             id: Cell::default(),
             oldest: Cell::new(1),
             known_users: RefCell::default(),
+            steps: Cell::default(),
         }
+    }
+
+    /// Records a step of work whose duration depends on the amount of data.
+    pub(crate) fn note_progress(&self) {
+        self.steps.update(|count| count + 1);
     }
 
     /// Expects this ID from now on, and discards what is known about a cluster that had another one.

@@ -14,6 +14,7 @@ use quorate_etcd_api::mvccpb::KeyValue;
 use quorate_kv::LeaseId;
 use quorate_kv::follow::{Pairing, Side};
 use quorate_kv::load::PLACEHOLDER_TTL_SECS;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio::try_join;
@@ -52,6 +53,7 @@ impl Pair {
                 page => page?,
             };
             count += page.keys;
+            source.note_progress();
             match page.next_start {
                 Some(next) => start = next,
                 None => return Ok((revision, count)),
@@ -118,7 +120,16 @@ impl Pair {
 
     pub(super) async fn ttl_mismatches(&self) -> Result<Vec<TtlMismatch>> {
         let ids = self.new.leases().await?;
-        let (old, new) = try_join!(self.old.times_to_live(&ids), self.new.times_to_live(&ids))?;
+        let mut mismatches = Vec::new();
+        for page in Vec::from_iter(ids).chunks(PAGE_LEASES) {
+            mismatches.extend(self.compare_ttls(&page.iter().copied().collect()).await?);
+            self.old.note_progress();
+        }
+        Ok(mismatches)
+    }
+
+    async fn compare_ttls(&self, ids: &BTreeSet<LeaseId>) -> Result<Vec<TtlMismatch>> {
+        let (old, new) = try_join!(self.old.times_to_live(ids), self.new.times_to_live(ids))?;
         let mut mismatches = Vec::new();
         for (id, new_ttl) in new {
             match old.get(&id) {
@@ -233,5 +244,6 @@ fn quote(key: &[u8]) -> String {
 
 /// A page has at most 100 MB with values of the largest default size.
 const PAGE_KEYS: i64 = 64;
+const PAGE_LEASES: usize = 1000;
 /// The old cluster works on a comparison for at most a quarter of the time.
 const PAUSE_FACTOR: u32 = 3;

@@ -21,6 +21,11 @@ pub trait SnapshotStore {
         stream: Streaming<SnapshotResponse>,
     ) -> LocalBoxFuture<'_, io::Result<Vec<(String, String)>>>;
 
+    /// Returns the bytes received so far, over all snapshots. Only a migration with a takeover needs this.
+    fn received_bytes(&self) -> u64 {
+        0
+    }
+
     /// Stores the snapshot until the result is dropped. Only a migration with a takeover needs this.
     fn download(
         &self,

@@ -1,6 +1,7 @@
 //! The replicator that runs in the leader of a cluster started with `--replicate-from`.
 
 use super::{HEARTBEAT, Job, Replicator};
+use crate::preflight::name_clusters;
 use crate::{Error, Pair, Result};
 use quorate_migration::{Pairing, Phase, ProxySecret, Side, Takeover};
 use std::time::Duration;
@@ -53,7 +54,7 @@ async fn begin(replicator: &Replicator<'_>, found: Pairing) -> Result<()> {
         ..Pairing::default()
     };
     if let Err(error) = check_source(pair).await {
-        next.problems = vec![error.to_string()];
+        next.problems = vec![name_clusters(&error.to_string())];
         pair.new.store(found.epoch, next).await?;
         replicator.problems.set(Job::Drive, error.to_string());
         sleep(RETRY_PAUSE).await;
@@ -76,8 +77,9 @@ async fn check_source(pair: &Pair) -> Result<()> {
     pair.check_quota(Side::Old, Side::New).await?;
     if !pair.old.is_open().await? {
         return Err(Error::Configuration(
-            "the old cluster is fenced by `quorate ctl follow`, so its data may be outdated; roll back and end \
-             that migration first".to_owned(),
+            "etcd is fenced by `quorate ctl follow`, so its data may be outdated; roll back and end \
+             that migration first"
+                .to_owned(),
         ));
     }
     Ok(())

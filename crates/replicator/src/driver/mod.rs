@@ -11,11 +11,15 @@ mod problems;
 mod proxies;
 mod rates;
 mod replicate;
+#[cfg(test)]
+mod tests;
+mod voters;
 
 pub use hosted::host;
 pub(crate) use problems::{Job, Problems};
 
 use crate::data::Replication;
+use crate::preflight::name_clusters;
 use crate::{Cluster, Error, Pair, Result};
 use quorate_migration::replicator::{Decision, Outcome, Task, decide, take_over};
 use quorate_migration::{Pairing, Phase, Side, Takeover};
@@ -277,6 +281,9 @@ impl<'a> Driver<'a> {
         }
         let mut problems = self.problems.list();
         problems.extend(progress.warning);
+        if self.has_takeover() {
+            problems = problems.iter().map(|problem| name_clusters(problem)).collect();
+        }
         Pairing {
             target_revision: progress.replica_revision,
             equal_revision: progress.equal_revision,

@@ -2,8 +2,8 @@
 
 use super::{Driver, HEARTBEAT, Job};
 use crate::{Error, Renewals, Result, preflight};
-use futures::future::join_all;
 use quorate_migration::replicator::{Abort, Outcome, is_overridden};
+use quorate_migration::requests::complete_abandonment;
 use quorate_migration::{Side, throttle};
 use std::time::Duration;
 use tokio::select;
@@ -22,6 +22,8 @@ impl Driver<'_> {
         self.update_takeover(|takeover| takeover.write_limit = plan.write_limit);
 
         select! {
+            // The snapshot store of `quorate ctl follow` does not report its progress.
+            error = until_idle(|| self.pair.work_done()), if self.has_takeover() => Err(error),
             error = Box::pin(self.replay(|| ())) => Err(error),
             outcome = Box::pin(self.check_and_catch_up()) => outcome,
         }
@@ -29,8 +31,15 @@ impl Driver<'_> {
 
     async fn check_and_catch_up(&self) -> Result<Outcome> {
         let (source, replica) = self.source_and_replica();
-        if self.has_takeover() {
-            let findings = preflight::run(self.pair, &self.current(), replica.side).await;
+        let pairing = self.current();
+        if let Some(takeover) = &pairing.takeover {
+            if !takeover.to_abandon.is_empty() {
+                return Ok(self.check_abandonment().await);
+            }
+            let (findings, probes) = tokio::join!(
+                preflight::run(self.pair, &pairing, replica.side),
+                self.probe_old_members()
+            );
             match findings.abort() {
                 Some(Abort::Unreachable(Side::Old)) => {
                     return Err(self
@@ -39,7 +48,7 @@ impl Driver<'_> {
                         .unreachable("it has no quorum; start its members, and retry".to_owned()));
                 }
                 Some(reason) => return Ok(Outcome::Failed(reason)),
-                None => self.connect_to_old_voters().await,
+                None => self.connect_to_old_voters(takeover, &probes).await?,
             }
         } else {
             self.pair.check_without_proxies(&self.current()).await?;
@@ -59,14 +68,19 @@ impl Driver<'_> {
         Ok(Outcome::Prepared)
     }
 
-    /// Keeps the members that commit a proposal. The preflight check has decided whether the others may be missing.
-    async fn connect_to_old_voters(&self) {
-        let probes = self
-            .old_members()
-            .into_iter()
-            .map(async |member| member.alarms().await.is_ok().then_some(member));
-        self.old_voters
-            .set(join_all(probes).await.into_iter().flatten().collect());
+    /// Checks the request as if its proxies had been abandoned, and then asks them once more.
+    async fn check_abandonment(&self) -> Outcome {
+        let remaining = complete_abandonment(&self.current());
+        let is_forced = remaining.takeover.as_ref().is_some_and(|it| it.is_forced);
+        match preflight::run(self.pair, &remaining, self.source().other())
+            .await
+            .abort()
+        {
+            Some(Abort::Unreachable(Side::Old)) if is_forced => {}
+            Some(reason) => return Outcome::Failed(reason),
+            None => {}
+        }
+        Outcome::Reported(self.push_directive().await)
     }
 
     /// Waits until replication and verification are only a moment behind. Any backlog is acceptable while it shrinks.
@@ -101,6 +115,8 @@ impl Driver<'_> {
         let mut last_progress = Instant::now();
         while last_progress.elapsed() < STALL_TIMEOUT {
             sleep(PROGRESS_INTERVAL).await;
+            // This loop has its own deadline.
+            self.pair.old.note_progress();
             let now = self.current();
             let replicated = now.target_revision - before.target_revision;
             let written = now.source_revision - before.source_revision;
@@ -125,7 +141,7 @@ impl Driver<'_> {
             .first()
             .map_or("reduce the write rate, and retry", String::as_str);
         Error::Failed(format!(
-            "timed out waiting for {replica} to catch up: its lag of {} revisions has not decreased for \
+            "timed out waiting for {replica} to catch up: its revision lag of {} has not decreased for \
              {STALL_TIMEOUT:?}; {remedy}",
             before.lag()
         ))
@@ -145,9 +161,41 @@ impl Driver<'_> {
     }
 }
 
+/// Returns once a counter has stopped changing. A fixed deadline would rule out large clusters.
+async fn until_idle(work_done: impl Fn() -> u64) -> Error {
+    let mut last_progress = Instant::now();
+    while last_progress.elapsed() < IDLE_TIMEOUT {
+        let before = work_done();
+        sleep(PROGRESS_INTERVAL).await;
+        if work_done() != before {
+            last_progress = Instant::now();
+        }
+    }
+    Error::Failed(format!(
+        "comparing the keys, users and leases has made no progress for {IDLE_TIMEOUT:?}; check the disks and \
+         logs of etcd and of Quorate's leader, and retry"
+    ))
+}
+
 const POLL: Duration = Duration::from_millis(20);
 /// Clients are paused only when the replica is less than this far behind.
 const MAX_LAG: Duration = Duration::from_secs(1);
 const PREFERRED_LAG: Duration = Duration::from_millis(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Long enough to verify the checksum of a large snapshot.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_deadline_counts_from_the_last_progress() {
+        for busy in [Duration::ZERO, 10 * IDLE_TIMEOUT] {
+            let start = Instant::now();
+            until_idle(|| start.elapsed().min(busy).as_secs()).await;
+            assert!(start.elapsed().abs_diff(busy + IDLE_TIMEOUT) <= PROGRESS_INTERVAL);
+        }
+    }
+}

@@ -104,7 +104,11 @@ async fn change_password(node: &Node, hash: &[u8], record: &Record) -> Result<()
     ) {
         return Err(Status::unavailable(NO_QUORUM));
     }
-    match tokio::time::timeout(STEP_TIMEOUT, node.propose(Caller::Member, Command::Auth(command))).await {
+    let change = async {
+        node.protect_migration_login(&Caller::Member, &command).await?;
+        node.propose(Caller::Member, Command::Auth(command)).await
+    };
+    match tokio::time::timeout(STEP_TIMEOUT, change).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) if is_etcd_error(&status, EtcdError::UserNotFound) => {
             Err(Status::failed_precondition(NO_ROOT))

@@ -4,6 +4,7 @@
 //! - The replicator's problems can name keys and users. Only [`problems_for`] and [`problems_for_peers`] quote them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate::NodeId;
@@ -28,6 +29,7 @@ pub(crate) async fn report_findings(node: Arc<Node>) {
             // Without a leader, a stalled replicator is only a symptom.
             let is_explained = |it: &Finding| it.cause == Cause::MigrationStalled && !node.has_leader();
             findings.extend(of_cluster(&state, Instant::now()).filter(|it| !is_explained(it)));
+            findings.extend(of_load(&state));
         }
         node.replica().set_findings("migration", findings);
         if state.stage() == Stage::Absent {
@@ -42,8 +44,7 @@ fn of_cluster(state: &State, now: Instant) -> Option<Finding> {
         Stage::Absent | Stage::Finished => return None,
         Stage::Skipped => (
             Cause::MigrationSkipped,
-            "ignores --replicate-from because it has its own data, and accepts writes that the other cluster does \
-             not receive",
+            "ignores --replicate-from because it has its own data, and accepts writes that etcd does not receive",
         ),
         Stage::Retired => (
             Cause::MigrationEnded,
@@ -51,23 +52,42 @@ fn of_cluster(state: &State, now: Instant) -> Option<Finding> {
         ),
         _ if state.is_diverged() => (
             Cause::MigrationDiverged,
-            "has different data than the other cluster of its live migration",
+            "has different data than etcd in its live migration",
         ),
-        _ if state.is_silent(now) => (
-            Cause::MigrationStalled,
-            "is in a live migration whose replication is failing: the replicator is not running or sends no heartbeats",
-        ),
-        _ if state.is_failing(now) => (
-            Cause::MigrationStalled,
-            "is in a live migration whose replication is failing: the replicator reports a problem",
-        ),
-        Stage::FirstLoad | Stage::Reload => (
-            Cause::MigrationLoading,
-            "serves no data until it has loaded a snapshot from the source of its live migration",
-        ),
-        Stage::Replicating => return None,
+        _ if state.is_failing(now) => {
+            let detail = format!(
+                "is in a live migration whose replication is failing: {}",
+                failure(state, now)
+            );
+            return Some(Finding::new(
+                None,
+                Cause::MigrationStalled,
+                Effect::Warning,
+                detail,
+            ));
+        }
+        Stage::FirstLoad | Stage::Reload | Stage::Replicating => return None,
     };
     Some(Finding::new(None, cause, Effect::Warning, detail))
+}
+
+fn failure(state: &State, now: Instant) -> &'static str {
+    // The problem itself is shown only to root, whose new password this cluster may not have received.
+    let is_login_rejected = state.problems().iter().any(|it| it.contains("--replicate-user"));
+    match (state.needs_host(), state.is_silent(now)) {
+        (false, true) => "`quorate ctl follow run` is not running or sends no heartbeats",
+        (false, false) => "the replicator reports a problem, which `quorate ctl follow status` shows",
+        (true, true) => "the replicator is not running or sends no heartbeats",
+        (true, false) if is_login_rejected => LOGIN_REJECTED,
+        (true, false) => "the replicator reports a problem",
+    }
+}
+
+/// This finding is independent of the others, so that it clears only when the load is complete.
+fn of_load(state: &State) -> Option<Finding> {
+    let detail = "serves no data until it has loaded a snapshot from etcd";
+    matches!(state.stage(), Stage::FirstLoad | Stage::Reload)
+        .then(|| Finding::new(None, Cause::MigrationLoading, Effect::Warning, detail))
 }
 
 /// Returns the members whose flags or release do not suit the migration. They do not host the replicator.
@@ -77,6 +97,9 @@ fn of_members(node: &Node, state: &State) -> Vec<Finding> {
     let own = flag_problem(state, Instant::now()).map(|detail| finding(node.replica().node(), detail));
     let mut findings = Vec::from_iter(own);
     if state.needs_host() {
+        if node.shared().migration.has_unusable_files.load(Ordering::Relaxed) {
+            findings.push(finding(node.replica().node(), UNUSABLE_FILES));
+        }
         let outdated = node.started_members_without(Feature::Takeover).into_iter();
         findings.extend(outdated.map(|member| finding(member, "runs a release without --replicate-from")));
     }
@@ -97,14 +120,15 @@ fn flag_problem(state: &State, now: Instant) -> Option<&'static str> {
 
 /// Describes the migration in one clause.
 fn summary(state: &State, now: Instant) -> Option<String> {
+    let is_hosted = state.takeover().is_some();
     let role = match state.stage() {
         Stage::Absent | Stage::Skipped => return None,
-        Stage::FirstLoad | Stage::Reload => "this cluster is loading a snapshot from the source",
+        Stage::FirstLoad | Stage::Reload => "Quorate is loading a snapshot from etcd",
+        Stage::Retired if is_hosted => "ended, and etcd stays in service",
         Stage::Retired => "ended, and the other cluster stays in service",
-        Stage::Finished => {
-            "finished; on one machine at a time, stop etcd and its proxy, and restart the member on the original port \
-             without --replicate-from"
-        }
+        Stage::Finished => "finished; run `quorate migrate finish` again to see the remaining steps",
+        Stage::Replicating if is_hosted && state.source() == Side::Old => "etcd is the source",
+        Stage::Replicating if is_hosted => "Quorate is the source",
         Stage::Replicating if state.is_fenced() => "the other cluster is the source",
         Stage::Replicating => "this cluster is the source",
     };
@@ -239,6 +263,12 @@ fn known_state(node: &Node) -> Option<State> {
 
 pub(super) const READ_ONLY: &str =
     "this cluster rejects writes because it is a read-only replica of another cluster (live migration)";
+const LOGIN_REJECTED: &str = "etcd rejects the replicator's credentials. Set --replicate-user and \
+    --replicate-password-file, or --replicate-cert, to a current etcd user with the root role, and restart Quorate's \
+    members. Then restart any proxies with those credentials. Until replication resumes, Quorate keeps the previous \
+    users and passwords";
+const UNUSABLE_FILES: &str = "cannot run the replicator, because its --replicate-password-file or one of its TLS \
+    files for etcd is unreadable or invalid. It resumes once you repair the file";
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 const PERMISSION_TIMEOUT: Duration = Duration::from_millis(500);
 /// The cluster stays healthy for this long after the end, so that it can be checked between the members' restarts.
@@ -254,7 +284,7 @@ mod tests {
 
     fn cause(age: Duration, change: impl FnOnce(&mut Pairing)) -> Option<Cause> {
         let state = state(Side::Old, change);
-        let finding = of_cluster(&state, state.heartbeat_at + age)?;
+        let finding = of_cluster(&state, state.heartbeat_at + age).or_else(|| of_load(&state))?;
         assert_eq!(finding.effect, Effect::Warning);
         assert!(!finding.detail.contains("/private"));
         assert!(public_problems(&state).is_empty());
@@ -284,6 +314,15 @@ mod tests {
         );
         let diverge = |it: &mut Pairing| it.takeover.as_mut().unwrap().is_diverged = true;
         assert_eq!(cause(stale, diverge), Some(Cause::MigrationDiverged));
+    }
+
+    #[test]
+    fn a_failing_load_is_still_reported_as_loading() {
+        let state = state(Side::Old, |it| it.set_phase(Phase::Unpaired));
+        let stalled = of_cluster(&state, state.heartbeat_at + 2 * SILENT_AFTER).unwrap();
+        assert_eq!(stalled.cause, Cause::MigrationStalled);
+        assert!(!stalled.detail.contains("ctl follow"));
+        assert!(of_load(&state).is_some());
     }
 
     #[test]

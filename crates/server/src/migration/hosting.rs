@@ -6,6 +6,7 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::Request;
@@ -28,17 +29,19 @@ use crate::routing::request_router::CountedResponse;
 pub struct ReplicatorHost {
     is_chosen: watch::Receiver<bool>,
     connections: mpsc::Sender<UnixStream>,
+    has_unusable_files: Arc<AtomicBool>,
 }
 
 impl ReplicatorHost {
     /// Returns the interface, and the listener at which its connections arrive.
-    pub(crate) fn new(is_chosen: watch::Receiver<bool>) -> (ReplicatorHost, Listener) {
+    pub(crate) fn new(node: &Node, is_chosen: watch::Receiver<bool>) -> (ReplicatorHost, Listener) {
         let (connections, accepted) = mpsc::channel(BACKLOG);
         let listener = Listener::InProcess(Mutex::new(accepted));
         (
             ReplicatorHost {
                 is_chosen,
                 connections,
+                has_unusable_files: Arc::clone(&node.shared().migration.has_unusable_files),
             },
             listener,
         )
@@ -56,6 +59,12 @@ impl ReplicatorHost {
     /// Waits until the replicator has to stop.
     pub async fn until_dismissed(&self) {
         let _ = self.is_chosen.clone().wait_for(|is_chosen| !is_chosen).await;
+    }
+
+    /// Reports the outcome of reading the `--replicate-*` files. After an error, the member has a health finding and
+    /// is not chosen, until it reports a success.
+    pub fn report_files<T, E>(&self, outcome: &Result<T, E>) {
+        self.has_unusable_files.store(outcome.is_err(), Ordering::Relaxed);
     }
 
     /// Opens a connection for gRPC without TLS, whose calls have root's permissions. It is an unnamed socket pair, so no

@@ -4,12 +4,13 @@
 //! - [`state`] derives the stage of the migration, and [`diagnosis`] reports it.
 //! - [`access`] keeps clients out until the first load is complete.
 //! - [`hosting`] chooses the member that runs the replicator, and connects the two.
-//! - [`throttle`] and [`retention`] keep a rollback possible while this cluster is the source.
+//! - [`credentials`], [`throttle`] and [`retention`] keep a rollback possible while this cluster is the source.
 //! - [`proxies`] accounts for the proxies through which clients connect.
 //!
 //! Without a migration, a request only reads two flags, and no task of this module wakes up.
 
 pub(crate) mod access;
+mod credentials;
 pub(crate) mod diagnosis;
 pub(crate) mod hosting;
 pub(crate) mod proxies;
@@ -17,6 +18,7 @@ pub(crate) mod retention;
 mod state;
 mod throttle;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -36,6 +38,8 @@ pub(crate) struct Migration {
     /// Copies of two properties of the state, which requests read without a lock.
     is_in_first_load: AtomicBool,
     has_write_limit: AtomicBool,
+    /// True while this member cannot use the files of its `--replicate-*` flags.
+    pub(crate) has_unusable_files: Arc<AtomicBool>,
     throttle: Throttle,
     retention: Retention,
     pub(crate) proxy_addresses: proxies::ProxyAddresses,
@@ -55,6 +59,7 @@ impl Migration {
             is_in_first_load: AtomicBool::new(state.stage() == Stage::FirstLoad),
             has_write_limit: AtomicBool::new(false),
             state: watch::Sender::new(state),
+            has_unusable_files: Arc::default(),
             throttle: Throttle::new(),
             retention: Retention::default(),
             proxy_addresses: proxies::ProxyAddresses::default(),

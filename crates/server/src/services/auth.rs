@@ -32,7 +32,10 @@ impl Auth {
     async fn change<T>(&self, request: &Request<T>, command: AuthCommand) -> Result<ResponseHeader, Status> {
         let session = session(request);
         session.note(&command);
-        let propose = |caller| self.node.propose(caller, Command::Auth(command.clone()));
+        let propose = |caller| async {
+            self.node.protect_migration_login(&caller, &command).await?;
+            self.node.propose(caller, Command::Auth(command.clone())).await
+        };
         let (header, _) = session.act(&self.node, propose).await?;
         Ok(header)
     }

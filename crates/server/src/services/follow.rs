@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_etcd_api::EtcdError;
-use quorate_kv::Command;
 use quorate_kv::follow::{FollowEntry, Pairing};
+use quorate_kv::{Command, UserName};
 use tonic::{Request, Response, Status};
 
 use crate::auth::session;
@@ -67,6 +67,18 @@ impl Follow {
         let outcome = outcome.map_err(|error| translate::propose_failed(&error))?;
         outcome.result.map_err(translate::refused)?;
         Ok(Response::new(outcome.revision.0))
+    }
+
+    /// Returns a user's password hash, which is empty if there is none. Only this process's replicator may call it.
+    pub(crate) async fn password_hash(&self, request: Request<String>) -> RpcResult<String> {
+        if !self.node.is_from_replicator(request.extensions()) {
+            return Err(EtcdError::PermissionDenied.into());
+        }
+        let user = UserName::parse(request.into_inner()).map_err(translate::refused)?;
+        let (_, hash) = answer!(self.node.read(Query::Password(user)).await?, Password);
+        Ok(Response::new(
+            hash.map_or_else(String::new, |hash| hash.expose().to_owned()),
+        ))
     }
 
     async fn check_root<T>(&self, request: &Request<T>) -> Result<(), Status> {

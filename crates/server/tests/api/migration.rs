@@ -63,6 +63,14 @@ impl Replicator {
         follow(&self.client, "Propose", entry.encode()).await.unwrap();
     }
 
+    /// Returns root's client. A cluster refuses to enable authentication while it is the source.
+    async fn enable_authentication(&mut self, cluster: &Cluster) -> Client {
+        self.store(|it| it.set_source(Side::Old)).await;
+        let root = guard(cluster).await;
+        self.store(|it| it.set_source(Side::New)).await;
+        root
+    }
+
     async fn finish_load(&self) {
         let entry = FollowEntry {
             epoch: self.pairing.epoch,
@@ -186,7 +194,7 @@ async fn replicator_needs_no_login_and_only_root_sees_its_problems() {
     let (cluster, mut replicator) = after_cutover(cheap).await;
     let mut stream = Stream::open(&mut replicator.client).await;
     stream.create(watch("a", "")).await;
-    let mut root = guard(&cluster).await;
+    let mut root = replicator.enable_authentication(&cluster).await;
     root.put("a", "1").await;
     assert_eq!(stream.next_keys().await, ["a"]);
     check_error(follow(&cluster.client(0), "Read", ()).await, EtcdError::UserEmpty);
@@ -207,10 +215,21 @@ async fn replicator_needs_no_login_and_only_root_sees_its_problems() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_replicator_reads_password_hashes() {
+    let (cluster, replicator) = after_cutover(cheap).await;
+    let read = async |client: &Client| follow(client, "PasswordHash", "root".to_owned()).await;
+    read(&replicator.client).await.unwrap();
+    check_error(read(&cluster.client(0)).await, EtcdError::PermissionDenied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn token_from_etcd_makes_clients_log_in_again() {
-    let (cluster, _replicator) = after_cutover(cheap).await;
+    let (cluster, mut replicator) = after_cutover(cheap).await;
     let token = "sGkDpQwXyZaBcDeF.42";
-    let mut client = guard(&cluster).await.showing(Some(token));
+    let mut client = replicator
+        .enable_authentication(&cluster)
+        .await
+        .showing(Some(token));
     check_error(client.try_put("a").await, EtcdError::InvalidAuthToken);
     let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     let mut stream = Stream::open(&mut client).await;

@@ -3,8 +3,9 @@
 use super::Users;
 use super::read::ChangeMarker;
 use crate::data::Replication;
-use crate::{Error, Result};
+use crate::{Cluster, Error, Result};
 use quorate_kv::BackupHead;
+use quorate_migration::Side;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,8 +26,8 @@ impl Replication<'_> {
         }
         self.users_matched.set(None);
         let (source, replica) = self.source_and_replica();
-        let wanted = self.pair.users_with_passwords(source).await?;
-        let found = self.pair.users_with_passwords(replica).await?;
+        let wanted = self.read_users(source).await?;
+        let found = self.read_users(replica).await?;
         // The replica may have been unfenced by force while the snapshots were read.
         check_fence.await?;
         let goal = self.goal(&wanted, &found).await?;
@@ -67,6 +68,24 @@ impl Replication<'_> {
             source.known_users.replace(Some(wanted));
         }
         Ok(())
+    }
+
+    /// Reads the users with their password hashes. A rollback with proxies must not depend on space for a snapshot, so
+    /// the hashes of an etcd replica may be missing. They then count as different, and are written again.
+    async fn read_users(&self, cluster: &Cluster) -> Result<Users> {
+        let is_hosted = self.fence_owner.is_none();
+        if is_hosted && cluster.side == Side::New {
+            return cluster.users_of_host().await;
+        }
+        match self.pair.users_with_passwords(cluster).await {
+            Err(Error::Failed(reason)) if is_hosted && self.source == Side::New => {
+                self.pair.warn(&format!(
+                    "replicating passwords to etcd without verifying them: {reason}"
+                ));
+                cluster.users().await
+            }
+            outcome => outcome,
+        }
     }
 
     async fn users_still_match(&self) -> Result<bool> {
@@ -121,14 +140,19 @@ impl Replication<'_> {
         replica.apply(self.epoch(), None, &changes).await?;
 
         // etcd silently ignores a new password for a user who was created without one. Quorate stores every hash.
-        let changed = if replica.is_etcd().await? {
-            self.pair.users_with_passwords(replica).await?
+        let mut changed = if replica.is_etcd().await? {
+            self.read_users(replica).await?
         } else {
-            let mut changed = replica.users().await?;
-            changed.hashes.clone_from(&goal.hashes);
-            replica.known_users.replace(Some(changed.clone()));
-            changed
+            Users {
+                hashes: goal.hashes.clone(),
+                ..replica.users().await?
+            }
         };
+        // A hash that could not be read back counts as written.
+        for (name, hash) in &goal.hashes {
+            changed.hashes.entry(name.clone()).or_insert_with(|| hash.clone());
+        }
+        replica.known_users.replace(Some(changed.clone()));
         match changed.changes(goal).first() {
             Some(change) => Err(Error::Failed(format!(
                 "the replicated user or role change {change:?} had no effect on {replica}; delete the \

@@ -60,6 +60,7 @@ impl Cluster {
         for name in non_empty(listed.users) {
             let user: AuthUserGetResponse = self.call("Auth/UserGet", &name).await?;
             read.users.insert(name, non_empty(user.roles).collect());
+            self.note_progress();
         }
         for name in non_empty(self.roles().await?) {
             read.roles.insert(name.clone(), self.permissions(name).await?);
@@ -68,6 +69,19 @@ impl Cluster {
             read.hashes = known.hashes;
             read.hashes.retain(|name, _| read.users.contains_key(name));
         }
+        Ok(read)
+    }
+
+    /// Reads the users with their password hashes from the member that hosts this replicator.
+    pub(super) async fn users_of_host(&self) -> Result<Users> {
+        let mut read = self.users().await?;
+        for name in read.users.keys() {
+            if !read.hashes.contains_key(name) {
+                let hash = self.call("/quoratepb.Follow/PasswordHash", name).await?;
+                read.hashes.insert(name.clone(), hash);
+            }
+        }
+        self.known_users.replace(Some(read.clone()));
         Ok(read)
     }
 
