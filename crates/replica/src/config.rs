@@ -22,7 +22,7 @@ pub use crate::host::Host;
 use crate::machine::{StateMachine, Typed};
 use crate::replica::Replica;
 #[cfg(feature = "tls")]
-pub use crate::tls::{AllowedPeers, TlsError, TlsPolicy, TlsProtocol};
+pub use crate::tls::{AllowedPeers, SecretError, SecretId, SecretStage, TlsError, TlsPolicy, TlsProtocol};
 use crate::tls::{KeyPairFiles, PeerTls};
 
 /// The configuration of a node.
@@ -79,7 +79,10 @@ pub struct Config {
     /// Nodes on a `LocalNetwork` ignore this setting.
     pub tls: Option<PeerTls>,
     /// The client certificate and key for outgoing peer connections. Defaults to the key pair in `tls`.
+    /// Not used with a cluster secret.
     pub tls_client_pair: Option<KeyPairFiles>,
+    /// Whether a node with `tls` also communicates with peers that do not use TLS. Refused by default.
+    pub plaintext_peers: Plaintext,
     /// The continuous backup configuration, or `None` to disable continuous backup. Requires the `archive`
     /// feature.
     pub archive: Option<ArchiveConfig>,
@@ -178,6 +181,17 @@ pub enum Start {
     Join,
 }
 
+/// Whether a node that has TLS enabled also uses unencrypted connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Plaintext {
+    /// All connections use TLS.
+    #[default]
+    Refused,
+    /// The node prefers TLS, but also accepts plaintext connections and connects to peers that lack TLS. Anyone who
+    /// can reach its peer port can impersonate a member, so use this only while moving a cluster to TLS.
+    Allowed,
+}
+
 /// Callbacks for Raft, storage and network events in a node.
 ///
 /// The callbacks run on the node's internal threads and must not block.
@@ -250,6 +264,7 @@ impl Config {
             listeners: Vec::new(),
             tls: None,
             tls_client_pair: None,
+            plaintext_peers: Plaintext::Refused,
             archive: None,
             data_dir: PathBuf::new(),
             tick: DEFAULT_TICK,

@@ -166,7 +166,7 @@ pub use replica::{Consistency, Replica, termination};
 pub use sessions::{Session, SessionLimits};
 pub use setup::Setup;
 #[cfg(feature = "tls")]
-pub use tls::{ClientTls, KeyPairFiles, PeerTls, PortTls};
+pub use tls::{ClientTls, ClusterSecret, KeyPairFiles, PeerTls, PortTls};
 
 // Shown in their modules.
 #[cfg(feature = "tls")]
@@ -189,7 +189,7 @@ pub use {
 
 // For Quorate's server, for simulators, and for programs of earlier releases.
 #[doc(hidden)]
-pub use transport::credentials::PeerCredentials;
+pub use transport::credentials::{PeerCredentials, PeerDialer};
 #[cfg(feature = "tls")]
 #[allow(deprecated)]
 #[doc(hidden)]

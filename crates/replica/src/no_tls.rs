@@ -10,6 +10,7 @@ use quorate_raft::NodeId;
 use tokio::net::TcpStream;
 
 use crate::codec::Refusal;
+use crate::config::Plaintext;
 use crate::transport::roster::Roster;
 
 /// A placeholder for the TLS types when the `tls` feature is disabled. This type cannot be constructed.
@@ -29,6 +30,15 @@ pub(crate) type PeerCertificate = NoTls;
 pub(crate) type CertificateWatch = NoTls;
 pub(crate) type Stream = TcpStream;
 
+/// A build without TLS has no cluster secrets.
+pub(crate) fn contains_secret(_: &[u8]) -> bool {
+    false
+}
+
+pub(crate) fn is_plaintext(_: &Stream) -> bool {
+    true
+}
+
 /// The socket of a stream.
 pub(crate) fn socket_of(stream: &Stream) -> &TcpStream {
     stream
@@ -44,12 +54,16 @@ impl NoTls {
         match *tls {}
     }
 
-    pub(crate) fn open(tls: &Self, _: Option<&Self>) -> Result<Self, Self> {
+    pub(crate) fn open(tls: &Self, _: Option<&Self>, _: Plaintext) -> Result<Self, Self> {
         match *tls {}
     }
 
-    pub(crate) fn open_outgoing(tls: &Self, _: Option<&Self>) -> Result<Self, Self> {
+    pub(crate) fn open_outgoing(tls: &Self, _: Option<&Self>, _: Plaintext) -> Result<Self, Self> {
         match *tls {}
+    }
+
+    pub(crate) fn allows_plaintext(&self) -> bool {
+        match *self {}
     }
 
     pub(crate) async fn accept(&self, _: TcpStream, _: Duration) -> Result<(Stream, Option<Self>), Self> {
@@ -97,6 +111,10 @@ impl NoTls {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
+        match *self {}
+    }
+
+    pub(crate) fn suggests_plaintext(&self) -> bool {
         match *self {}
     }
 

@@ -20,6 +20,8 @@ mod managed;
 mod members;
 mod migrations;
 mod mistakes;
+#[cfg(feature = "tls")]
+mod peer_security;
 mod peers;
 mod queries;
 mod redb_store;

@@ -20,7 +20,7 @@ use quorate_node::recovery::Duty;
 use tokio::task::JoinSet;
 
 use super::{Managed, blocking};
-use crate::PeerCredentials;
+use crate::PeerDialer;
 use crate::archive::ArchiveConfig;
 use crate::config::{Config, Start};
 use crate::error::StartError;
@@ -152,7 +152,7 @@ impl Managed {
         }
 
         let config = launcher.prepare().await?;
-        let questioner = Questioner::new(PeerCredentials::of(&config), self.shared.local.get().cloned());
+        let (questioner, _reloading) = self.questioner(&config)?;
         let archive = config.archive.clone();
         // `wait` consumes `config`, which frees the peer port for the node.
         let next = self.wait(next, config, &questioner, &duty).await?;
@@ -198,6 +198,17 @@ impl Managed {
 
         self.recover(data_dir, launcher, origin, &questioner).await?;
         Ok(None)
+    }
+
+    /// Returns the questioner of a process without a node, and the task that keeps its certificates current.
+    fn questioner(&self, config: &Config) -> Result<(Questioner, JoinSet<()>), StartError> {
+        let local = self.shared.local.get().cloned();
+        let dialer = match local {
+            Some(_) => PeerDialer::default(),
+            None => PeerDialer::of(config)?,
+        };
+        let reloading = dialer.keep_fresh();
+        Ok((Questioner::new(dialer, local), reloading))
     }
 
     /// Waits while an operator's recovery holds the member, and then tells the lifecycle what it has decided.

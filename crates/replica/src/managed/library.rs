@@ -15,7 +15,6 @@ use quorate_raft::MemberKind;
 use quorate_wal::OsDisk;
 
 use super::{Job, Launcher, Managed, Origin, blocking, random_member_id};
-use crate::PeerCredentials;
 use crate::archive::ArchiveConfig;
 use crate::backup::{BackupError, Succession, read_stopped};
 use crate::codec::MemberContext;
@@ -182,8 +181,7 @@ impl<M: Machine, F: Fn() -> M + Clone + Send + 'static> Launcher for Library<'_,
 
         let backend = local.map_or(Backend::Directory, Backend::Process);
         let replica = blocking(move || Replica::start_at(config, machine(), backend)).await?;
-        self.managed
-            .start_reconciler(&replica, PeerCredentials::of(self.config));
+        self.managed.start_reconciler(&replica, None);
         self.managed.gate().attach(&replica, None);
         Ok(Some(replica))
     }

@@ -8,21 +8,22 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_connections::LogThrottle;
-use quorate_node::managed::{Wanted, WantedError};
+use quorate_node::managed::Wanted;
 use quorate_node::timeouts::LOG_PERIOD;
 
 use super::blocking;
+use crate::tls::contains_secret;
 
 pub(crate) struct List {
     wanted: Mutex<Arc<Wanted>>,
-    file: Option<PathBuf>,
+    file: Option<ListFile>,
     /// The result of the last successful reload, which may not be in effect yet.
     last_read: Mutex<Option<Wanted>>,
     /// True once it is known that this process has no TLS between peers. Lists with `https://` are then refused.
@@ -30,6 +31,16 @@ pub(crate) struct List {
     reload_throttle: LogThrottle<()>,
     warning_throttle: LogThrottle<String>,
 }
+
+/// A file that contains a member list.
+#[derive(Clone)]
+pub(super) struct ListFile {
+    pub(super) path: PathBuf,
+    pub(super) extract: Extract,
+}
+
+/// Returns the member list in the text of a file, or an error message.
+type Extract = Arc<dyn Fn(&str) -> Result<Wanted, String> + Send + Sync>;
 
 /// The reason why a member list was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -49,12 +60,12 @@ pub(super) enum FileProblem {
     Unreadable(#[from] io::Error),
     #[error("the file exceeds the maximum size of 1 MiB")]
     TooLarge,
-    #[error(transparent)]
-    Invalid(WantedError),
+    #[error("{0}")]
+    Invalid(String),
 }
 
 impl List {
-    pub(super) fn new(wanted: Wanted, file: Option<PathBuf>) -> Self {
+    pub(super) fn new(wanted: Wanted, file: Option<ListFile>) -> Self {
         Self {
             wanted: Mutex::new(Arc::new(wanted)),
             file,
@@ -105,7 +116,7 @@ impl List {
         if let Some(file) = self.file.clone()
             && self.reload_throttle.is_due((), Instant::now())
         {
-            match blocking(move || read(&file)).await {
+            match blocking(move || file.read()).await {
                 Ok(wanted) => self.set_if_stable(wanted),
                 Err(problem) => self.warn_of_failed_reload(&problem),
             }
@@ -122,22 +133,35 @@ impl List {
     }
 }
 
-/// Reads and parses a members file.
-pub(super) fn read(path: &Path) -> Result<Wanted, ListError> {
-    parse_file(path).map_err(|problem| ListError::File {
-        path: path.to_owned(),
-        problem,
-    })
+impl ListFile {
+    pub(super) fn read(&self) -> Result<Wanted, ListError> {
+        self.parse().map_err(|problem| ListError::File {
+            path: self.path.clone(),
+            problem,
+        })
+    }
+
+    fn parse(&self) -> Result<Wanted, FileProblem> {
+        let mut bytes = Vec::new();
+        let length = File::open(&self.path)?
+            .take(MAX_BYTES + 1)
+            .read_to_end(&mut bytes)?;
+        // Parsing only the beginning of the file could drop members from the list.
+        if length as u64 > MAX_BYTES {
+            return Err(FileProblem::TooLarge);
+        }
+        (self.extract)(&decode_text(&bytes)).map_err(FileProblem::Invalid)
+    }
 }
 
-fn parse_file(path: &Path) -> Result<Wanted, FileProblem> {
-    let mut bytes = Vec::new();
-    let length = File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    // Parsing only the beginning of the file could drop members from the list.
-    if length as u64 > MAX_BYTES {
-        return Err(FileProblem::TooLarge);
+pub(super) fn parse_members_file(text: &str) -> Result<Wanted, String> {
+    // A syntax error would quote a line of the secret.
+    if contains_secret(text.as_bytes()) {
+        let problem = "the file contains a cluster secret, so it is not a members file; pass it to \
+            `--cluster-file`, or to `Config::cluster_secret` in the library";
+        return Err(problem.to_owned());
     }
-    decode_text(&bytes).parse().map_err(FileProblem::Invalid)
+    text.parse::<Wanted>().map_err(|error| error.to_string())
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which some Windows tools write.

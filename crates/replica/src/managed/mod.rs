@@ -116,8 +116,26 @@ impl Managed {
     /// # Errors
     /// Returns an error if the members file cannot be read or parsed.
     pub fn from_file(name: impl Into<String>, file: impl Into<PathBuf>) -> Result<Self, StartError> {
-        let file = file.into();
-        let wanted = list::read(&file).map_err(|error| StartError::config(MEMBERS_SETTING, error))?;
+        Self::from_file_with(name, file, list::parse_members_file)
+    }
+
+    /// Like [`Self::from_file`], for a file in your own format. `extract` receives the text of the file on each reload,
+    /// and returns the member list or an error message. After an error, the previous list stays in effect.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be read, or if `extract` rejects it.
+    pub fn from_file_with(
+        name: impl Into<String>,
+        file: impl Into<PathBuf>,
+        extract: impl Fn(&str) -> Result<Wanted, String> + Send + Sync + 'static,
+    ) -> Result<Self, StartError> {
+        let file = list::ListFile {
+            path: file.into(),
+            extract: Arc::new(extract),
+        };
+        let wanted = file
+            .read()
+            .map_err(|error| StartError::config(MEMBERS_SETTING, error))?;
         Ok(Self::with(name.into(), List::new(wanted, Some(file))))
     }
 

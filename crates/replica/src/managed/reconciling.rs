@@ -50,9 +50,9 @@ struct ReconcilerTask<M: Machine> {
 }
 
 impl Managed {
-    /// Reconciles the membership with the list for as long as this node runs.
+    /// Reconciles the membership with the list for as long as this node runs, using the node's own certificates.
     #[doc(hidden)]
-    pub fn start_reconciler<M: Machine>(&self, replica: &Replica<M>, tls: impl Into<PeerCredentials>) {
+    pub fn start_reconciler<M: Machine>(&self, replica: &Replica<M>, _tls: impl Into<PeerCredentials>) {
         let node = &replica.shared;
         let mut slot = self.shared.lifecycle.lock();
         node.list.get_or_init(|| Arc::clone(&self.shared.list));
@@ -96,7 +96,7 @@ impl Managed {
             log_throttle: LogThrottle::once_in(LOG_PERIOD),
         };
         let answering = self.publish_status(replica, Arc::clone(&task.is_intact));
-        let questioner = Questioner::new(tls.into(), self.shared.local.get().cloned());
+        let questioner = Questioner::new(replica.peer_dialer(), self.shared.local.get().cloned());
         tokio::spawn(async move {
             Arc::new(task).run(questioner).await;
             drop(answering);

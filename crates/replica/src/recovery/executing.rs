@@ -357,6 +357,7 @@ impl StandIn {
         );
         config.tls.clone_from(&member.credentials.tls);
         config.tls_client_pair.clone_from(&member.credentials.client_pair);
+        config.plaintext_peers = member.plaintext_peers;
         let port = gate.answer_on(&config)?;
         // This may complete an interrupted installation, which takes the lock itself.
         gate.begin_transition().await?;

@@ -56,6 +56,7 @@ pub use self::executing::{Builder, ExecuteOptions, Outcome, Progress};
 pub use self::gate::Gate;
 pub use self::gate::{BuildJob, CorruptSource};
 use self::voucher::Voucher;
+use crate::config::Plaintext;
 use crate::managed::Managed;
 use crate::tls::Security;
 use crate::transport::recovery::{CallError, call};
@@ -75,6 +76,8 @@ pub struct LocalMember {
     pub is_managed: bool,
     /// Its peer TLS settings.
     pub credentials: PeerCredentials,
+    /// As [`Config::plaintext_peers`].
+    pub plaintext_peers: Plaintext,
     /// The address (`host:port`) to listen on while its process is stopped. Defaults to its address in `peers`.
     pub listen: Option<String>,
 }
@@ -129,6 +132,7 @@ impl LocalMember {
             peers: BTreeMap::new(),
             is_managed: false,
             credentials: PeerCredentials::default(),
+            plaintext_peers: Plaintext::Refused,
             listen: None,
         }
     }
@@ -140,6 +144,7 @@ impl LocalMember {
             peers: Peer::listed_in(&managed.wanted()),
             is_managed: true,
             credentials: PeerCredentials::of(config),
+            plaintext_peers: config.plaintext_peers,
             listen: config.listen.clone(),
             ..Self::new(managed.gate().name(), &config.data_dir)
         }
@@ -191,7 +196,8 @@ impl LocalMember {
 
     fn security(&self) -> Result<Option<Arc<Security>>, StartError> {
         let PeerCredentials { tls, client_pair } = &self.credentials;
-        let open = |tls| Security::open_outgoing(tls, client_pair.as_ref()).map(Arc::new);
+        let open =
+            |tls| Security::open_outgoing(tls, client_pair.as_ref(), self.plaintext_peers).map(Arc::new);
         Ok(tls.as_ref().map(open).transpose()?)
     }
 }

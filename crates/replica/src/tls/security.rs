@@ -5,18 +5,20 @@
 //!   check, and then applies to both ends.
 //! - The handshake checks that an authority issued the certificate, before any frame is exchanged.
 //! - When files change, each open connection is checked again, and closed if it would be refused now.
+//! - Certificates from a cluster secret all have one name, which replaces both checks of the host.
 
 use std::time::Duration;
 
 use quorate_raft::NodeId;
 use quorate_tls::{
     Acceptor, Allowed, CertificateWatch, Clients, Connector, HandshakeError, PeerCertificate, Stream,
-    TlsError, Trust,
+    TlsError, Trust, starts_with_tls,
 };
 use tokio::net::TcpStream;
 
 use super::{AllowedPeers, KeyPairFiles, PeerTls, TlsPolicy};
 use crate::codec::Refusal;
+use crate::config::Plaintext;
 use crate::transport::roster::{Roster, host_of};
 
 /// The TLS settings for both ends of a node's connections, with the certificates that it allows.
@@ -26,10 +28,15 @@ pub(crate) struct Security {
     connector: Connector,
     /// `None` if no certificates are required.
     allowed: Option<AllowedPeers>,
+    plaintext: Plaintext,
 }
 
 impl Security {
-    pub(crate) fn open(tls: &PeerTls, client_pair: Option<&KeyPairFiles>) -> Result<Self, TlsError> {
+    pub(crate) fn open(
+        tls: &PeerTls,
+        client_pair: Option<&KeyPairFiles>,
+        plaintext: Plaintext,
+    ) -> Result<Self, TlsError> {
         let (pair, authority, allowed, terms) = match tls {
             PeerTls::Mutual {
                 pair,
@@ -52,19 +59,32 @@ impl Security {
                 (pair, None, None, terms)
             }
         };
+        if let Some(file) = tls.secret_file() {
+            return Ok(Self {
+                acceptor: Some(Acceptor::for_peers(file, terms.clone(), &[])?),
+                connector: Connector::for_peers(file, terms, &[])?,
+                allowed,
+                plaintext,
+            });
+        }
         let clients = authority.clone().map_or(Clients::Anyone, Clients::CertifiedBy);
         let trust = authority.map_or(Trust::Anyone, Trust::CertifiedBy);
         Ok(Self {
             acceptor: Some(Acceptor::open_with(pair.clone(), &clients, terms.clone(), &[])?),
             connector: Connector::open_with(Some(client_pair.unwrap_or(pair).clone()), &trust, terms, &[])?,
             allowed,
+            plaintext,
         })
     }
 
     /// Like [`Self::open`], for a process that accepts no connections. It needs no certificate unless peers verify it.
-    pub(crate) fn open_outgoing(tls: &PeerTls, client_pair: Option<&KeyPairFiles>) -> Result<Self, TlsError> {
+    pub(crate) fn open_outgoing(
+        tls: &PeerTls,
+        client_pair: Option<&KeyPairFiles>,
+        plaintext: Plaintext,
+    ) -> Result<Self, TlsError> {
         let PeerTls::EncryptedOnly { protocol, .. } = tls else {
-            return Self::open(tls, client_pair);
+            return Self::open(tls, client_pair, plaintext);
         };
         let terms = TlsPolicy {
             protocol: protocol.clone(),
@@ -74,15 +94,27 @@ impl Security {
             acceptor: None,
             connector: Connector::open_with(None, &Trust::Anyone, terms, &[])?,
             allowed: None,
+            plaintext,
         })
     }
 
-    /// Makes the handshake on an accepted connection.
+    pub(crate) fn allows_plaintext(&self) -> bool {
+        self.plaintext == Plaintext::Allowed
+    }
+
+    pub(crate) fn acceptor(&self) -> Option<&Acceptor> {
+        self.acceptor.as_ref()
+    }
+
+    /// Makes the handshake on an accepted connection, unless the dialer uses plaintext and that is allowed.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
         timeout: Duration,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
+        if self.allows_plaintext() && !starts_with_tls(&socket, timeout).await? {
+            return Ok((Stream::from(socket), None));
+        }
         let acceptor = self.acceptor.as_ref().expect("a listener uses `Security::open`");
         acceptor.accept_watched(socket, timeout).await
     }
@@ -102,6 +134,10 @@ impl Security {
         let Some(allowed) = &self.allowed else {
             return Ok(());
         };
+        // A TLS handshake fails without a certificate, so only a plaintext connection can lack one here.
+        if certificate.is_none() && self.allows_plaintext() {
+            return Ok(());
+        }
         let certificate =
             certificate.ok_or_else(|| Refusal::because("no peer certificate was presented".to_owned()))?;
         match allowed {
@@ -157,7 +193,9 @@ impl Security {
 
     /// The certificates in use, each with its name and its dates in seconds since 1970. Health warns of their expiry.
     pub(crate) fn validities(&self) -> Vec<(&'static str, std::ops::RangeInclusive<i64>)> {
-        let Some(validity) = self.acceptor.as_ref().and_then(Acceptor::validity) else {
+        // Certificates from a cluster secret are renewed automatically.
+        let acceptor = self.acceptor().filter(|it| it.secret_stage().is_none());
+        let Some(validity) = acceptor.and_then(Acceptor::validity) else {
             return Vec::new();
         };
         let authority = validity.authority.map(|dates| ("peer CA certificate", dates));

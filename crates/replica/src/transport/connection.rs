@@ -25,11 +25,13 @@ use tokio::time::timeout;
 
 use super::TransportContext;
 use super::links::LinkStep;
+use super::plaintext::handshake_or_fall_back;
 use super::reach::{Hosts, Unreached};
-use super::roster::host_of;
 use crate::codec::frame::{self, MAX_FETCHED_BYTES, MAX_HANDSHAKE_BYTES};
 use crate::codec::{DecodeError, Frame, Hello, Refusal, StreamKind};
-use crate::tls::{CertificateWatch, HandshakeError, PeerCertificate, Security, Stream, socket_of};
+use crate::tls::{
+    CertificateWatch, HandshakeError, PeerCertificate, Security, Stream, is_plaintext, socket_of,
+};
 
 /// The reason why a connection was not established, or ended.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +51,10 @@ pub(super) enum ConnectionError {
     Stalled(Duration),
     #[error(transparent)]
     Tls(#[from] HandshakeError),
-    #[error("the peer uses TLS, but this member does not; enable peer TLS on all members or on none")]
+    #[error(
+        "the peer uses TLS, but this member does not; enable peer TLS on all members or on none (this is \
+         expected while a cluster moves to TLS)"
+    )]
     UnexpectedTls,
     #[error("received an unexpected HTTP request on a peer connection")]
     UnexpectedHttp,
@@ -258,7 +263,12 @@ impl Connection {
     pub(super) async fn connect(shared: &TransportContext, address: &str) -> Result<Self, ConnectionError> {
         let socket = shared.hosts.connect(address, shared.timeout).await?;
         set_up(&socket, shared.timeout)?;
-        Self::outgoing(socket, address, shared.security.as_deref()).await
+        let connection = Self::outgoing(socket, address, shared.security.as_deref()).await?;
+        // The fallback to plaintext replaces the socket.
+        if shared.security.is_some() && connection.is_plaintext() {
+            set_up(socket_of(&connection.stream), shared.timeout)?;
+        }
+        Ok(connection)
     }
 
     /// As [`Self::connect`], for one question of a process that may run no node.
@@ -278,7 +288,7 @@ impl Connection {
     ) -> Result<Self, ConnectionError> {
         let connection = Self::new(match security {
             None => (Stream::from(socket), None),
-            Some(security) => security.connect(host_of(address), socket, HANDSHAKE).await?,
+            Some(security) => handshake_or_fall_back(socket, address, security).await?,
         });
         let admitted = connection.check_stranger(security);
         admitted.map_err(|Refusal { reason, .. }| ConnectionError::Untrusted(reason))?;
@@ -411,6 +421,10 @@ impl Connection {
             }
             timeout(silence, self.fill()).await??;
         }
+    }
+
+    pub(super) fn is_plaintext(&self) -> bool {
+        is_plaintext(&self.stream)
     }
 
     /// The version of the protocol. Valid after the handshake.

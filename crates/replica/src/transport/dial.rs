@@ -54,7 +54,7 @@ pub(super) async fn keep_sending(
                 has_connected = true;
                 shared.start_checks.tried(to);
                 backoff.reset();
-                shared.links.note_connected(to, &contact.address);
+                shared.links.note_connected(to, &contact.address, &connection);
                 let error = tokio::select! {
                     error = sending::run(&shared, to, &contact.address, &lane, connection) => error,
                     () = has_moved(&shared, to, &contact.address) => ConnectionError::Moved,
@@ -93,6 +93,8 @@ fn handle_failure(shared: &TransportContext, to: NodeId, contact: &Contact, erro
     if error.step() != LinkStep::Rejected {
         shared.admission().founding.forget(to);
     }
+    // A closed connection is no sign of a dead leader: retiring a cluster secret closes connections between healthy
+    // members, which reconnect after `FIRST_PAUSE`.
     if error.is_refused() {
         shared.deliver.peer_gone(to);
     }

@@ -25,7 +25,7 @@ use crate::codec::{Frame, Inquiry, Introduction, MemberContext, Refusal};
 use crate::config::{Config, Host};
 use crate::storage::{AtAddress, OsDisk};
 use crate::tls::{PeerTls, Security, TlsError};
-use crate::{PeerCredentials, StartError};
+use crate::{PeerCredentials, PeerDialer, StartError};
 
 /// The identity of a node that is to join, and the group that it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +102,9 @@ pub fn find_previous_contact(
     address: &str,
     tls: Option<&PeerTls>,
 ) -> Result<Option<String>, InquiryError> {
-    let answers = PeerCredentials::from(tls.cloned()).answers(members, address)?;
+    let answers = PeerCredentials::from(tls.cloned())
+        .dialer()?
+        .answers(members, address);
     Ok(first_to_remember(answers))
 }
 
@@ -125,10 +127,28 @@ impl PeerCredentials {
     /// # Errors
     /// If no member knows the address, or the certificates cannot be used.
     pub fn inquire(&self, members: &[String], address: &str) -> Result<Introduced, InquiryError> {
-        let security = self.open()?;
+        self.dialer()?.inquire(members, address)
+    }
+
+    /// As [`crate::recognize`].
+    ///
+    /// # Errors
+    /// If the certificates cannot be used.
+    pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
+        Ok(self.dialer()?.recognize(members, address))
+    }
+}
+
+impl PeerDialer {
+    /// As [`crate::inquire`].
+    ///
+    /// # Errors
+    /// If no member knows the address.
+    pub fn inquire(&self, members: &[String], address: &str) -> Result<Introduced, InquiryError> {
+        let security = self.security.as_deref();
         let mut error = InquiryError::Nobody;
         for member in members {
-            let asking = async { ask(member, address, security.as_deref()).await.map_err(into_io) };
+            let asking = async { ask(member, address, security).await.map_err(into_io) };
             match block_on(asking).flatten().map(introduced) {
                 Ok(Some(introduced)) => return Ok(introduced),
                 Ok(None) => {
@@ -147,16 +167,14 @@ impl PeerCredentials {
     }
 
     /// As [`crate::recognize`].
-    ///
-    /// # Errors
-    /// If the certificates cannot be used.
-    pub fn recognize(&self, members: &[String], address: &str) -> Result<Recognition, InquiryError> {
-        let answers = self.answers(members, address)?;
+    #[must_use]
+    pub fn recognize(&self, members: &[String], address: &str) -> Recognition {
+        let answers = self.answers(members, address);
         let introductions = Vec::from_iter(answers.iter().map(|(_, answer)| answer));
-        Ok(match Invitation::find(address, &introductions) {
+        match Invitation::find(address, &introductions) {
             Some(invitation) => Recognition::Invited(invitation),
             None => recognition(answers),
-        })
+        }
     }
 
     /// Asks `peers`, which are pairs of a name and an address, whether restored data may be started. Blocks meanwhile.
@@ -169,8 +187,7 @@ impl PeerCredentials {
         peers: &[(&str, String)],
     ) -> Result<(), RestoreConflict> {
         let addresses = Vec::from_iter(peers.iter().map(|(_, address)| address.clone()));
-        // The start itself reports unusable certificates.
-        let answers = self.answers(&addresses, "").unwrap_or_default();
+        let answers = self.answers(&addresses, "");
         let data_at = |address: &String| {
             let Some((_, answer)) = answers.iter().find(|(member, _)| member == address) else {
                 return PeerData::Unreachable;
@@ -186,10 +203,10 @@ impl PeerCredentials {
         ))
     }
 
-    fn answers(&self, members: &[String], address: &str) -> Result<Answers, InquiryError> {
-        let asking = ask_all(members, address, self.open()?);
+    fn answers(&self, members: &[String], address: &str) -> Answers {
+        let asking = ask_all(members, address, self.security.clone());
         // Without a runtime, no member can be reached.
-        Ok(block_on(asking).unwrap_or_default())
+        block_on(asking).unwrap_or_default()
     }
 }
 
@@ -221,7 +238,7 @@ fn first_to_remember(answers: Answers) -> Option<String> {
 /// The id of the cluster according to the first of the other nodes in `config` that answers. A library's node that
 /// joins with an empty directory adopts it.
 pub(crate) fn cluster_of_peers(config: &Config) -> Option<ClusterId> {
-    let security = PeerCredentials::of(config).open().ok()?;
+    let security = PeerDialer::of(config).ok()?.security;
     let others = config.peers.iter().filter(|(node, _)| **node != config.node);
     let others = Vec::from_iter(others.map(|(_, member)| member.clone()));
     let first = async {
@@ -254,7 +271,7 @@ pub(crate) fn check_restored_node(config: &Config) -> Result<(), StartError> {
     };
     let others = config.peers.iter().filter(|(node, _)| **node != config.node);
     let peers = Vec::from_iter(others.map(|(_, address)| (address.as_str(), address.clone())));
-    match PeerCredentials::of(config).check_first_start(first_start, &peers) {
+    match PeerDialer::of(config)?.check_first_start(first_start, &peers) {
         Ok(()) => Ok(()),
         Err(RestoreConflict::Running(address, cluster)) => Err(StartError::OtherCluster { address, cluster }),
         Err(conflict) => Err(StartError::config("data_dir", conflict)),

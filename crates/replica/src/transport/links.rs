@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use quorate_raft::NodeId;
 use tokio::sync::watch;
 
+use super::connection::Connection;
 use super::roster::Roster;
 use crate::codec::StartRecord;
 use crate::codec::frame::{MAX_REPORT_BYTES, SIGNALS_SINCE};
@@ -37,6 +38,8 @@ pub(crate) struct Link {
     pub(crate) has_reports: Option<bool>,
     /// The state of this node's stream of messages to the peer.
     pub(crate) state: LinkState,
+    /// True if that stream was unencrypted when it was last connected.
+    pub(crate) is_plaintext: bool,
     /// The address to which that stream is connected.
     address: Option<String>,
 }
@@ -171,10 +174,11 @@ impl Links {
         );
     }
 
-    pub(super) fn note_connected(&self, peer: NodeId, address: &str) {
+    pub(super) fn note_connected(&self, peer: NodeId, address: &str, connection: &Connection) {
         let address = Some(address.to_owned());
         self.change(peer, |it| {
             it.state = LinkState::Connected;
+            it.is_plaintext = connection.is_plaintext();
             it.address = address;
         });
     }

@@ -15,7 +15,8 @@
 //!   leader, which means that a member has forgotten its vote.
 //! - The members in the present configuration are dialed, and may connect. Others are refused, but may send an
 //!   inquiry in order to join. A node that is behind lets in the members that it has not heard of (`later_members`).
-//! - With TLS, both ends show certificates that prove who they are (see `tls`).
+//! - With TLS, both ends show certificates that prove who they are (see `tls`). The exception is a cluster that is
+//!   moving to TLS (see `plaintext`).
 
 #![allow(
     clippy::wildcard_enum_match_arm,
@@ -34,6 +35,7 @@ mod memory;
 mod off_loop;
 mod peer_streams;
 mod ping;
+mod plaintext;
 mod process_status;
 mod quorum;
 mod reach;
@@ -72,6 +74,7 @@ use crate::config::{Config, Host, Observer};
 use crate::error::{StartError, Stopped};
 use crate::storage::{Identity, KnownPeers, ProgressFile, Snapshots};
 use crate::tls::Security;
+use credentials::PeerDialer;
 pub use inquiry::{InquiryError, Introduced, Recognition, find_previous_contact, inquire, recognize};
 pub(crate) use links::{Link, LinkState, LinkStep, Links};
 use memory::StartChecks;
@@ -375,7 +378,7 @@ pub(crate) struct PeerListener {
 /// Opens the listening sockets and reads the certificates. This comes before anything on the disk is touched, so
 /// that a port in use or a wrong certificate changes nothing.
 pub(crate) fn listen(config: &Config) -> Result<PeerListener, StartError> {
-    let security = crate::PeerCredentials::of(config).open()?;
+    let security = PeerDialer::of(config)?.security;
     let own = config.peers.get(&config.node);
     let address = config.listen.as_ref().or(own).cloned().unwrap_or_default();
     let given = config.listener.iter().chain(&config.listeners);
@@ -426,7 +429,7 @@ impl Transport {
             later_members: Arc::default(),
             start_checks: Arc::clone(&start_checks),
         };
-        let (requests, outgoing) = Requests::new(roster_sender.clone(), config.gate.clone());
+        let (requests, outgoing) = Requests::new(&roster_sender, config, &links, security.clone());
         let shared = TransportContext {
             origin: outbox.origin,
             identity: parts.identity,

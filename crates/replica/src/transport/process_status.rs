@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::PeerListener;
 use super::connection::{Connection, ConnectionError};
 use super::recovery::call;
-use crate::PeerCredentials;
+use crate::PeerDialer;
 use crate::codec::frame::{ClusterId, MAX_HANDSHAKE_BYTES};
 use crate::codec::{Frame, Refusal};
 use crate::local::LocalProcess;
@@ -30,17 +30,17 @@ use quorate_connections::LogThrottle;
 /// Asks other processes for their status.
 #[derive(Clone)]
 pub(crate) struct Questioner {
-    tls: PeerCredentials,
+    dialer: PeerDialer,
     local: Option<LocalProcess>,
     complaints: Arc<LogThrottle<(Severity, String)>>,
     started: Instant,
 }
 
 impl Questioner {
-    pub(crate) fn new(tls: PeerCredentials, local: Option<LocalProcess>) -> Self {
+    pub(crate) fn new(dialer: PeerDialer, local: Option<LocalProcess>) -> Self {
         let complaints = Arc::new(LogThrottle::once_in(LOG_PERIOD));
         Self {
-            tls,
+            dialer,
             local,
             complaints,
             started: Instant::now(),
@@ -53,20 +53,9 @@ impl Questioner {
             return process.ask(addresses);
         }
         let mut answers = Answers::default();
-        if addresses.is_empty() {
-            return answers;
-        }
-        // Read anew for each round, because the files may have changed.
-        let security = match self.tls.open() {
-            Ok(security) => security,
-            Err(error) => {
-                self.complain(Severity::Warning, "the other members", &error);
-                return answers;
-            }
-        };
         let mut asking = JoinSet::new();
         for address in addresses {
-            let security = security.clone();
+            let security = self.dialer.security.clone();
             asking.spawn(async move {
                 let answer = timeout(QUESTION_TIMEOUT, ask_process(&address, security.as_deref())).await;
                 (address, answer.unwrap_or(Err(ConnectionError::TimedOut)))

@@ -206,7 +206,7 @@ async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> Result<T
     }))
 }
 
-async fn connect_to(address: SocketAddr, timeout: Duration) -> Result<TcpStream, Unreached> {
+pub(super) async fn connect_to(address: SocketAddr, timeout: Duration) -> Result<TcpStream, Unreached> {
     let connected = time::timeout(timeout, TcpStream::connect(address)).await;
     let silent = |_elapsed| {
         Err(io::Error::new(

@@ -18,12 +18,14 @@ use tokio::time::timeout;
 
 use super::connection::{Connection, ConnectionError};
 use super::roster::Roster;
-use super::{LinkState, TransportContext, bulk};
+use super::{LinkState, Links, TransportContext, bulk};
 use crate::codec::frame::{MAX_BODY_BYTES, REQUESTS_SINCE};
 use crate::codec::{Frame, Refusal};
 use crate::machine::Machine;
 use crate::recovery::Gate;
 use crate::replica::Replica;
+use crate::tls::Security;
+use crate::{Config, PeerDialer};
 
 impl<M: Machine> Replica<M> {
     /// Sends a request to the program on another member, and returns its response. The caller sets the time limit.
@@ -91,6 +93,8 @@ pub(crate) struct Requests {
     listed: OnceLock<Listed>,
     /// Set if the process takes part in recoveries.
     pub(crate) gate: Option<Gate>,
+    pub(super) dialer: PeerDialer,
+    pub(super) links: Arc<Links>,
     roster: watch::Sender<Arc<Roster>>,
 }
 
@@ -121,8 +125,10 @@ struct Pool {
 
 impl Requests {
     pub(super) fn new(
-        roster: watch::Sender<Arc<Roster>>,
-        gate: Option<Gate>,
+        roster: &watch::Sender<Arc<Roster>>,
+        config: &Config,
+        links: &Arc<Links>,
+        security: Option<Arc<Security>>,
     ) -> (Arc<Self>, mpsc::Receiver<Outgoing>) {
         let (outgoing, receiver) = mpsc::channel(MAX_QUEUED);
         let (handler, listed) = (OnceLock::new(), OnceLock::new());
@@ -131,8 +137,10 @@ impl Requests {
                 outgoing,
                 handler,
                 listed,
-                gate,
-                roster,
+                gate: config.gate.clone(),
+                dialer: PeerDialer { security },
+                links: Arc::clone(links),
+                roster: roster.clone(),
             }),
             receiver,
         )

@@ -23,7 +23,7 @@ use crate::managed::{Launcher, blocking, random_member_id};
 use crate::recovery::{CALLBACK_TIMEOUT, Data, MemberReport, Rejoin};
 use crate::tls::Security;
 use crate::transport::recovery::{CallError, call};
-use crate::{Config, PeerCredentials, StartError};
+use crate::{Config, PeerDialer, StartError};
 
 impl Gate {
     /// Starts a node of an unmanaged member, as soon as no recovery prevents that.
@@ -92,7 +92,9 @@ impl Gate {
         tracing::info!("{message}");
         *self.0.waiting.lock() = Some(message.into());
 
-        let security = PeerCredentials::of(config).open()?;
+        let dialer = PeerDialer::of(config)?;
+        let _reloading = dialer.keep_fresh();
+        let security = dialer.security;
         let mut requests = JoinSet::new();
         for peer in rejoin.peers.into_iter().filter(|peer| *peer != address) {
             requests.spawn(apply_at(peer, address.clone(), applicant.node, security.clone()));
