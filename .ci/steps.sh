@@ -187,6 +187,26 @@ step_healing() { build_release && scenarios "managed members" 900 tests/healing 
 # TLS, with certificates that openssl has made.
 step_tls() { needs etcdctl:etcd-client openssl && build_release && script tls; }
 
+# A cluster from `quorate init` starts, rejects unauthorized clients and bad input, and rotates its secret.
+step_secure() { needs ip:iproute2 && build_release && scenarios "secure clusters" 600 tests/secure -m quick -n 6; }
+
+# All scenarios of secure clusters: etcd's clients, renewal, recovery, and the move from plaintext.
+step_secure_all() {
+    needs ip:iproute2 curl openssl faketime etcdctl:etcd-client npm:nodejs,npm || return
+    step_build_releases && build_release || return
+    # `scenarios` adds pytest to this environment.
+    needs_python "$step" -r tests/e2e/requirements.txt -r tests/e2e/requirements-patroni.txt || return
+    cp -r tests/clients/js "$scratch/secure-js" || return
+    check "npm installs etcd3" npm install --silent --prefix "$scratch/secure-js" --ignore-scripts || return
+    NODE_PATH=$scratch/secure-js/node_modules scenarios "all secure scenarios" 1800 tests/secure -n 4 \
+        --old-quorate="$scratch/${releases[-1]}/quorate"
+}
+
+# The Kubernetes API server connects with issued credentials.
+step_secure_kubernetes() {
+    needs_kubernetes && build_release && scenarios "issued credentials" 900 tests/kubernetes/test_secure_store.py
+}
+
 # Scripts and settings that were made for etcd work, or fail with the cure.
 step_habits() { needs curl openssl && build_release && script habits; }
 
@@ -471,9 +491,13 @@ step_chart() { needs_helm && scenarios "the chart" 900 --noconftest tests/kubern
 
 # On a real Kubernetes, the chart survives a lost volume, a killed leader and the loss of all volumes, and grows.
 step_chart_heals() {
-    needs ip:iproute2 openssl || return
-    { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes" || return
+    needs_kubernetes || return
     needs_s3 && build_release && scenarios "the chart heals" 900 tests/kubernetes/test_chart_short.py
+}
+
+needs_kubernetes() {
+    needs ip:iproute2 openssl || return
+    { have micromamba && tests/kubernetes/machine true; } || skip "this machine cannot run Kubernetes"
 }
 
 ## Other people's tests: docs/1-start/external-tests.md
@@ -618,5 +642,5 @@ step_kubernetes() {
     step_build_releases && previous=(--previous-quorate="$scratch/${releases[-1]}/quorate" --previous-commit="${releases[-1]}")
     # The ignored modules have their own steps.
     scenarios "Kubernetes" 7200 tests/kubernetes -n 2 --dist=loadfile "${previous[@]}" \
-        --ignore=tests/kubernetes/test_{chart_render,chart_short,switches}.py
+        --ignore=tests/kubernetes/test_{chart_render,chart_short,secure_store,switches}.py
 }

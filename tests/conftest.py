@@ -26,7 +26,7 @@ from writer import Writer
 
 # Show the compared values when an assertion fails in these support modules, as in test modules.
 pytest.register_assert_rewrite("healing_scenario", "backup_scenario", "backup_checks", "history", "restored", "deployment")
-pytest.register_assert_rewrite("migration_checks")
+pytest.register_assert_rewrite("migration_checks", "secure_cluster")
 
 CLUSTERS = pytest.StashKey[list[Cluster]]()
 

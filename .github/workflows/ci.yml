@@ -49,8 +49,8 @@ jobs:
       - if: github.ref_type != 'tag'
         run: .ci/run
       - if: github.ref_type == 'tag'
-        # The first needs control groups of version 1, which runners lack. The second depends on Debian unstable.
-        run: NO_SKIPS=1 MAY_SKIP='chart-heals|kubernetes-exam' .ci/run full
+        # The first two need control groups of version 1, which runners lack. The last depends on Debian unstable.
+        run: NO_SKIPS=1 MAY_SKIP='chart-heals|secure-kubernetes|kubernetes-exam' .ci/run full
 
   macos:
     runs-on: macos-15

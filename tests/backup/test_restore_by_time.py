@@ -1,11 +1,9 @@
 """Point-in-time recovery with clock skew, gaps in the backup and various time formats."""
 
 import json
-import os
 import signal
 import time
 from datetime import UTC, datetime, timedelta, timezone
-from pathlib import Path
 
 import pytest
 from backed import BackedCluster, run, utc
@@ -16,9 +14,9 @@ from backup_checks import (
     restored_revision,
 )
 from backup_scenario import Scenario
+from fake_clock import DAY, LIBFAKETIME, FakeClock
 from store_marks import ALL_STORES, with_stores
 
-DAY = 86_400
 # A minority of wrong clocks may move a date by one second, and a restore may lack the last quarter of a second.
 MARGIN_SECONDS = 1.5
 
@@ -26,25 +24,21 @@ MARGIN_SECONDS = 1.5
 @pytest.mark.parametrize("seconds", [30 * DAY, -2 * DAY], ids=["ahead", "behind"])
 @with_stores(ALL_STORES)
 def test_leader_clock_skew_affects_neither_retention_nor_timestamps(scenario: Scenario, seconds: int) -> None:
-    installed = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
-    if not (library := os.environ.get("LIBFAKETIME") or next(installed, None)):
+    if not LIBFAKETIME:
         pytest.skip("libfaketime is not installed")
     cluster = scenario.new_cluster()
-    for node in cluster.enlist("abc"):
-        set_clock(node.folder, 0)
-        node.wrapper = ["/usr/bin/env", f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={node.folder / 'clock'}"]
-        node.wrapper += ["FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
-        # The library keeps a semaphore and shared memory, which outlive a killed process.
-        node.wrapper += ["FAKETIME_DISABLE_SHM=1"]
+    clocks = {node: FakeClock(node.folder / "clock") for node in cluster.enlist("abc")}
+    for node, clock in clocks.items():
+        node.wrapper = clock.wrapper
     cluster.start_and_back_up()
     moments = dated_writes(cluster, 2)
     before = cluster.store.names()
     leader = cluster.leader()
-    set_clock(leader.folder, seconds)
+    clocks[leader].set(seconds)
     moments |= dated_writes(cluster, 3)
     cluster.wait_for_finding(leader, "clock_skew")
     scenario.record("the member with the wrong clock stayed leader", cluster.leader() is leader)
-    set_clock(leader.folder, 0)
+    clocks[leader].set(0)
     moments |= dated_writes(cluster, 2)
     cluster.put("last")
     last = cluster.wait_for_backup()
@@ -56,11 +50,6 @@ def test_leader_clock_skew_affects_neither_retention_nor_timestamps(scenario: Sc
     )
     check_moments(cluster, moments)
     cluster.backup("verify", "--max-age", "5m")
-
-
-def set_clock(folder: Path, seconds: int) -> None:
-    (folder / "clock.new").write_text(f"{seconds:+}\n")
-    (folder / "clock.new").replace(folder / "clock")
 
 
 def dated_writes(cluster: BackedCluster, count: int) -> dict[int, float]:

@@ -23,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
     add = parser.getgroup("backup", "backup scenarios").addoption
     add("--store", action="append", choices=["directory", "s3", "azure"], help="use only this store (repeatable)")
-    add("--old-quorate", metavar="PATH", help="binary of release 0.2.0 (0.2.1 for tests/recovery), for the upgrade scenarios")
+    add("--old-quorate", metavar="PATH", help="binary of release 0.2.0 (0.2.1 outside tests/backup), for the upgrade scenarios")
     add("--long", action="store_true", help="apply more load and enforce time limits; needs an idle machine")
     add("--restores", type=positive, metavar="N", help="restores per history (default: 6, or 250 with --long)")
 

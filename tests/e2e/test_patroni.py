@@ -4,6 +4,8 @@ database: two nodes that find each other, lead, hand over, and take over from a 
 
     python tests/e2e/test_patroni.py 127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379
 
+An optional second argument is a directory from `quorate credentials issue`.
+
 Needs the packages of tests/e2e/requirements-patroni.txt. Every key it writes is below a prefix of its own.
 Ends with the line "N passed, N failed"; the exit code is 0 if nothing failed.
 """
@@ -23,9 +25,17 @@ SCOPE = f"scope-{os.getpid()}"
 TTL_SECONDS = 20
 
 
-def node(hosts, name):
+def node(hosts, name, credentials=None):
+    store = {"hosts": hosts}
+    if credentials:
+        store |= {
+            "protocol": "https",
+            "cacert": f"{credentials}/ca.pem",
+            "cert": f"{credentials}/client.pem",
+            "key": f"{credentials}/client-key.pem",
+        }
     return get_dcs({
-        "etcd3": {"hosts": hosts},
+        "etcd3": store,
         "scope": SCOPE,
         "namespace": "/patroni/",
         "name": name,
@@ -104,12 +114,12 @@ def a_dead_leader_is_replaced(first, _):
 
 
 def main():
-    if len(sys.argv) != 2:
-        print(f"usage: {sys.argv[0]} HOST:PORT[,HOST:PORT...]", file=sys.stderr)
+    if len(sys.argv) not in (2, 3):
+        print(f"usage: {sys.argv[0]} HOST:PORT[,HOST:PORT...] [CREDENTIALS-DIRECTORY]", file=sys.stderr)
         return 2
     # Patroni breaks off its own watch after each failure to lead, and logs that as an error.
     logging.disable(logging.ERROR)
-    nodes = [node(sys.argv[1].split(","), name) for name in ("first", "second")]
+    nodes = [node(sys.argv[1].split(","), name, *sys.argv[2:]) for name in ("first", "second")]
     tests = [
         only_one_initializes,
         members_see_each_other,
