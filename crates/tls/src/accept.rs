@@ -1,12 +1,12 @@
 //! The listening end of TLS connections.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{CertificateError, ServerConfig};
+use rustls::{CertificateError, ContentType, ServerConfig};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time;
@@ -14,10 +14,11 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::Stream;
 use crate::admit::Admission;
-use crate::certificate::ShownChain;
-use crate::files::{Contents, Files, KeyPairFiles, TlsError};
+use crate::certificate::{PeerCertificate, ShownChain};
+use crate::files::{Contents, Files, KeyPairFiles, Source, TlsError};
 use crate::handshake::HandshakeError;
 use crate::reloaded::Reloaded;
+use crate::secret::{MemberRole, SecretStage};
 use crate::terms::Policy;
 use crate::validity::Validity;
 use crate::watch::CertificateWatch;
@@ -39,6 +40,8 @@ struct Accepting {
     config: Arc<ServerConfig>,
     /// Checks the certificates of clients. `None` if they are not asked for any.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// The stage of the cluster secret from which these settings were made.
+    stage: Option<SecretStage>,
 }
 
 impl Accepting {
@@ -74,11 +77,53 @@ impl Acceptor {
             Clients::CertifiedBy(file) => Some(file.clone()),
         };
         let files = Files {
+            source: Source::Disk,
             pair: Some(pair),
             authorities,
             terms,
         };
+        Acceptor::from_files(files, protocols)
+    }
+
+    /// Creates an acceptor for the members that share the cluster secret in `secret_file`. It issues its own
+    /// certificate, which [`Self::keep_fresh`] renews.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or contains no intact secret.
+    pub fn for_peers(secret_file: &Path, policy: Policy, protocols: &[&[u8]]) -> Result<Acceptor, TlsError> {
+        let files = Files::from_secret(secret_file, MemberRole::Peer, policy)?;
+        Acceptor::from_files(files, protocols)
+    }
+
+    /// As [`Self::for_peers`], for clients with credentials issued from the secret. The acceptor's certificate is
+    /// valid for `hosts` and for loopback.
+    ///
+    /// # Errors
+    /// As [`Self::for_peers`], or if a host name is not ASCII.
+    pub fn for_clients(
+        secret_file: &Path,
+        hosts: &[String],
+        policy: Policy,
+        protocols: &[&[u8]],
+    ) -> Result<Acceptor, TlsError> {
+        let files = Files::from_secret(secret_file, MemberRole::Server(hosts.to_vec()), policy)?;
+        Acceptor::from_files(files, protocols)
+    }
+
+    fn from_files(files: Files, protocols: &[&[u8]]) -> Result<Acceptor, TlsError> {
         Reloaded::open(files, protocols, make).map(|settings| Acceptor(Arc::new(settings)))
+    }
+
+    /// The stage of the cluster secret that new handshakes use, or `None` without a secret.
+    #[must_use]
+    pub fn secret_stage(&self) -> Option<SecretStage> {
+        self.0.current().stage
+    }
+
+    /// The reason why the cluster secret's file is being ignored, if it is.
+    #[must_use]
+    pub fn secret_problem(&self) -> Option<String> {
+        self.0.secret()?.problem()
     }
 
     /// Reads the files again, and blocks as long as that takes. Returns true if new contents are in use.
@@ -152,6 +197,21 @@ impl Acceptor {
     }
 }
 
+/// Waits for the first byte of an accepted connection, and returns `true` if it starts a TLS handshake. The byte
+/// remains unread.
+///
+/// # Errors
+/// If the connection closes or fails, or nothing arrives within `timeout`.
+pub async fn starts_with_tls(stream: &TcpStream, timeout: Duration) -> Result<bool, HandshakeError> {
+    let mut first = [0];
+    let peeked = time::timeout(timeout, stream.peek(&mut first)).await;
+    let length = peeked.map_err(|_elapsed| HandshakeError::TimedOut)??;
+    if length == 0 {
+        return Err(HandshakeError::Closed);
+    }
+    Ok(ContentType::from(first[0]) == ContentType::Handshake)
+}
+
 /// Waits for the other end to read the alert. Closing with unread bytes would reset the connection and lose the
 /// alert.
 async fn part(mut stream: TcpStream) {
@@ -192,13 +252,20 @@ fn make(files: &Files, contents: &Contents, protocols: &[Vec<u8>]) -> Result<Acc
     };
     let shown = files.shown(contents)?;
     let shown = shown.ok_or_else(|| TlsError::Generate("no certificate file is configured".to_owned()))?;
+    let stage = files
+        .secret()
+        .and_then(|_| PeerCertificate::of(&shown.chain[0]).secret_stage());
     let made = builder.with_single_cert(shown.chain, shown.key);
     let mut config = made.map_err(|error| files.explain(contents, &error))?;
     config.alpn_protocols = protocols.to_vec();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     let config = Arc::new(config);
-    Ok(Accepting { config, verifier })
+    Ok(Accepting {
+        config,
+        verifier,
+        stage,
+    })
 }
 
 const PARTING: Duration = Duration::from_secs(1);

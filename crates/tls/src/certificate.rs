@@ -1,8 +1,10 @@
 //! The contents of certificates: their owner, and the time for which they are valid.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use x509_parser::certificate::X509Certificate;
@@ -12,6 +14,8 @@ use x509_parser::time::ASN1Time;
 
 use crate::connect::BlockingStream;
 use crate::files::{TlsError, malformed};
+use crate::secret::{CertificateRecord, OPERATOR_ORGANIZATION, SecretStage};
+use crate::validity::dates;
 
 /// The valid certificate of the other end of a connection, which has proved that it has the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +58,55 @@ impl PeerCertificate {
                 .filter(|name| !name.is_empty()),
             _ => None,
         }
+    }
+
+    /// Parses the first certificate in a PEM text for inspection, without verifying it.
+    #[must_use]
+    pub fn from_pem(text: &str) -> Option<PeerCertificate> {
+        let certificate = CertificateDer::from_pem_slice(text.as_bytes()).ok()?;
+        X509Certificate::from_der(&certificate).ok()?;
+        Some(PeerCertificate(certificate))
+    }
+
+    /// The serial number, in lowercase hexadecimal.
+    #[must_use]
+    pub fn serial(&self) -> Option<String> {
+        let (_, parsed) = X509Certificate::from_der(&self.0).ok()?;
+        Some(format!("{:x}", parsed.serial))
+    }
+
+    /// The Unix times between which the certificate is valid, in seconds.
+    #[must_use]
+    pub fn validity(&self) -> Option<RangeInclusive<i64>> {
+        dates(&self.0)
+    }
+
+    /// The stage of the cluster secret that issued the certificate, according to its subject.
+    #[must_use]
+    pub fn secret_stage(&self) -> Option<SecretStage> {
+        let (_, parsed) = X509Certificate::from_der(&self.0).ok()?;
+        let unit = parsed.subject().iter_organizational_unit().next()?;
+        unit.as_str().ok()?.parse().ok()
+    }
+
+    /// True if the subject has the marker of [`crate::ClusterSecret::issue_operator`]. The marker proves something
+    /// only if the certificate was verified against a cluster secret.
+    #[must_use]
+    pub fn is_operator(&self) -> bool {
+        X509Certificate::from_der(&self.0).is_ok_and(|(_, parsed)| {
+            let mut organizations = parsed.subject().iter_organization();
+            organizations.any(|name| name.as_str().ok() == Some(OPERATOR_ORGANIZATION))
+        })
+    }
+
+    /// The record that identifies the certificate, or `None` if it was not issued from a cluster secret.
+    #[must_use]
+    pub fn record(&self) -> Option<CertificateRecord> {
+        Some(CertificateRecord {
+            generation: self.secret_stage()?.generation,
+            serial: self.serial()?,
+            expires: *self.validity()?.end(),
+        })
     }
 
     /// True if the certificate is for `host`, a name or an address, by one of its subject alternative names.

@@ -1,6 +1,6 @@
 //! The dialing end of TLS connections.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,10 @@ use tokio_rustls::TlsConnector;
 
 use crate::Stream;
 use crate::certificate::ShownChain;
-use crate::files::{Contents, Files, KeyPairFiles, TlsError};
+use crate::files::{Contents, Files, KeyPairFiles, Source, TlsError};
 use crate::handshake::HandshakeError;
 use crate::reloaded::Reloaded;
+use crate::secret::{MemberRole, PEER_NAME, PemCredentials};
 use crate::terms::Policy;
 use crate::trusted::ServerVerifier;
 use crate::watch::CertificateWatch;
@@ -82,10 +83,38 @@ impl Connector {
             Trust::CertifiedBy(file) => Some(file.clone()),
         };
         let files = Files {
+            source: Source::Disk,
             pair,
             authorities,
             terms,
         };
+        Connector::from_files(files, protocols)
+    }
+
+    /// Creates a connector to the members that share the cluster secret in `secret_file`, whatever their addresses.
+    /// It issues its own certificate, which [`Self::keep_fresh`] renews.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or contains no intact secret.
+    pub fn for_peers(secret_file: &Path, policy: Policy, protocols: &[&[u8]]) -> Result<Connector, TlsError> {
+        let files = Files::from_secret(secret_file, MemberRole::Peer, policy)?;
+        Connector::from_files(files, protocols)
+    }
+
+    /// Creates a connector from credentials in memory. `origin` names them in messages, and is not read.
+    ///
+    /// # Errors
+    /// If the credentials are malformed, or the key does not match the certificate.
+    pub fn from_pem(
+        origin: &Path,
+        credentials: &PemCredentials,
+        protocols: &[&[u8]],
+    ) -> Result<Connector, TlsError> {
+        let files = Files::derived_from(origin, Source::Memory(credentials.clone()), Policy::default());
+        Connector::from_files(files, protocols)
+    }
+
+    fn from_files(files: Files, protocols: &[&[u8]]) -> Result<Connector, TlsError> {
         Reloaded::open(files, protocols, make).map(|settings| Connector(Arc::new(settings)))
     }
 
@@ -113,7 +142,7 @@ impl Connector {
     /// # Errors
     /// If they would be refused now: one was revoked, or its authority is no longer trusted.
     pub fn recheck(&self, host: &str, shown: &ShownChain) -> Result<(), HandshakeError> {
-        self.0.current().recheck(&server_name(host)?, shown)
+        self.0.current().recheck(&self.expected_name(host)?, shown)
     }
 
     /// Makes the handshake on a connection to `host`, within `timeout`. `host` is a name, or an address without
@@ -128,7 +157,7 @@ impl Connector {
         timeout: Duration,
     ) -> Result<Stream, HandshakeError> {
         let connector = TlsConnector::from(Arc::clone(&self.0.current().config));
-        let handshake = time::timeout(timeout, connector.connect(server_name(host)?, stream)).await;
+        let handshake = time::timeout(timeout, connector.connect(self.expected_name(host)?, stream)).await;
         let stream = handshake.map_err(|_elapsed| HandshakeError::TimedOut)??;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
@@ -145,7 +174,7 @@ impl Connector {
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
         let (settings, changes) = (Arc::clone(&self.0), self.0.changes());
         let stream = self.connect(host, stream, timeout).await?;
-        let host = server_name(host)?;
+        let host = self.expected_name(host)?;
         let recheck = move |shown: &ShownChain| settings.current().recheck(&host, shown);
         let watch = stream.shown_chain();
         let watch = watch.map(|shown| CertificateWatch::new(shown, changes, recheck));
@@ -161,12 +190,21 @@ impl Connector {
         host: &str,
         mut stream: std::net::TcpStream,
     ) -> Result<BlockingStream, HandshakeError> {
-        let connection = ClientConnection::new(Arc::clone(&self.0.current().config), server_name(host)?);
+        let connection =
+            ClientConnection::new(Arc::clone(&self.0.current().config), self.expected_name(host)?);
         let mut connection = connection.map_err(HandshakeError::Failed)?;
         while connection.is_handshaking() {
             connection.complete_io(&mut stream)?;
         }
         Ok(StreamOwned::new(connection, stream))
+    }
+
+    /// The name for which the certificate of `host` must be valid.
+    fn expected_name(&self, host: &str) -> Result<ServerName<'static>, HandshakeError> {
+        match self.0.secret() {
+            Some(_) => server_name(PEER_NAME),
+            None => server_name(host),
+        }
     }
 
     pub(crate) fn client_certificate(&self) -> Arc<dyn ResolvesClientCert> {

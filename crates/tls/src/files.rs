@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -15,6 +16,7 @@ use rustls::sign::CertifiedKey;
 use crate::certificate;
 use crate::pem::{self, DER_SEQUENCE};
 use crate::redact::without_secrets;
+use crate::secret::{MemberRole, PemCredentials, Renewal, SecretError, SecretFile};
 use crate::terms::Policy;
 use crate::trusted::Trusted;
 use crate::usable::{self, KEYS};
@@ -95,15 +97,35 @@ pub enum TlsError {
     /// A self-signed certificate could not be generated.
     #[error("cannot generate a self-signed certificate: {0}")]
     Generate(String),
+    /// The cluster secret in a file cannot be used.
+    #[error("{}: {problem}", shown(file))]
+    Secret {
+        /// The path of the file.
+        file: PathBuf,
+        /// The reason.
+        problem: SecretError,
+    },
+    /// A file that must not be overwritten already exists.
+    #[error("{}: the file already exists and will not be overwritten; choose another path", shown(.0))]
+    Exists(PathBuf),
 }
 
 /// The files with the settings of one end.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Files {
+    pub(crate) source: Source,
     pub(crate) pair: Option<KeyPairFiles>,
     pub(crate) authorities: Option<PathBuf>,
     /// Further demands on connections. They can name one more file, the list of revoked certificates.
     pub(crate) terms: Policy,
+}
+
+/// The origin of the certificate, key and CA bundle. Except with `Disk`, their paths appear only in messages.
+#[derive(Debug)]
+pub(crate) enum Source {
+    Disk,
+    Memory(PemCredentials),
+    Secret(Renewal),
 }
 
 /// The bytes of the files.
@@ -122,7 +144,47 @@ pub(crate) struct Shown {
 }
 
 impl Files {
+    /// Settings whose certificate, key and CA bundle all derive from one file.
+    pub(crate) fn derived_from(file: &Path, source: Source, terms: Policy) -> Files {
+        let pair = KeyPairFiles {
+            cert_file: file.to_owned(),
+            key_file: file.to_owned(),
+        };
+        Files {
+            source,
+            pair: Some(pair),
+            authorities: Some(file.to_owned()),
+            terms,
+        }
+    }
+
+    pub(crate) fn from_secret(file: &Path, role: MemberRole, terms: Policy) -> Result<Files, TlsError> {
+        let source = Source::Secret(Renewal::open(file, role)?);
+        Ok(Files::derived_from(file, source, terms))
+    }
+
+    pub(crate) fn secret(&self) -> Option<&SecretFile> {
+        match &self.source {
+            Source::Secret(renewal) => Some(&renewal.file),
+            Source::Disk | Source::Memory(_) => None,
+        }
+    }
+
     pub(crate) fn read(&self) -> Result<Contents, TlsError> {
+        let credentials = match &self.source {
+            Source::Disk => return self.read_from_disk(),
+            Source::Memory(credentials) => credentials.clone(),
+            Source::Secret(renewal) => renewal.credentials(SystemTime::now())?,
+        };
+        Ok(Contents {
+            chain: credentials.certificate.into_bytes(),
+            key: credentials.key.into_bytes(),
+            authorities: credentials.authority.into_bytes(),
+            revoked: read_or_nothing(self.terms.revoked_file.as_ref())?,
+        })
+    }
+
+    fn read_from_disk(&self) -> Result<Contents, TlsError> {
         let pair = self.pair.as_ref();
         Ok(Contents {
             chain: read_or_nothing(pair.map(|pair| &pair.cert_file))?,
@@ -138,11 +200,13 @@ impl Files {
             .pair
             .iter()
             .flat_map(|pair| [&pair.cert_file, &pair.key_file]);
-        let names = pair
+        let mut names: Vec<String> = pair
             .chain(&self.authorities)
             .chain(&self.terms.revoked_file)
-            .map(|file| file.display().to_string());
-        names.collect::<Vec<_>>().join(", ")
+            .map(|file| file.display().to_string())
+            .collect();
+        names.dedup();
+        names.join(", ")
     }
 
     /// The certificates that this end shows, if there are any.
@@ -291,6 +355,11 @@ pub(crate) fn malformed(file: &Path, problem: impl ToString) -> TlsError {
     TlsError::Malformed { file, problem }
 }
 
+pub(crate) fn io_error(file: &Path, source: io::Error) -> TlsError {
+    let file = file.to_owned();
+    TlsError::Read { file, source }
+}
+
 /// The name of a file in messages. Secrets are hidden: somebody may have given the text of a key instead of a
 /// file's name.
 fn shown(file: &Path) -> String {
@@ -307,10 +376,7 @@ pub(crate) fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
     match read {
         Ok(length) if length as u64 > MAX_FILE_BYTES => Err(TlsError::TooLarge(file.to_owned())),
         Ok(_) => Ok(bytes),
-        Err(source) => {
-            let file = file.to_owned();
-            Err(TlsError::Read { file, source })
-        }
+        Err(source) => Err(io_error(file, source)),
     }
 }
 

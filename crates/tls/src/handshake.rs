@@ -87,6 +87,17 @@ impl HandshakeError {
         matches!(self, HandshakeError::Closed)
     }
 
+    /// True if the other end reacted like a plaintext listener: it sent other data, or hung up without a TLS alert.
+    /// A TLS listener that is overloaded or shutting down also hangs up, so this is not proof.
+    #[must_use]
+    pub fn suggests_plaintext(&self) -> bool {
+        match self {
+            HandshakeError::NotTls | HandshakeError::Closed => true,
+            HandshakeError::Io(error) => error.kind() == io::ErrorKind::ConnectionReset,
+            _ => false,
+        }
+    }
+
     /// True if the other end's certificate is not by an authority that is trusted here.
     #[must_use]
     pub fn is_of_unknown_authority(&self) -> bool {

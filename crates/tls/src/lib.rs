@@ -4,6 +4,7 @@
 //! - Files are checked when an end is opened, and every error names its file. [`Acceptor::keep_fresh`] and
 //!   [`Connector::keep_fresh`] read them again. Valid changes apply to later handshakes; invalid ones are logged, and
 //!   the previous contents stay in use.
+//! - Instead of reading certificates, an end can issue and renew its own from a [`ClusterSecret`].
 //! - An open connection can be checked against changed files by its [`CertificateWatch`].
 //! - No session is resumed: a resumed session would skip the checks of the certificate.
 //! - A handshake has a deadline. The other end is identified by its own certificate ([`PeerCertificate`]), not by
@@ -20,21 +21,25 @@ mod compat;
 mod connect;
 mod files;
 mod handshake;
+mod mismatch;
 mod pem;
+mod private_file;
 mod profile;
 mod redact;
 mod reloaded;
+mod secret;
 mod self_signed;
 mod stream;
 mod terms;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod text;
 mod trusted;
 mod usable;
 mod validity;
 mod watch;
 
-pub use accept::{Acceptor, Clients};
+pub use accept::{Acceptor, Clients, starts_with_tls};
 pub use certificate::{PeerCertificate, ShownChain};
 #[allow(deprecated)]
 pub use compat::*;
@@ -42,11 +47,17 @@ pub use connect::{BlockingStream, Connector, Trust};
 pub use files::{KeyPairFiles, TlsError};
 pub use handshake::HandshakeError;
 pub use pem::unreadable_pem;
+pub use private_file::{create_private_file, replace_private_file};
 #[doc(hidden)]
 pub use profile::ServerProfile;
 pub use redact::without_secrets;
+pub use secret::{
+    CertificateRecord, ClusterSecret, PEER_NAME, PemCredentials, SecretError, SecretFile, SecretId,
+    SecretStage,
+};
 pub use self_signed::{Issuer, self_signed, self_signed_files};
 pub use stream::Stream;
 pub use terms::{Allowed, Policy, PolicyError, Protocol, Suite, Version};
+pub use text::decode_text;
 pub use validity::Validity;
 pub use watch::CertificateWatch;

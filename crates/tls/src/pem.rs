@@ -8,6 +8,7 @@ use std::path::Path;
 use rustls::pki_types::pem::PemObject;
 
 use crate::files::{TlsError, malformed};
+use crate::secret::ClusterSecret;
 
 /// Reads all items of one kind from a file, in order.
 ///
@@ -34,7 +35,9 @@ pub fn unreadable_pem(bytes: &[u8]) -> Option<&'static str> {
     let is_marker = |line: &&[u8]| line.starts_with(BEGIN) || line.starts_with(END);
     let markers = bytes.windows(BEGIN.len()).filter(|part| part == &BEGIN).count()
         + bytes.windows(END.len()).filter(|part| part == &END).count();
-    if [[0xff, 0xfe], [0xfe, 0xff]]
+    if ClusterSecret::is_in(bytes) {
+        Some("the file contains a cluster secret, but a PEM certificate or key is expected here")
+    } else if [[0xff, 0xfe], [0xfe, 0xff]]
         .iter()
         .any(|mark| bytes.starts_with(mark))
     {

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use crate::secret::LINE_PREFIX;
+
 /// Returns `text` without the keys, certificates and passwords in it.
 ///
 /// Hides text in PEM form, the base64 of a key or a certificate, and the user and password in a URL. Meant for
@@ -30,10 +32,12 @@ fn without_sections(text: Cow<'_, str>) -> Cow<'_, str> {
 }
 
 /// Hides words that begin like the base64 of a key, a certificate or a PEM file, and the lines that continue them.
+/// Also hides each line of a cluster secret.
 fn without_base64(text: Cow<'_, str>) -> Cow<'_, str> {
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
     let is_secret = |word: &str| {
-        word.len() >= MIN_BASE64 && DER_AND_PEM.iter().any(|beginning| word.starts_with(beginning))
+        let starts_like_key = DER_AND_PEM.iter().any(|beginning| word.starts_with(beginning));
+        (starts_like_key && word.len() >= MIN_BASE64) || word.contains(LINE_PREFIX)
     };
     let mut kept = String::new();
     let mut rest = &*text;

@@ -14,6 +14,7 @@ use tokio::task::spawn_blocking;
 
 use crate::certificate::{warn_of_expiry, warn_of_old_list};
 use crate::files::{Contents, Files, TlsError};
+use crate::secret::SecretFile;
 use crate::validity::Validity;
 
 pub(crate) struct Reloaded<T> {
@@ -59,6 +60,10 @@ impl<T> Reloaded<T> {
 
     pub(crate) fn current(&self) -> Arc<T> {
         Arc::clone(&self.current.read())
+    }
+
+    pub(crate) fn secret(&self) -> Option<&SecretFile> {
+        self.files.secret()
     }
 
     /// The dates of the certificates in use. It does not wait for a refresh that is under way.
@@ -116,8 +121,14 @@ impl<T> Reloaded<T> {
 impl<T: Send + Sync + 'static> Reloaded<T> {
     /// Reads the files again every second. Never returns.
     pub(crate) async fn keep_fresh(self: Arc<Self>) {
+        let mut secret_changes = self.secret().map(SecretFile::changes);
         loop {
-            tokio::time::sleep(REFRESH).await;
+            if let Some(changes) = &mut secret_changes {
+                // All ends of a member switch to a new secret as soon as one of them has read it.
+                let _ = tokio::time::timeout(REFRESH, changes.changed()).await;
+            } else {
+                tokio::time::sleep(REFRESH).await;
+            }
             let settings = Arc::clone(&self);
             // An error means a panic in the refresh, which is a bug and has been reported by the panic itself.
             let _ = spawn_blocking(move || settings.refresh()).await;

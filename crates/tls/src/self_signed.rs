@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, date_time_ymd};
 
 use crate::certificate::is_for;
-use crate::files::{KeyPairFiles, TlsError, certificates, read};
+use crate::files::{KeyPairFiles, TlsError, certificates, io_error, read};
 
 /// Creates a self-signed certificate for `hosts` (names or addresses) in `directory`, which is created if
 /// necessary.
@@ -27,7 +27,7 @@ pub fn self_signed(directory: &Path, name: &str, hosts: &[String]) -> Result<Key
     let (certificate, key) = generate(hosts).map_err(|error| TlsError::Generate(error.to_string()))?;
     let mut builder = fs::DirBuilder::new();
     let made = builder.recursive(true).mode(0o700).create(directory);
-    made.map_err(|source| unwritten(directory, source))?;
+    made.map_err(|source| io_error(directory, source))?;
     write(&pair.key_file, &key, 0o600)?;
     write(&pair.cert_file, &certificate, 0o644)?;
     Ok(pair)
@@ -125,12 +125,7 @@ fn write(file: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
         opened.sync_all()?;
         fs::rename(&draft, file)
     };
-    written().map_err(|source| unwritten(file, source))
-}
-
-fn unwritten(file: &Path, source: io::Error) -> TlsError {
-    let file = file.to_owned();
-    TlsError::Read { file, source }
+    written().map_err(|source| io_error(file, source))
 }
 
 const VALID_YEARS: i32 = 10;

@@ -17,7 +17,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use crate::usable;
+use crate::{mismatch, usable};
 
 /// The certificates in a file of trusted ones, and the lists of revoked ones.
 #[derive(Debug)]
@@ -54,7 +54,8 @@ impl Trusted {
     ) -> Result<(), Error> {
         let is_final = matches!(refusal, Error::InvalidCertificate(CertificateError::Revoked));
         if is_final || !self.certificates.contains(certificate) {
-            return Err(usable::explain(certificate, refusal));
+            let refusal = usable::explain(certificate, refusal);
+            return Err(mismatch::explain(certificate, &self.certificates, refusal));
         }
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return Err(CertificateError::BadEncoding.into());

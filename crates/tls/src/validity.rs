@@ -34,7 +34,7 @@ impl Validity {
     }
 }
 
-fn dates(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<i64>> {
+pub(crate) fn dates(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<i64>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let validity = parsed.validity();
     Some(validity.not_before.timestamp()..=validity.not_after.timestamp())

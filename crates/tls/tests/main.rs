@@ -4,4 +4,5 @@
 
 mod made_by_hand;
 mod profile;
+mod secret;
 mod tls;

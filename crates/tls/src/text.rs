@@ -1,0 +1,20 @@
+//! Decodes text files that an editor or shell may have re-encoded.
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Removes the mark and keeps the line endings. Returns `None` if
+/// the bytes are not valid text.
+#[must_use]
+pub fn decode_text(bytes: &[u8]) -> Option<String> {
+    match bytes {
+        [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] | text => String::from_utf8(text.to_vec()).ok(),
+    }
+}
+
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let (pairs, []) = bytes.as_chunks() else {
+        return None;
+    };
+    let units = pairs.iter().copied().map(unit);
+    char::decode_utf16(units).map(Result::ok).collect()
+}
