@@ -1,7 +1,7 @@
 //! The flags by which clients on a command line reach a cluster.
 
+use crate::credentials::Source;
 use crate::endpoint::{Target, TlsFlags, targets};
-use crate::list;
 use crate::login::LoginFlags;
 use clap::Args;
 use tonic::transport::Endpoint;
@@ -9,13 +9,8 @@ use tonic::transport::Endpoint;
 /// The endpoints of a cluster, with the login and the TLS settings for them.
 #[derive(Args, Clone)]
 pub struct ClusterFlags {
-    /// Comma-separated list of client endpoints to connect to
-    #[arg(
-        long,
-        value_name = "LIST",
-        env = "ETCDCTL_ENDPOINTS",
-        default_value = "127.0.0.1:2379"
-    )]
+    /// Comma-separated list of client endpoints to connect to [default: those in --credentials, or 127.0.0.1:2379]
+    #[arg(long, value_name = "LIST", env = "ETCDCTL_ENDPOINTS")]
     endpoints: Vec<String>,
     /// The login.
     #[command(flatten)]
@@ -26,6 +21,23 @@ pub struct ClusterFlags {
 }
 
 impl ClusterFlags {
+    /// The flags that consist of `--credentials` alone.
+    pub(crate) fn with_credentials(source: Source) -> Self {
+        Self {
+            endpoints: Vec::new(),
+            login: LoginFlags::default(),
+            tls: TlsFlags {
+                credentials: Some(source),
+                ..TlsFlags::default()
+            },
+        }
+    }
+
+    /// True if `--credentials` is set, which implies that the cluster has a cluster file.
+    pub fn has_credentials_file(&self) -> bool {
+        self.tls.source().is_some()
+    }
+
     /// The same login and TLS settings for other endpoints.
     #[must_use]
     pub fn at(&self, endpoints: &[String]) -> Self {
@@ -35,9 +47,9 @@ impl ClusterFlags {
         }
     }
 
-    /// The endpoints, as they were given.
+    /// The endpoints, as they were given or as the credentials file lists them.
     pub fn endpoints(&self) -> Vec<String> {
-        list::urls(&self.endpoints)
+        self.tls.endpoints(&self.endpoints)
     }
 
     /// The endpoints, each set up by `change`.

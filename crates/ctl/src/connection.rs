@@ -133,6 +133,19 @@ impl Client {
         Self::with(flags.endpoints.clone(), Arc::new(settings))
     }
 
+    /// A client that authenticates with its certificate, for commands that have no timeout flags.
+    pub(super) fn with_certificate(endpoints: Vec<String>, tls: Tls) -> Result<Self, Failure> {
+        let settings = Settings {
+            tls,
+            credentials: None,
+            dial_timeout: Duration::from_secs(2),
+            command_timeout: Duration::from_secs(10),
+            keepalive_time: Duration::from_secs(2),
+            keepalive_timeout: Duration::from_secs(6),
+        };
+        Self::with(endpoints, Arc::new(settings))
+    }
+
     /// A client with the same settings for other endpoints.
     ///
     /// # Errors

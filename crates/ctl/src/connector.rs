@@ -71,6 +71,7 @@ pub fn old_cluster(settings: &Settings) -> anyhow::Result<Cluster> {
         login,
     } = settings.clone();
     let files = TlsFlags {
+        credentials: None,
         cacert,
         cert,
         key,
@@ -197,6 +198,12 @@ impl Dialer {
         }
         let mut advice = target.diagnose().await?;
         if self.is_in_server {
+            // A server has no counterpart of `--credentials`, which is always the last suggestion.
+            if advice.ends_with("--credentials")
+                && let Some(suggestion) = advice.rfind(", or ")
+            {
+                advice.truncate(suggestion);
+            }
             for flag in ["cacert", "cert", "key"] {
                 advice = advice.replace(&format!("--{flag}"), &format!("--replicate-{flag}"));
             }

@@ -6,8 +6,9 @@
 //!   them the system's authorities are trusted.
 //! - Endpoints are tried in their order. One that does not answer at once does not hold up those after it.
 
-use crate::authorities;
-use anyhow::{Context, anyhow, bail};
+use crate::credentials::Source;
+use crate::{authorities, list};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
@@ -32,6 +33,9 @@ use tower::service_fn;
 /// The TLS flags of commands that are clients.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsFlags {
+    /// Credentials file that provides the endpoints, CA and client certificate; a cluster file authenticates as root
+    #[arg(long, value_name = "FILE", env = crate::credentials::VARIABLE)]
+    pub(crate) credentials: Option<Source>,
     /// CA bundle for verifying server certificates, in PEM format [default: the system CA bundle]
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT")]
     pub(crate) cacert: Option<PathBuf>,
@@ -159,17 +163,50 @@ impl TlsFlags {
         self.has_files() || self.insecure_skip_tls_verify
     }
 
+    /// The credentials file. An empty path counts as none, so that `--credentials=` overrides the variable.
+    pub(crate) fn source(&self) -> Option<&Source> {
+        self.credentials
+            .as_ref()
+            .filter(|source| !source.path().as_os_str().is_empty())
+    }
+
+    /// The endpoints in `given`, or else the defaults. An invalid credentials file has no endpoints, and
+    /// [`Self::connector`] reports its error.
+    pub(crate) fn endpoints(&self, given: &[String]) -> Vec<String> {
+        match (given, self.source()) {
+            ([], Some(source)) => source
+                .read()
+                .map(|read| read.endpoints.clone())
+                .unwrap_or_default(),
+            ([], None) => vec![DEFAULT_ENDPOINT.to_owned()],
+            _ => list::urls(given),
+        }
+    }
+
     pub(crate) fn has_files(&self) -> bool {
+        self.source().is_some() || self.has_pem_files()
+    }
+
+    fn has_pem_files(&self) -> bool {
         self.cacert.is_some() || self.cert.is_some() || self.key.is_some()
     }
 
     /// True if the client shows a certificate.
     pub fn has_certificate(&self) -> bool {
-        self.cert.is_some()
+        self.cert.is_some() || self.source().is_some()
     }
 
     /// A connector that offers `protocol`, or `None` if neither the flags nor the system name authorities to trust.
     pub(crate) fn connector(&self, protocol: &[u8]) -> anyhow::Result<Option<Arc<Connector>>> {
+        if let Some(source) = self.source() {
+            // Preferring either would let a forgotten variable decide who the user is.
+            ensure!(
+                !self.has_pem_files() && !self.insecure_skip_tls_verify,
+                "--credentials (QUORATE_CREDENTIALS) cannot be combined with --cacert, --cert, --key or \
+                 --insecure-skip-tls-verify, or with their ETCDCTL_ variables; unset one or the other"
+            );
+            return source.connector(protocol).map(Some);
+        }
         let pair = match (self.cert.clone(), self.key.clone()) {
             (Some(cert_file), Some(key_file)) => Some(KeyPairFiles { cert_file, key_file }),
             (None, None) => None,
@@ -215,7 +252,8 @@ impl Target {
         if speaks_tls {
             let address = address.replacen("http://", "https://", 1);
             return Some(format!(
-                "the server requires TLS; connect to {address} and pass the CA bundle with --cacert"
+                "the server requires TLS; connect to {address} and pass the CA bundle with --cacert, or use \
+                 --credentials"
             ));
         }
         let is_for_members = text.starts_with("HTTP/1.1 421");
@@ -247,11 +285,14 @@ impl Target {
         {
             return Some(format!(
                 "the server rejected the TLS handshake ({alert}); use --cert and --key to present a \
-                 client certificate that the server trusts"
+                 client certificate that the server trusts, or pass current --credentials"
             ));
         }
         Some(if error.is_of_unknown_authority() {
-            format!("{error}; pass the CA bundle that verifies the server certificate with --cacert")
+            format!(
+                "{error}; pass the CA bundle that verifies the server certificate with --cacert, or this \
+                 cluster's current --credentials"
+            )
         } else {
             error.to_string()
         })
@@ -470,6 +511,7 @@ async fn get(mut stream: impl Socket, authority: &str, path: &str) -> anyhow::Re
 /// The first byte of a TLS alert. A server with TLS answers with one to a client without.
 const TLS_ALERT: u8 = 21;
 const TLS_VERSION: u8 = 3;
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const PROBE: Duration = Duration::from_secs(1);
 const MAX_PAGE_BYTES: u64 = 16 << 20;
 const HTTP_PORT: u16 = 80;

@@ -1,7 +1,7 @@
 //! The global flags of `quorate ctl` and their environment variables, which are etcdctl's.
 //!
 //! - `ETCDCTL_X` stands for `--x`. Both at once are a mistake, as they are to etcdctl; an empty variable
-//!   counts as unset.
+//!   counts as unset. `--credentials` is our own: it overrides `QUORATE_CREDENTIALS`.
 //! - Endpoints without a scheme use TLS if a certificate or an authority is named, or with
 //!   `--insecure-transport=false`. Without `--cacert` the system's authorities are trusted.
 
@@ -9,9 +9,10 @@ use super::connection::Credentials;
 use super::discovery;
 use super::failure::{Failure, code};
 use super::print::{Format, Printer};
+use crate::credentials::{self, Source};
 use crate::duration;
 use crate::endpoint::{Tls, TlsFlags, without_user};
-use crate::{list, output};
+use crate::output;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, ValueEnum};
 use quorate_tls::Connector;
@@ -25,9 +26,16 @@ use tonic::metadata::AsciiMetadataValue;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = crate::help::GLOBAL_HEADING)]
 pub(crate) struct Global {
-    /// Comma-separated list of client endpoints to connect to
-    #[arg(long, global = true, value_name = "LIST", default_value = "127.0.0.1:2379")]
+    /// Comma-separated list of client endpoints to connect to [default: those in --credentials, or 127.0.0.1:2379]
+    #[arg(long, global = true, value_name = "LIST")]
     pub(super) endpoints: Vec<String>,
+    /// True if the user did not select the endpoints.
+    #[arg(skip)]
+    pub(super) has_default_endpoints: bool,
+    /// Credentials file that provides the endpoints, CA and client certificate; a cluster file authenticates as root
+    /// [env: QUORATE_CREDENTIALS]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(super) credentials: Option<Source>,
     /// Output format: simple, table, json, fields or protobuf
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     pub(super) write_out: String,
@@ -129,7 +137,8 @@ impl Global {
     ///
     /// If the domain has no records of such endpoints.
     pub(super) async fn discover(&mut self) -> Result<(), Failure> {
-        self.endpoints = list::urls(&self.endpoints);
+        self.has_default_endpoints = self.endpoints.is_empty() && self.discovery_srv.is_empty();
+        self.endpoints = self.transport().tls.endpoints(&self.endpoints);
         if self.debug {
             self.show();
         }
@@ -201,7 +210,17 @@ impl Global {
             }
         });
         let mut flags = vec![("endpoints", endpoints.collect::<Vec<_>>().join(","))];
-        for (flag, file) in [("cacert", &self.cacert), ("cert", &self.cert), ("key", &self.key)] {
+        let source = self
+            .transport()
+            .tls
+            .source()
+            .map(|source| source.path().to_owned());
+        for (flag, file) in [
+            ("credentials", &source),
+            ("cacert", &self.cacert),
+            ("cert", &self.cert),
+            ("key", &self.key),
+        ] {
             let absolute = |file: &PathBuf| show(&std::path::absolute(file).unwrap_or_else(|_| file.clone()));
             flags.extend(file.as_ref().map(|file| (flag, absolute(file))));
         }
@@ -280,6 +299,7 @@ impl Global {
     pub(super) fn transport(&self) -> TransportFlags {
         TransportFlags {
             tls: TlsFlags {
+                credentials: self.credentials.clone(),
                 cacert: self.cacert.clone(),
                 cert: self.cert.clone(),
                 key: self.key.clone(),
@@ -341,6 +361,9 @@ fn show(path: &Path) -> String {
 
 /// The environment variable of a flag, such as `ETCDCTL_USER`.
 pub fn variable(long: &str) -> String {
+    if long == "credentials" {
+        return credentials::VARIABLE.to_owned();
+    }
     format!("ETCDCTL_{}", long.to_uppercase().replace('-', "_"))
 }
 
@@ -352,7 +375,8 @@ pub fn conflict(
 ) -> Option<String> {
     let given = command.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();
-        arg.is_global_set() && matches.value_source(id) == Some(ValueSource::CommandLine)
+        let is_from_etcdctl = arg.is_global_set() && id != "credentials";
+        is_from_etcdctl && matches.value_source(id) == Some(ValueSource::CommandLine)
     });
     let variables = given.filter_map(|arg| arg.get_long().map(variable));
     let mut set = variables.filter(|name| lookup(name).is_some_and(|value| !value.is_empty()));

@@ -18,13 +18,16 @@
 //! The public modules are what all clients on a command line need. The program's other commands use them too:
 //! [`ClusterFlags`], [`endpoint`] and [`login`] reach a cluster, [`output`] prints, [`list`] and [`duration`] parse values of flags.
 
+pub mod admin;
 mod args;
 pub mod authorities;
+pub mod cluster_file;
 mod cluster_flags;
 mod commands;
 pub mod completion;
 mod connection;
 pub mod connector;
+pub mod credentials;
 pub mod dashboard;
 pub mod definition;
 pub mod diagnosis;

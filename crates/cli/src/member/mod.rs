@@ -129,6 +129,14 @@ impl New {
 ///
 /// If no endpoint answers, or the change is refused.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
+    if let Action::Add { common, .. } | Action::Replace { common, .. } = &options.action {
+        // The command would print flags for hand-made certificates, which such a cluster rejects.
+        anyhow::ensure!(
+            !common.cluster.has_credentials_file(),
+            "the cluster file defines this cluster's members; edit its [members] section, copy it to every \
+             machine, and start the new member with `quorate start --cluster-file`"
+        );
+    }
     match options.action {
         Action::List { common } => {
             let cluster = Cluster::at(common.cluster)?;

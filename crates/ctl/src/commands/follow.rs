@@ -142,6 +142,8 @@ impl Old {
     fn over(self, mut flags: Global) -> Global {
         flags.endpoints = list::urls(&self.old);
         flags.discovery_srv.clear();
+        // A credentials file is valid for one cluster only.
+        flags.credentials = None;
         flags.cacert = self.old_cacert.or(flags.cacert);
         flags.cert = self.old_cert.or(flags.cert);
         flags.key = self.old_key.or(flags.key);

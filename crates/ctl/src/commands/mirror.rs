@@ -66,6 +66,7 @@ impl MakeMirror {
         }
         let transport = TransportFlags {
             tls: TlsFlags {
+                credentials: None,
                 cacert: self.dest_cacert.clone(),
                 cert: self.dest_cert.clone(),
                 key: self.dest_key.clone(),

@@ -50,7 +50,7 @@ pub enum StatusOutput {
 impl<P: Program> Snapshot<P> {
     pub(super) async fn run(self, flags: &Global, printer: Printer) -> Result<(), Failure> {
         match self {
-            Self::Save { words } => save_to::<P>(&words, &Client::new(flags)?).await,
+            Self::Save { words } => save_to::<P>(&words, flags).await,
             Self::Restore(options) => Ok(P::restore(*options).await?),
             Self::Status { words } => match words.as_slice() {
                 [file] => print_status::<P>(file.into(), printer).await,
@@ -73,12 +73,14 @@ async fn print_status<P: Program>(file: PathBuf, printer: Printer) -> Result<(),
     Ok(P::print_status(file, output).await?)
 }
 
-async fn save_to<P: Program>(words: &[OsString], client: &Client) -> Result<(), Failure> {
+async fn save_to<P: Program>(words: &[OsString], flags: &Global) -> Result<(), Failure> {
+    let client = Client::new(flags)?;
     let [file] = words else {
         return Err(Failure::arguments("snapshot save expects one argument"));
     };
     let endpoints = client.endpoints();
-    if endpoints.len() != 1 {
+    // A credentials file lists all members, and the first that responds is used.
+    if endpoints.len() != 1 && !flags.has_default_endpoints {
         let endpoints = endpoints.join(" ");
         let message = format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(Failure::with(code::INTERRUPTED, message));

@@ -1,0 +1,122 @@
+//! The flags that select the cluster for `quorate credentials` and `quorate secret`.
+
+use super::survey::Survey;
+use anyhow::{Context, ensure};
+use clap::Args;
+use quorate_ctl::admin::Admin;
+use quorate_ctl::cluster_file::{self, ClusterFile};
+use quorate_ctl::credentials::{self, Credentials};
+use quorate_ctl::list;
+use quorate_tls::ClusterSecret;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// The flags of commands that need the cluster secret. They ignore the administrator's credentials, so they still
+/// work after those have expired, or were retired or revoked.
+#[derive(Args)]
+pub(crate) struct SecretFlags {
+    /// Cluster file written by `quorate init` [default: ./cluster.conf, or else the installed cluster file]
+    #[arg(long, value_name = "FILE", env = "QUORATE_CLUSTER_FILE")]
+    cluster_file: Option<PathBuf>,
+    /// Comma-separated list of client endpoints to use instead of those in the file
+    #[arg(long, value_name = "LIST")]
+    endpoints: Vec<String>,
+}
+
+/// The flags of commands that only need the root role.
+#[derive(Args)]
+pub(super) struct AdminFlags {
+    #[command(flatten)]
+    secret: SecretFlags,
+    /// Credentials file of an administrator, to use instead of the cluster file
+    #[arg(long, value_name = "FILE", env = credentials::VARIABLE)]
+    credentials: Option<PathBuf>,
+}
+
+/// A client for a cluster.
+pub(crate) struct Session {
+    /// The file that the credentials came from.
+    pub(crate) file: PathBuf,
+    pub(super) credentials: Credentials,
+    pub(super) admin: Admin,
+}
+
+impl SecretFlags {
+    pub(crate) fn open(&self) -> anyhow::Result<(Session, ClusterSecret)> {
+        let path = self.cluster_file.clone().or_else(default_cluster_file);
+        let path = path
+            .context("found no cluster.conf in this directory; pass the cluster file with --cluster-file")?;
+        let file = ClusterFile::read(&path)?;
+        let session = self.session(&path, Credentials::for_operator(&file)?)?;
+        Ok((session, file.secret))
+    }
+
+    fn session(&self, file: &Path, mut credentials: Credentials) -> anyhow::Result<Session> {
+        if !self.endpoints.is_empty() {
+            let urls = list::urls(&self.endpoints);
+            credentials.endpoints = urls.iter().map(|url| https_url(url)).collect::<Result<_, _>>()?;
+        }
+        Ok(Session {
+            file: file.to_owned(),
+            admin: Admin::new(file, credentials.clone())?,
+            credentials,
+        })
+    }
+}
+
+impl AdminFlags {
+    pub(super) fn open(&self) -> anyhow::Result<Session> {
+        let Some(path) = &self.credentials else {
+            return Ok(self.secret.open()?.0);
+        };
+        let credentials = Credentials::read(path)?;
+        if self.secret.cluster_file.is_none() {
+            return self.secret.session(path, credentials);
+        }
+
+        // Either value may come from a forgotten variable, which must not select the cluster.
+        let (session, secret) = self.secret.open()?;
+        let issuer = credentials
+            .certificate()
+            .and_then(|certificate| certificate.secret_stage());
+        ensure!(
+            issuer.is_some_and(|stage| stage.id == secret.stage().id),
+            "{} and {} belong to different clusters; set only one of --credentials (QUORATE_CREDENTIALS) and \
+             --cluster-file (QUORATE_CLUSTER_FILE)",
+            path.display(),
+            session.file.display()
+        );
+        Ok(session)
+    }
+}
+
+impl Session {
+    pub(crate) async fn survey(&self) -> anyhow::Result<Survey> {
+        let answers = self.admin.views().await.with_context(|| {
+            format!(
+                "the cluster does not accept {}, which may be outdated or from another cluster",
+                self.file.display()
+            )
+        })?;
+        Ok(Survey::from_answers(&answers))
+    }
+}
+
+fn default_cluster_file() -> Option<PathBuf> {
+    let candidates = [cluster_file::FILE_NAME, crate::install::CLUSTER_FILE].map(PathBuf::from);
+    // An inaccessible file is selected too, so that the error names it.
+    let is_missing = |path: &Path| {
+        path.symlink_metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    };
+    candidates.into_iter().find(|path| !is_missing(path))
+}
+
+fn https_url(endpoint: &str) -> anyhow::Result<String> {
+    let address = endpoint.strip_prefix("https://").unwrap_or(endpoint);
+    ensure!(
+        !address.contains("://") && !address.contains('@'),
+        "each endpoint in --endpoints must be HOST:PORT or https://HOST:PORT"
+    );
+    Ok(format!("https://{address}"))
+}

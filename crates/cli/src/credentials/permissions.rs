@@ -1,0 +1,119 @@
+//! The permissions that `quorate credentials issue` grants.
+//!
+//! A prefix is granted through a role that is named after the permission, such as `read:/app/`. A role named after the
+//! user would outlive that user, and pass its permissions on to the next user with the same name.
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use quorate_ctl::admin::Admin;
+use quorate_etcd_api::authpb::permission::Type;
+use quorate_tls::CertificateRecord;
+
+#[derive(Args, Default)]
+pub(super) struct Permissions {
+    /// Allow the user to read and write the keys with this prefix; can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = NonEmptyStringValueParser::new())]
+    prefix: Vec<String>,
+    /// Grant only read access to the prefixes
+    #[arg(long, requires = "prefix", conflicts_with = "role")]
+    read_only: bool,
+    /// Grant the user an existing role, or root for full access; can be repeated
+    #[arg(long, value_name = "ROLE")]
+    role: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("role {0:?} does not exist; create it with `quorate ctl role add`, or use --prefix")]
+    UnknownRole(String),
+    #[error("role {0:?} is the record of a certificate and has no permissions; remove it from --role")]
+    Record(String),
+    #[error(
+        "the credentials would not be read-only, because the user already has role {0:?}; choose another user \
+         name, or remove the role with `quorate ctl user revoke-role`"
+    )]
+    NotReadOnly(String),
+}
+
+impl Permissions {
+    /// Checks the request against the roles that the user holds, and those that exist in the cluster.
+    pub(super) fn check(&self, held: &[String], existing: &[String]) -> Result<(), Refusal> {
+        for role in &self.role {
+            if role.starts_with(CertificateRecord::PREFIX) {
+                return Err(Refusal::Record(role.clone()));
+            }
+            if role != ROOT && !existing.contains(role) {
+                return Err(Refusal::UnknownRole(role.clone()));
+            }
+        }
+        let covers_a_prefix = |writable: &str| self.prefix.iter().any(|prefix| prefix.starts_with(writable));
+        for role in held {
+            let allows_writes = role == ROOT || role.strip_prefix(READ_WRITE).is_some_and(covers_a_prefix);
+            if self.read_only && allows_writes {
+                return Err(Refusal::NotReadOnly(role.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn grant(&self, admin: &Admin, user: &str) -> anyhow::Result<()> {
+        let (label, access) = if self.read_only {
+            (READ, Type::Read)
+        } else {
+            (READ_WRITE, Type::Readwrite)
+        };
+        for prefix in &self.prefix {
+            let role = format!("{label}{prefix}");
+            admin.add_role(&role).await?;
+            admin.grant_prefix(&role, access, prefix).await?;
+            admin.grant_role(user, &role).await?;
+        }
+        for role in &self.role {
+            admin.grant_role(user, role).await?;
+        }
+        Ok(())
+    }
+}
+
+const ROOT: &str = "root";
+const READ: &str = "read:";
+const READ_WRITE: &str = "readwrite:";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_existing_roles_are_granted() {
+        let check = |role: &str| {
+            let permissions = Permissions {
+                role: vec![role.into()],
+                ..Permissions::default()
+            };
+            permissions.check(&[], &["reader".into(), "certificate:1".into()])
+        };
+        assert_eq!(check("root"), Ok(()));
+        assert_eq!(check("reader"), Ok(()));
+        assert_eq!(check("writer"), Err(Refusal::UnknownRole("writer".into())));
+        assert_eq!(
+            check("certificate:1"),
+            Err(Refusal::Record("certificate:1".into()))
+        );
+    }
+
+    #[test]
+    fn read_only_is_refused_if_the_user_can_already_write() {
+        let permissions = Permissions {
+            prefix: vec!["/app/".into()],
+            read_only: true,
+            role: Vec::new(),
+        };
+        for role in ["root", "readwrite:/", "readwrite:/app/"] {
+            assert_eq!(
+                permissions.check(&[role.into()], &[]),
+                Err(Refusal::NotReadOnly(role.into()))
+            );
+        }
+        assert_eq!(permissions.check(&["readwrite:/other/".into()], &[]), Ok(()));
+    }
+}

@@ -1,0 +1,137 @@
+//! `quorate secret`: rotates the secret in a cluster file. The operator copies the file to the members after each step.
+
+mod decision;
+
+use crate::credentials::access::{SecretFlags, Session};
+use crate::credentials::records;
+use anyhow::{Context, bail};
+use clap::{Args, Subcommand};
+use decision::{Blocker, Decision, Step, decide, users_to_renew};
+use quorate_ctl::credentials::unix_now;
+use quorate_ctl::output::{self, shell_word};
+use quorate_tls::SecretStage;
+use std::collections::BTreeSet;
+
+/// The arguments of `quorate secret`.
+#[derive(Args)]
+#[command(after_help = "Examples:\n  quorate secret rotate\n  quorate secret retire")]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Start a rotation by adding a new secret to the cluster file. The old secret stays valid until it is retired
+    #[command(after_help = "Example:\n  quorate secret rotate --cluster-file cluster.conf")]
+    Rotate(Flags),
+    /// Finish a rotation by removing the old secret from the cluster file. Earlier backups can still be restored
+    #[command(after_help = "Example:\n  quorate secret retire --cluster-file cluster.conf")]
+    Retire(Flags),
+}
+
+#[derive(Args)]
+struct Flags {
+    #[command(flatten)]
+    cluster: SecretFlags,
+    /// Proceed even if members or clients are not ready. They can be locked out until they get the new files
+    #[arg(long)]
+    force: bool,
+}
+
+/// Runs a subcommand.
+pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
+    let (step, flags) = match options.action {
+        Action::Rotate(flags) => (Step::Rotate, flags),
+        Action::Retire(flags) => (Step::Retire, flags),
+    };
+    let (session, secret) = flags.cluster.open()?;
+    let file = session.file.display();
+    let survey = session.survey().await?;
+    let unchanged = format!("{file} was not changed");
+
+    match decide(step, secret.stage(), &survey).context(unchanged.clone())? {
+        Decision::Advance => {}
+        Decision::Blocked(blockers) if flags.force => {
+            output::print_to_stderr(&format!(
+                "Warning: --force overrides these problems:{}",
+                bullets(&blockers)
+            ));
+        }
+        Decision::Blocked(blockers) => {
+            output::print_to_stderr(&format!("The cluster is not ready:{}", bullets(&blockers)));
+            bail!("{unchanged}; fix the problems above, or override them with --force");
+        }
+        Decision::AlreadyTaken(pending) => {
+            if pending.is_empty() {
+                records::clean_up(&session, &survey).await;
+            }
+            return output::print(&format!("{unchanged}: {}\n", progress(secret.stage(), &pending)));
+        }
+    }
+
+    let (next, done, next_steps) = match step {
+        Step::Rotate => (secret.rotate()?, "Added a new secret to", AFTER_ROTATE),
+        Step::Retire => (secret.retire(), "Removed the old secret from", AFTER_RETIRE),
+    };
+    // The list is advice, so a failure to fetch it does not prevent the step. It is fetched first because a member
+    // may be reading this very file.
+    let renewals = if survey.members.is_empty() {
+        String::new()
+    } else {
+        renewal_commands(&session, next.stage()).await.unwrap_or_default()
+    };
+    next.replace_in(&session.file)?;
+    output::print(&format!(
+        "{done} {file}.\n\nNext steps:\n{DISTRIBUTE}{next_steps}{renewals}"
+    ))
+}
+
+fn progress(stage: SecretStage, pending: &BTreeSet<Blocker>) -> String {
+    let state = if stage.rotating {
+        "a rotation is already in progress. Finish it with `quorate secret retire`."
+    } else {
+        "it contains no old secret."
+    };
+    if pending.is_empty() {
+        format!("{state}\nEvery member has {}.", stage.describe())
+    } else {
+        format!(
+            "{state}\nNot every member has confirmed this file:{}",
+            bullets(pending)
+        )
+    }
+}
+
+async fn renewal_commands(session: &Session, stage: SecretStage) -> anyhow::Result<String> {
+    let records = records::fetch(session).await?;
+    let users = users_to_renew(&records, stage.generation, unix_now());
+    if users.is_empty() {
+        return Ok(String::new());
+    }
+    let mut text = "\nThese users have no credentials from the new secret yet:\n".to_owned();
+    for user in users {
+        let directory = if user == "root" { " --output-dir admin" } else { "" };
+        text += &format!("  quorate credentials issue {}{directory}\n", shell_word(user));
+    }
+    Ok(text)
+}
+
+fn bullets(blockers: &BTreeSet<Blocker>) -> String {
+    blockers
+        .iter()
+        .map(|blocker| format!("\n  - {blocker}"))
+        .collect()
+}
+
+const DISTRIBUTE: &str = concat!(
+    "  1. Replace your offline copy of the file. Earlier copies may not decrypt future backups.\n",
+    "  2. Copy the file to every member, which reloads it without a restart.\n",
+    "     With the Debian package, run `sudo quorate install FILE` there.\n",
+);
+const AFTER_ROTATE: &str = concat!(
+    "  3. Issue new credentials for every client, and restart the clients with them.\n",
+    "  4. Run `quorate secret retire`. Until then, the old secret is still valid.\n",
+);
+const AFTER_RETIRE: &str =
+    "  3. Run `quorate secret retire` again to confirm that no member accepts the old secret.\n";

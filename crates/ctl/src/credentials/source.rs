@@ -1,0 +1,74 @@
+//! The value of `--credentials`.
+
+use super::{Credentials, format_expiry, unix_now};
+use crate::output::shell_word;
+use anyhow::{anyhow, bail};
+use quorate_tls::Connector;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+/// A credentials file that is read on first use, and only once, so that it can be a pipe.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    path: PathBuf,
+    contents: Arc<OnceLock<Result<Credentials, String>>>,
+}
+
+impl From<OsString> for Source {
+    fn from(path: OsString) -> Self {
+        Self {
+            path: path.into(),
+            contents: Arc::default(),
+        }
+    }
+}
+
+impl Source {
+    /// Wraps credentials that were already read from `path`.
+    pub(crate) fn loaded(path: &Path, credentials: Credentials) -> Self {
+        Self {
+            path: path.to_owned(),
+            contents: Arc::new(OnceLock::from(Ok(credentials))),
+        }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn read(&self) -> anyhow::Result<&Credentials> {
+        let read = || Credentials::read(&self.path).map_err(|error| format!("{error:#}"));
+        self.contents
+            .get_or_init(read)
+            .as_ref()
+            .map_err(|error| anyhow!("{error}"))
+    }
+
+    /// Returns a connector that offers `protocol`.
+    pub(crate) fn connector(&self, protocol: &[u8]) -> anyhow::Result<Arc<Connector>> {
+        self.check_expiry(unix_now())?;
+        Ok(Arc::new(Connector::from_pem(
+            &self.path,
+            &self.read()?.pem,
+            &[protocol],
+        )?))
+    }
+
+    /// The server would report an expired certificate only as a TLS alert.
+    pub(super) fn check_expiry(&self, now: i64) -> anyhow::Result<()> {
+        if let Some(certificate) = self.read()?.certificate()
+            && let Some(validity) = certificate.validity()
+            && *validity.end() < now
+        {
+            bail!(
+                "the credentials in {} expired at {}; renew them with `quorate credentials issue {} \
+                 --output-dir DIR`",
+                self.path.display(),
+                format_expiry(*validity.end()),
+                shell_word(&certificate.common_name().unwrap_or_default())
+            );
+        }
+        Ok(())
+    }
+}
