@@ -17,8 +17,8 @@ use crate::settings_file::Settings;
 use crate::start::config_file;
 use crate::start::etcd_flags::{self, UnsupportedFlag};
 use crate::{
-    backup, called, dev, docs, kubernetes, lab, learn, man, member, migrate, recover, sim, snapshot, start,
-    utl,
+    backup, called, credentials, dev, docs, init, install, kubernetes, lab, learn, man, member, migrate,
+    recover, secret, sim, snapshot, start, utl,
 };
 use clap::builder::{Styles, ValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -47,8 +47,10 @@ struct Cli {
 const EXAMPLES: &str = "\
 Examples:
   quorate dev                                     run a local three-member cluster on 127.0.0.1:2379
-  quorate start --name a --data-dir /var/lib/a    run one cluster member
+  quorate init a=10.0.0.1 b=10.0.0.2 c=10.0.0.3   create the files for a secure cluster
+  quorate start --cluster-file cluster.conf       run one cluster member
   quorate status                                  check the health of the cluster
+  quorate credentials issue app --prefix /app/    issue credentials for a client
   quorate member list                             list the cluster members
   quorate recover                                 repair a cluster that has lost quorum or data
   quorate snapshot save backup.db                 save a snapshot in etcd's format
@@ -66,12 +68,20 @@ Examples:
 pub(crate) enum Command {
     /// Run a local development cluster in a single process
     Dev(dev::Options),
-    /// Run a cluster member, configured with etcd-compatible flags and environment variables
+    /// Create the cluster file and administrator credentials for a secure cluster
+    Init(init::Options),
+    /// Install a cluster file and start the systemd service
+    Install(install::Options),
+    /// Run a cluster member, configured with a cluster file or with etcd-compatible flags and environment variables
     Start(Box<start::Options>),
     /// Show whether the cluster accepts writes, the state of each member, and the next step for each problem
     Status(Box<crate::status::Options>),
     /// List, add, remove, promote or replace cluster members
     Member(member::Options),
+    /// Issue, list and revoke client credentials
+    Credentials(Box<credentials::Options>),
+    /// Rotate the cluster secret
+    Secret(Box<secret::Options>),
     /// Recover from quorum loss, data loss or split brain, or return the cluster to an earlier time
     Recover(Box<recover::Options>),
     /// Save, verify and restore snapshot files
@@ -206,18 +216,15 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
     });
     match read {
         Ok((Command::Start(mut options), matches)) => {
-            if let Some(matches) = matches.subcommand_matches("start") {
+            if let Some(matches) = matches.subcommand_matches("start")
+                && let Some(start) = command.find_subcommand("start")
+            {
                 let ineffective = etcd_flags::ineffective(matches).map_err(ParseError::Said)?;
                 options.notes.extend(etcd_flags::note(ineffective));
-                options.settings = Settings::of(matches);
+                let notes = start.get_arguments().filter_map(|flag| overruled(flag, &lookup));
+                options.notes.extend(notes);
+                complete_start(&mut options, start, matches, &lookup).map_err(ParseError::Said)?;
             }
-            if let Some(start) = command.find_subcommand("start") {
-                let flags = start.get_arguments();
-                options
-                    .notes
-                    .extend(flags.filter_map(|flag| overruled(flag, &lookup)));
-            }
-            options.settle();
             Ok(Command::Start(options))
         }
         Ok((Command::Status(mut options), matches)) => {
@@ -227,8 +234,9 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
                     .and_then(|status| status.value_source(id));
                 source == Some(ValueSource::CommandLine)
             };
-            options.has_endpoints = is_given("endpoints");
-            if options.has_endpoints && (is_given("data_dir") || is_given("config_file")) {
+            let names_member = is_given("data_dir") || is_given("config_file");
+            options.has_endpoints = is_given("endpoints") || (is_given("credentials") && !names_member);
+            if is_given("endpoints") && names_member {
                 return Err(ParseError::Said(
                     "--endpoints cannot be combined with --data-dir or --config-file".to_owned(),
                 ));
@@ -255,6 +263,26 @@ fn read(words: &[OsString], lookup: impl Fn(&str) -> Option<OsString>) -> Result
             })
         }
     }
+}
+
+/// Derives the settings of `quorate start` that depend on several flags, or on the cluster file.
+fn complete_start(
+    options: &mut start::Options,
+    start: &clap::Command,
+    matches: &ArgMatches,
+    lookup: &impl Fn(&str) -> Option<OsString>,
+) -> Result<(), String> {
+    let is_given = |flag: &&Arg| {
+        matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
+            || variables_of(flag).iter().any(|name| set(lookup, name).is_some())
+    };
+    let given = start.get_arguments().filter(is_given).filter_map(Arg::get_long);
+    options.settings = Settings::of(matches);
+    options
+        .apply_cluster_file(&given.map(str::to_owned).collect())
+        .map_err(|error| one_line(&crate::describe(&error)))?;
+    options.settle();
+    Ok(())
 }
 
 /// The message for someone who leaves out `ctl`, as in `quorate put`.
@@ -354,16 +382,12 @@ fn read_file(
         let found = etcd_flags::ineffective(&matches);
         ineffective.extend(found.map_err(|error| format!("{}: {error}", location()))?);
     }
-    let matches = parse(settings.iter().map(config_file::Setting::word).collect());
-    let options = matches.and_then(|matches| {
-        let mut options = start::Options::from_arg_matches(&matches)?;
-        options.settings = Settings::of(&matches);
-        Ok(options)
-    });
-    let mut options = options.map_err(|error| format!("{}: {}", file.display(), reason(&error)))?;
+    let in_file = |error: clap::Error| format!("{}: {}", file.display(), reason(&error));
+    let matches = parse(settings.iter().map(config_file::Setting::word).collect()).map_err(in_file)?;
+    let mut options = start::Options::from_arg_matches(&matches).map_err(in_file)?;
     let notes = etcd_flags::note(ineffective).into_iter();
     options.notes = notes.chain(shadowed(&flags, lookup, file)).collect();
-    options.settle();
+    complete_start(&mut options, &start, &matches, &|_| None)?;
     Ok(Command::Start(Box::new(options)))
 }
 
@@ -421,7 +445,9 @@ fn command(lookup: impl Fn(&str) -> Option<OsString>) -> clap::Command {
             snapshot.mut_subcommand("restore", with_go_booleans_everywhere)
         })
         .mut_subcommands(|command| match command.get_name() {
-            "member" | "migrate" | "snapshot" | "status" | "bench" => with_variables(command, &lookup),
+            "member" | "migrate" | "snapshot" | "status" | "bench" | "credentials" | "secret" => {
+                with_variables(command, &lookup)
+            }
             _ => command,
         })
 }

@@ -10,8 +10,11 @@
 mod args;
 mod backup;
 mod called;
+mod credentials;
 mod dev;
 mod docs;
+mod init;
+mod install;
 mod kubernetes;
 mod lab;
 mod learn;
@@ -27,6 +30,7 @@ mod recover;
 #[cfg(test)]
 mod reference;
 mod reset_root_password;
+mod secret;
 mod settings_file;
 mod sim;
 mod snapshot;
@@ -48,6 +52,10 @@ fn main() -> ExitCode {
     process::use_built_in_name_lookup();
     let outcome = match args::parse() {
         Command::Dev(options) => block_on(dev::run(options)),
+        Command::Init(options) => init::run(&options),
+        Command::Install(options) => install::run(&options),
+        Command::Credentials(options) => block_on(credentials::run(*options)),
+        Command::Secret(options) => block_on(secret::run(*options)),
         Command::Start(options) => block_on(start::run(*options)),
         Command::Status(options) => match status::run(&options) {
             Ok(code) => return code,

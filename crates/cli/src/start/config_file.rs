@@ -47,6 +47,11 @@ impl Setting {
 pub(crate) fn read(file: &Path, flags: &[Arg]) -> Result<Vec<Setting>, String> {
     let named = |problem: &dyn fmt::Display| format!("{}: {problem}", file.display());
     let bytes = read_bytes(file).map_err(|error| named(&error))?;
+    if quorate_tls::ClusterSecret::is_in(&bytes) {
+        return Err(named(
+            &"this file contains a cluster secret; pass it to --cluster-file instead of --config-file",
+        ));
+    }
     let pairs = match config_value::read(bytes).map_err(|problem| named(&problem))? {
         Value::Nothing => Vec::new(),
         Value::Block(pairs) => pairs,

@@ -19,7 +19,8 @@ use std::time::Duration;
 #[derive(Args)]
 #[command(next_help_heading = "Member")]
 pub(super) struct Member {
-    /// Human-readable name of this member. Must be unique in the cluster
+    /// Human-readable name of this member. Must be unique in the cluster. With --cluster-file, defaults to the member
+    /// whose address belongs to this machine
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub(super) name: String,
     /// Path to this member's data directory [default: NAME.quorate]
@@ -60,6 +61,15 @@ pub(super) struct Member {
 #[derive(Args)]
 #[command(next_help_heading = "Cluster")]
 pub(super) struct Cluster {
+    /// Path to the cluster file from `quorate init`. Sets the member's name and URLs, and enables managed membership,
+    /// mutual TLS, authentication, automatic compaction and the file's encrypted backup
+    #[arg(long, value_name = "FILE")]
+    pub(super) cluster_file: Option<PathBuf>,
+    /// Accept plaintext as well as TLS from peers and clients, to move an existing cluster to TLS with rolling
+    /// restarts. Remove this flag once all members and clients use TLS
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
+        default_missing_value = "true", action = clap::ArgAction::Set)]
+    pub(super) allow_plaintext: bool,
     /// Peer URLs of this member to advertise to the rest of the cluster [default: --listen-peer-urls]
     #[arg(long, value_name = "URLS", value_parser = list::<Url>, default_value = "", hide_default_value = true)]
     pub(super) initial_advertise_peer_urls: List<Url>,

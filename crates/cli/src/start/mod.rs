@@ -5,6 +5,7 @@
 //! where it listens.
 
 mod backup;
+mod cluster_file;
 mod config_blocks;
 pub(crate) mod config_file;
 mod config_value;
@@ -22,6 +23,10 @@ mod table;
 mod unserved;
 mod values;
 
+pub(crate) use cluster_file::{
+    DEFAULT_RETENTION, check_cluster_file, check_shared_settings, is_loopback_host, local_name,
+};
+
 use crate::logging;
 use crate::process;
 use crate::settings_file::Settings;
@@ -29,6 +34,7 @@ use crate::system;
 use crate::systemd::SystemdNotifier;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Arg, Args, ValueEnum};
+use cluster_file::Phase;
 use etcd_flags::unserved;
 use quorate_server::{
     AuthConfig, BcryptCost, ClientTls, Clients, ClusterState, InitialCluster, LearnerPromotion, MemberTls,
@@ -46,6 +52,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const EXAMPLES: &str = "\
 Examples:
+  quorate start --cluster-file cluster.conf
   quorate start --name a --data-dir a.data
   quorate start --name a --listen-client-urls http://10.0.0.1:2379 \\
     --listen-peer-urls http://10.0.0.1:2380 \\
@@ -100,6 +107,9 @@ pub(crate) struct Options {
     /// The settings to record in the data directory.
     #[arg(skip)]
     pub(crate) settings: Settings,
+    /// The cluster file from which the other fields were filled in.
+    #[arg(skip)]
+    applied: Option<cluster_file::Applied>,
 }
 
 /// The value of `--initial-cluster-state`.
@@ -125,10 +135,13 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let members_file = options.cluster.members_file.clone();
     let further = options.start_options()?;
     let settings = options.settings.clone();
+    let applied = options.applied.clone();
     let (config, old_cluster) = options.into_config_and_old_cluster()?;
     let name = config.name.clone();
-    let is_managed = members_file.is_some();
-    let member = ServerProcess::new(config.clone(), further, members_file)?;
+    let member = match &applied {
+        Some(applied) => cluster_file::open_process(applied, config.clone(), further)?,
+        None => ServerProcess::new(config.clone(), further, members_file.clone())?,
+    };
     log_settings(&member.config())?;
     let supervisor = SystemdNotifier::from_environment();
     let mut stop = pin!(stop);
@@ -139,12 +152,15 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             () = &mut stop => return Ok(()),
             never = supervisor.keep_alive(|| member.waiting()) => match never {},
             never = recording::while_waiting(&settings, &config.data_dir, &member) => match never {},
+            never = cluster_file::follow(applied.as_ref(), &name, Phase::Starting) => match never {},
         };
         recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
+        cluster_file::record_join(applied.as_ref(), &name);
         let reason = tokio::select! {
             never = announce(&server, &name, &supervisor) => match never {},
             never = replicator::supervise(&server, old_cluster.as_ref()) => match never {},
+            never = cluster_file::follow(applied.as_ref(), &name, Phase::Joined) => match never {},
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
@@ -167,8 +183,9 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             // A removal is intended. With exit code 0, systemd and others that restart failed processes leave
             // the node stopped.
             Some(reason) if reason.is_removal() => {
-                if is_managed {
-                    tracing::warn!("member {name:?} left the cluster: it is not in --members-file");
+                if members_file.is_some() {
+                    let flag = applied.as_ref().map_or("--members-file", |_| "--cluster-file");
+                    tracing::warn!("member {name:?} left the cluster: it is not in {flag}");
                 } else {
                     tracing::warn!("member {name:?}: {reason}");
                 }
@@ -316,6 +333,7 @@ impl Options {
                 .is_none(),
         );
         options.peer_client_pair = self.security.peer_client_pair()?;
+        options.allow_plaintext = self.cluster.allow_plaintext;
         options.leader_priority = self.pace.leader_priority;
         options.hosts_replicator = self.replication.is_set();
         options.dashboard = self.connections.dashboard();
@@ -344,8 +362,21 @@ impl Options {
 
     /// The server's configuration, with defaults for what was left out.
     pub(crate) fn into_config(self) -> anyhow::Result<ServerConfig> {
+        let Some(path) = self.cluster.cluster_file.clone() else {
+            return self.config_from_flags();
+        };
+        let protocol = self.security.protocol()?;
+        let mut config = self.config_from_flags()?;
+        config.use_cluster_secret(path, protocol);
+        Ok(config)
+    }
+
+    fn config_from_flags(self) -> anyhow::Result<ServerConfig> {
         let (member, cluster) = (self.member, self.cluster);
-        let peer_urls = cluster.peer_urls(&member.listen_peer_urls)?;
+        let peer_urls = match self.applied {
+            Some(applied) => vec![applied.peer_url],
+            None => cluster.peer_urls(&member.listen_peer_urls)?,
+        };
         let client_urls = advertised(
             member.advertise_client_urls,
             &member.listen_client_urls,

@@ -187,7 +187,7 @@ impl Flags {
         })
     }
 
-    fn protocol(&self) -> anyhow::Result<TlsProtocol> {
+    pub(super) fn protocol(&self) -> anyhow::Result<TlsProtocol> {
         let protocol = TlsProtocol {
             min: self.tls_min_version,
             max: self.tls_max_version,

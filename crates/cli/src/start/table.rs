@@ -11,11 +11,13 @@ use std::path::Path;
 
 /// The flags that etcd does not have.
 const OWN: &[&str] = &[
+    "allow-plaintext",
     "auto-promote-learners",
     "backup-auto-restore",
     "backup-key-file",
     "backup-retention",
     "backup-url",
+    "cluster-file",
     "dashboard-edits",
     "enable-dashboard",
     "initial-witnesses",

@@ -99,7 +99,8 @@ impl fmt::Display for Wait {
                  `--initial-cluster-state existing`, `Config::join` or the backup location on {} indicates \
                  that a cluster may already exist. If you expected existing data, check the data directory \
                  path and mount, or {RUN_RECOVERY}. Otherwise, remove that setting to start an empty \
-                 cluster",
+                 cluster. With a cluster file, the cause is usually `--allow-plaintext`, or the `.state` \
+                 file that a member writes beside the cluster file when it joins",
                 join_quoted(declared, ", ")
             ),
             Self::ForBackup(reason) => write!(

@@ -1,0 +1,108 @@
+//! The instructions that `quorate init` prints.
+
+use super::{ADMIN_DIRECTORY, ADMIN_VALID_DAYS};
+use crate::start::is_loopback_host;
+use quorate_ctl::cluster_file::{ClusterFile, FILE_NAME, ListedMember};
+use quorate_ctl::credentials;
+use quorate_ctl::output::shell_word;
+use std::path::Path;
+
+pub(super) fn text(file: &ClusterFile, directory: &Path) -> String {
+    let directory = directory.strip_prefix(".").unwrap_or(directory);
+    let word = |path: &Path| shell_word(&path.to_string_lossy());
+    let path = word(&directory.join(FILE_NAME));
+    let admin = directory.join(ADMIN_DIRECTORY);
+    let admin_file = word(&admin.join(credentials::FILE_NAME));
+    let admin = word(&admin);
+    let variable = credentials::VARIABLE;
+    let members = file.members();
+    let table = table(&members);
+    let start = start_step(&members, &path);
+    let backup = backup_note(file.settings.backup_url.as_deref());
+    let file_flag = if path == FILE_NAME {
+        String::new()
+    } else {
+        format!(" --cluster-file {path}")
+    };
+    format!(
+        "\
+Created {path}, which contains the cluster secret and these members:
+{table}
+Created {admin}/, which contains the administrator's credentials (valid for {ADMIN_VALID_DAYS} days).
+
+Next steps:
+1. {start}
+2. Check the cluster:
+     export {variable}={admin_file}
+     quorate status
+3. Issue credentials for each application:
+     quorate credentials issue myapp --prefix /myapp/{file_flag}
+
+{backup}
+
+Keep a copy of {path} offline for disaster recovery. Encrypted backups cannot be
+restored without it, and anyone who has it has full access to the cluster.
+"
+    )
+}
+
+fn table(members: &[ListedMember]) -> String {
+    let width = members
+        .iter()
+        .map(|member| member.to_string().len())
+        .max()
+        .unwrap_or(0);
+    let row = |member: &ListedMember| {
+        format!(
+            "  {:width$}  client URL {}",
+            member.to_string(),
+            member.client_url()
+        )
+    };
+    Vec::from_iter(members.iter().map(row)).join("\n")
+}
+
+fn start_step(members: &[ListedMember], path: &str) -> String {
+    let by_name = |heading: &str, path: &str| {
+        let mut text = heading.to_owned();
+        for member in members {
+            text += &format!(
+                "\n     quorate start --cluster-file {path} --name {}",
+                shell_word(&member.name)
+            );
+        }
+        text
+    };
+    if members.iter().all(|member| is_loopback_host(&member.host)) {
+        return by_name("Start each member in its own terminal:", path);
+    }
+
+    let heading = format!("Copy {path} to each machine, and start its member:");
+    let shares_host = |member: &ListedMember| {
+        members
+            .iter()
+            .any(|other| other != member && other.host == member.host)
+    };
+    if members.iter().any(shares_host) {
+        return by_name(&heading, FILE_NAME);
+    }
+    format!(
+        "{heading}
+     sudo quorate install {FILE_NAME}           # as a service, with the Debian package
+     quorate start --cluster-file {FILE_NAME}   # or directly"
+    )
+}
+
+fn backup_note(url: Option<&str>) -> String {
+    match url {
+        None => "No backup is configured. To add one, set backup-url in the cluster file.".to_owned(),
+        Some(url) if url.contains("://") => format!(
+            "The encrypted backup is written to {url}.\n\
+             Each member needs credentials for that location; see `quorate docs backups`."
+        ),
+        Some(path) => format!(
+            "The encrypted backup is written to {path}.\n\
+             That must be the same shared directory on all machines, and writable by the members."
+        ),
+    }
+}

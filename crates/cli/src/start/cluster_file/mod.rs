@@ -1,0 +1,265 @@
+//! `quorate start --cluster-file`: derives a member's settings from the cluster file.
+//!
+//! - A flag or variable overrides a default from the file. One that contradicts the file, or that would weaken the
+//!   cluster's security, is refused.
+//! - Deriving the settings writes nothing, because `quorate status` and `quorate recover` do it too. The checks and
+//!   files that belong to a real start are in [`running`].
+
+mod addresses;
+mod marker;
+mod running;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use addresses::{is_loopback_host, local_name};
+pub(crate) use marker::check_cluster_file;
+pub(super) use running::{Phase, follow, open_process, record_join};
+
+use super::{Options, values};
+use addresses::Hosts;
+use anyhow::{Context, bail, ensure};
+use marker::Marker;
+use quorate_ctl::cluster_file::{ClusterFile, Settings, client_port};
+use quorate_server::archive::ArchiveConfig;
+use quorate_server::{Scheme, Url};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+/// The cluster file as it was when the member's settings were derived from it.
+#[derive(Clone)]
+pub(super) struct Applied {
+    pub(super) path: PathBuf,
+    pub(super) file: ClusterFile,
+    /// The URL at which the other members reach this one.
+    pub(super) peer_url: Url,
+}
+
+impl Options {
+    /// Returns the path in `--cluster-file`.
+    pub(crate) fn cluster_file(&self) -> Option<&Path> {
+        self.cluster.cluster_file.as_deref()
+    }
+
+    /// Fills in the settings that follow from the cluster file, if there is one. `given` has the long names of the
+    /// flags that the operator has set.
+    pub(crate) fn apply_cluster_file(&mut self, given: &BTreeSet<String>) -> anyhow::Result<()> {
+        let Some(path) = self.cluster_file().map(Path::to_owned) else {
+            return Ok(());
+        };
+        refuse_conflicts(given)?;
+        let file = ClusterFile::read(&path)?;
+        let shown = path.display();
+        check_shared_settings(&file.settings).with_context(|| format!("invalid cluster file {shown}"))?;
+
+        let peer_url = self
+            .apply_addresses(&path, &file, given)
+            .with_context(|| shown.to_string())?;
+        self.apply_compaction(&file.settings, given)?;
+        self.apply_backup(&path, &file.settings)?;
+        self.cluster.members_file = Some(path.clone());
+
+        // A recorded default would later count as a flag, and override the file.
+        self.settings.retain(|flag| given.contains(flag));
+        self.settings.set_name(&self.member.name);
+        self.applied = Some(Applied { path, file, peer_url });
+        Ok(())
+    }
+
+    /// Sets the member's name and URLs, and returns its peer URL.
+    fn apply_addresses(
+        &mut self,
+        path: &Path,
+        file: &ClusterFile,
+        given: &BTreeSet<String>,
+    ) -> anyhow::Result<Url> {
+        let hosts = Hosts::resolve(file.members());
+        if !given.contains("name") {
+            self.member.name = hosts.local_name()?;
+        }
+        let member = &mut self.member;
+        let peer_url = peer_url(path, file, &member.name)?;
+        let client_url = https(peer_url.host(), client_port(peer_url.port()));
+        if !given.contains("listen-peer-urls") {
+            hosts.check_machine(&member.name)?;
+        }
+
+        let addresses = hosts.listen_addresses(&member.name, peer_url.host());
+        for (flag, urls, port) in [
+            ("listen-peer-urls", &mut member.listen_peer_urls, peer_url.port()),
+            (
+                "listen-client-urls",
+                &mut member.listen_client_urls,
+                client_url.port(),
+            ),
+        ] {
+            if given.contains(flag) {
+                continue;
+            }
+            ensure!(
+                !self.cluster.allow_plaintext || !addresses.iter().any(IpAddr::is_unspecified),
+                "--allow-plaintext would accept unauthenticated connections on all interfaces, because {} does \
+                 not resolve to a network address of this machine; set --{flag} to the member's present URLs",
+                peer_url.host()
+            );
+            *urls = addresses
+                .iter()
+                .map(|address| https(&address.to_string(), port))
+                .collect();
+        }
+
+        let serves_listed_port = member
+            .listen_client_urls
+            .iter()
+            .any(|url| url.port() == client_url.port());
+        if member.advertise_client_urls.is_empty() && serves_listed_port {
+            member.advertise_client_urls = vec![client_url];
+        }
+        self.require_https()?;
+        Ok(peer_url)
+    }
+
+    /// With `--allow-plaintext`, an `https://` port serves both protocols, so a member may keep its `http://` flags.
+    fn require_https(&mut self) -> anyhow::Result<()> {
+        let member = &mut self.member;
+        for (flag, urls) in [
+            ("listen-peer-urls", &mut member.listen_peer_urls),
+            ("listen-client-urls", &mut member.listen_client_urls),
+            ("listen-client-http-urls", &mut member.listen_client_http_urls),
+            ("advertise-client-urls", &mut member.advertise_client_urls),
+        ] {
+            for url in urls {
+                ensure!(
+                    url.scheme() == Scheme::Https || self.cluster.allow_plaintext,
+                    "--cluster-file requires TLS, but --{flag} contains {url}; use https://, or remove the flag \
+                     or its environment variable"
+                );
+                *url = url.clone().with_scheme(Scheme::Https);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_compaction(&mut self, settings: &Settings, given: &BTreeSet<String>) -> anyhow::Result<()> {
+        if given.contains("auto-compaction-retention") {
+            return Ok(());
+        }
+        ensure!(
+            self.history.auto_compaction_mode == "periodic",
+            "--auto-compaction-mode revision requires --auto-compaction-retention, because the retention in \
+             --cluster-file is a duration"
+        );
+        self.history.auto_compaction_retention = retention(settings).to_owned();
+        Ok(())
+    }
+
+    fn apply_backup(&mut self, path: &Path, settings: &Settings) -> anyhow::Result<()> {
+        let backup = &mut self.backup;
+        let shown = path.display();
+        let Some(url) = &settings.backup_url else {
+            if backup.backup_url.is_some() && backup.backup_key_file.is_none() {
+                self.notes.push(format!(
+                    "the backup in --backup-url is not encrypted; for an encrypted backup, set backup-url in \
+                     {shown} instead"
+                ));
+            }
+            return Ok(());
+        };
+        ensure!(
+            backup.backup_url.is_none() && backup.backup_key_file.is_none(),
+            "--backup-url and --backup-key-file cannot be combined with backup-url in {shown}; remove either \
+             the flags or that setting"
+        );
+        backup.backup_url = Some(url.clone());
+        backup.backup_key_file = Some(path.to_owned());
+        Ok(())
+    }
+}
+
+/// Checks the values that the file's parser treats as text.
+pub(crate) fn check_shared_settings(settings: &Settings) -> anyhow::Result<()> {
+    values::auto_compaction("periodic", retention(settings))?;
+    if let Some(url) = &settings.backup_url {
+        let location = ArchiveConfig::new(url).context("backup-url")?.url();
+        ensure!(
+            location.contains("://") || location.starts_with('/'),
+            "backup-url is a relative path, which depends on the working directory; use an absolute path"
+        );
+    }
+    Ok(())
+}
+
+fn retention(settings: &Settings) -> &str {
+    settings
+        .auto_compaction_retention
+        .as_deref()
+        .unwrap_or(DEFAULT_RETENTION)
+}
+
+fn peer_url(path: &Path, file: &ClusterFile, name: &str) -> anyhow::Result<Url> {
+    if let Some(member) = file.member(name) {
+        return Ok(https(&member.host, member.peer_port));
+    }
+    // A member that is being removed must be able to restart, because its removal may need its vote.
+    match Marker::read(&marker::path(path, name))? {
+        Some(marker) => Ok(marker.peer_url),
+        None => Err(addresses::unknown_name(file, name).into()),
+    }
+}
+
+fn https(host: &str, port: u16) -> Url {
+    Url::new(host, port).with_scheme(Scheme::Https)
+}
+
+fn refuse_conflicts(given: &BTreeSet<String>) -> anyhow::Result<()> {
+    for (flags, reason) in [
+        (MEMBERSHIP_FLAGS, "the cluster file defines the members"),
+        (
+            CERTIFICATE_FLAGS,
+            "all certificates are issued from the cluster secret",
+        ),
+        (
+            &["replicate-from"],
+            "a live migration keeps etcd's users and client certificates",
+        ),
+    ] {
+        let found = Vec::from_iter(flags.iter().copied().filter(|flag| given.contains(*flag)));
+        if !found.is_empty() {
+            bail!(
+                "--cluster-file cannot be combined with --{}, because {reason}; remove the conflicting flags or \
+                 their environment variables",
+                found.join(", --")
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The key history that a cluster retains unless its file says otherwise.
+pub(crate) const DEFAULT_RETENTION: &str = "24h";
+const MEMBERSHIP_FLAGS: &[&str] = &[
+    "members-file",
+    "initial-cluster",
+    "initial-advertise-peer-urls",
+    "initial-witnesses",
+];
+const CERTIFICATE_FLAGS: &[&str] = &[
+    "cert-file",
+    "key-file",
+    "trusted-ca-file",
+    "client-cert-auth",
+    "auto-tls",
+    "client-crl-file",
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+    "peer-cert-file",
+    "peer-key-file",
+    "peer-client-cert-file",
+    "peer-client-key-file",
+    "peer-trusted-ca-file",
+    "peer-client-cert-auth",
+    "peer-auto-tls",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+    "peer-crl-file",
+];

@@ -1,0 +1,159 @@
+//! The `KEY = VALUE` lines at the top of a cluster file.
+
+use super::ClusterFileError;
+use quorate_tls::CertificateRecord;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The settings that all members share. A member reads them only when it starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// The location of the continuous backup, which is encrypted with the secret's backup key.
+    pub backup_url: Option<String>,
+    /// The default of `--auto-compaction-retention`.
+    pub auto_compaction_retention: Option<String>,
+    /// Additional host names and IP addresses for the server certificates.
+    pub client_hosts: Vec<String>,
+    /// The certificate that a new cluster registers for the root user.
+    pub admin_certificate: Option<CertificateRecord>,
+}
+
+/// The reason why a setting is invalid.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SettingError {
+    /// The line is not a setting.
+    #[error("expected a setting as KEY = VALUE")]
+    Syntax,
+    /// No setting has this key.
+    #[error(
+        "unknown setting {0:?}; expected {BACKUP_URL}, {RETENTION}, {CLIENT_HOSTS} or {ADMIN_CERTIFICATE} \
+         (members belong below `[members]`)"
+    )]
+    Unknown(String),
+    /// This key appears twice.
+    #[error("{0} is set twice; remove one of the lines")]
+    Duplicate(String),
+    /// The format version is not supported.
+    #[error("this release supports only format {VERSION}; upgrade Quorate")]
+    Format,
+    /// A certificate cannot be issued for a host.
+    #[error("a host must be a DNS name or an IP address, without a scheme or port")]
+    Host,
+    /// The administrator's certificate record is malformed.
+    #[error("{ADMIN_CERTIFICATE} is corrupt; restore the line that `quorate init` wrote")]
+    AdminCertificate,
+}
+
+impl Settings {
+    /// Returns the keys that differ from `earlier` and take effect after a restart.
+    #[must_use]
+    pub fn changed_since(&self, earlier: &Self) -> Vec<&'static str> {
+        let pairs = self.entries().into_iter().zip(earlier.entries());
+        pairs
+            .filter(|(new, old)| new != old)
+            .map(|((key, _), _)| key)
+            .filter(|key| *key != ADMIN_CERTIFICATE)
+            .collect()
+    }
+
+    /// Parses the first lines of a file, from which comments have been removed.
+    pub(super) fn parse(lines: &[&str]) -> Result<Self, ClusterFileError> {
+        let mut settings = Self::default();
+        let mut seen = BTreeSet::new();
+        for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
+            let in_line = |problem| ClusterFileError::Setting(number, problem);
+            let (key, value) = split(line).map_err(in_line)?;
+            if !seen.insert(key) {
+                return Err(in_line(SettingError::Duplicate(key.to_owned())));
+            }
+            settings.set(key, value).map_err(in_line)?;
+        }
+        if !seen.contains(FORMAT) {
+            return Err(ClusterFileError::NoFormat);
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        let mut text = format!("{FORMAT} = {VERSION}\n");
+        for (key, value) in self.entries() {
+            text += format!("{key} = {value}").trim_end();
+            text.push('\n');
+        }
+        text
+    }
+
+    fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
+        let optional = Some(value).filter(|value| !value.is_empty());
+        match key {
+            FORMAT if value == VERSION => {}
+            FORMAT => return Err(SettingError::Format),
+            BACKUP_URL => self.backup_url = optional.map(str::to_owned),
+            RETENTION => self.auto_compaction_retention = optional.map(str::to_owned),
+            CLIENT_HOSTS => {
+                let hosts = value.split([',', ' ']).filter(|host| !host.is_empty());
+                self.client_hosts = hosts.map(parse_host).collect::<Result<_, _>>()?;
+            }
+            ADMIN_CERTIFICATE => {
+                let record = optional.map(str::parse).transpose();
+                self.admin_certificate = record.map_err(|_| SettingError::AdminCertificate)?;
+            }
+            _ => return Err(SettingError::Unknown(key.to_owned())),
+        }
+        Ok(())
+    }
+
+    fn entries(&self) -> [(&'static str, String); 4] {
+        let admin = self.admin_certificate.as_ref().map(ToString::to_string);
+        [
+            (BACKUP_URL, self.backup_url.clone().unwrap_or_default()),
+            (
+                RETENTION,
+                self.auto_compaction_retention.clone().unwrap_or_default(),
+            ),
+            (CLIENT_HOSTS, self.client_hosts.join(", ")),
+            (ADMIN_CERTIFICATE, admin.unwrap_or_default()),
+        ]
+    }
+}
+
+/// Returns the canonical spelling of a DNS name or IP address, without brackets.
+///
+/// # Errors
+/// Fails if a certificate cannot name the host.
+pub fn parse_host(text: &str) -> Result<String, SettingError> {
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(address.to_canonical().to_string());
+    }
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let is_label = |label: &str| is_word(label) && !label.starts_with('-') && !label.ends_with('-');
+    let last_label = name.rsplit('.').next().unwrap_or(name);
+    let is_mistyped_address = last_label.bytes().all(|byte| byte.is_ascii_digit());
+    if name.len() > MAX_HOST_BYTES || !name.split('.').all(is_label) || is_mistyped_address {
+        return Err(SettingError::Host);
+    }
+    Ok(name.to_ascii_lowercase())
+}
+
+/// Splits a line into its key and value. The key is a plain word, so an error may quote it.
+fn split(line: &str) -> Result<(&str, &str), SettingError> {
+    match line.split_once('=') {
+        Some((key, value)) if is_word(key.trim()) => Ok((key.trim(), value.trim().trim_matches(['"', '\'']))),
+        _ => Err(SettingError::Syntax),
+    }
+}
+
+fn is_word(text: &str) -> bool {
+    let is_word_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    (1..=MAX_LABEL_BYTES).contains(&text.len()) && text.bytes().all(is_word_byte)
+}
+
+const VERSION: &str = "1";
+const FORMAT: &str = "format";
+const BACKUP_URL: &str = "backup-url";
+const RETENTION: &str = "auto-compaction-retention";
+const CLIENT_HOSTS: &str = "client-hosts";
+const ADMIN_CERTIFICATE: &str = "admin-certificate";
+const MAX_HOST_BYTES: usize = 253;
+const MAX_LABEL_BYTES: usize = 63;
