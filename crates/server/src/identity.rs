@@ -20,7 +20,7 @@ use std::sync::Arc;
 use quorate::managed::Assignment;
 use quorate::storage::{OfflineDirectory, OsDisk, Snapshots};
 use quorate::succession::FirstStart;
-use quorate::{Introduced, MemberContext, MemberKind, NodeId, Payload, PeerCredentials, Recognition, Start};
+use quorate::{Introduced, MemberContext, MemberKind, NodeId, Payload, PeerDialer, Recognition, Start};
 
 use crate::config::{ClusterState, Identity, MemberConfig, ServerConfig};
 use crate::remedy::RepairSteps;
@@ -38,14 +38,14 @@ pub(crate) struct StartIdentity {
 pub(crate) fn start_identity(
     config: &ServerConfig,
     told: Identity,
-    peer_tls: &PeerCredentials,
+    dialer: &PeerDialer,
 ) -> Result<StartIdentity, StartError> {
     let owner = quorate::storage::owner(&config.data_dir).map_err(quorate::StartError::from)?;
     if owner.is_some() {
-        check_restored_data(config, peer_tls)?;
+        check_restored_data(config, dialer)?;
     }
     if let Some(owner) = owner
-        && let Some(introduced) = resume_join(config, &told, owner, peer_tls)
+        && let Some(introduced) = resume_join(config, &told, owner, dialer)
     {
         return Ok(joining(introduced, config));
     }
@@ -66,7 +66,7 @@ pub(crate) fn start_identity(
                 ..told
             },
         }),
-        (None, ClusterState::New) => match expected_by_cluster(config, peer_tls)? {
+        (None, ClusterState::New) => match expected_by_cluster(config, dialer)? {
             // It may have been started with the flags of the member that it replaces.
             Some(introduced) => {
                 tracing::info!(
@@ -82,9 +82,9 @@ pub(crate) fn start_identity(
         },
         (None, ClusterState::Existing) => {
             // Asked first, because only this question reveals that the member has lost its data.
-            let introduced = match expected_by_cluster(config, peer_tls)? {
+            let introduced = match expected_by_cluster(config, dialer)? {
                 Some(introduced) => introduced,
-                None => peer_tls
+                None => dialer
                     .inquire(&others(config), &own_address(config))
                     .map_err(StartError::Join)?,
             };
@@ -94,7 +94,7 @@ pub(crate) fn start_identity(
 }
 
 /// Refuses the first start of restored data while a member in `--initial-cluster` runs another cluster.
-fn check_restored_data(config: &ServerConfig, peer_tls: &PeerCredentials) -> Result<(), StartError> {
+fn check_restored_data(config: &ServerConfig, dialer: &PeerDialer) -> Result<(), StartError> {
     let disk = OsDisk::open(&config.data_dir).map_err(quorate::StartError::System)?;
     let Some(first_start) = FirstStart::of(&disk).map_err(quorate::StartError::from)? else {
         return Ok(());
@@ -107,7 +107,7 @@ fn check_restored_data(config: &ServerConfig, peer_tls: &PeerCredentials) -> Res
     {
         peers.extend(urls.iter().map(|url| (name, url.authority())));
     }
-    peer_tls
+    dialer
         .check_first_start(first_start, &peers)
         .map_err(StartError::RestoreConflict)
 }
@@ -120,7 +120,7 @@ fn resume_join(
     config: &ServerConfig,
     told: &Identity,
     owner: quorate::storage::Identity,
-    peer_tls: &PeerCredentials,
+    dialer: &PeerDialer,
 ) -> Option<Introduced> {
     let peers = others(config);
     // An initial member must take its configuration from the flags, because it may be needed for the first election.
@@ -130,7 +130,7 @@ fn resume_join(
     }
 
     let address = config.initial_advertise_peer_urls.first()?.authority();
-    let introduced = peer_tls.inquire(&peers, &address).ok()?;
+    let introduced = dialer.inquire(&peers, &address).ok()?;
     // The address may have been assigned to another member since, or the flags may name another cluster.
     let is_same_member = introduced.cluster == owner.cluster && introduced.node == owner.node;
     is_same_member.then_some(introduced)
@@ -159,13 +159,10 @@ fn has_stored_membership(data_dir: &Path, node: NodeId) -> bool {
 ///
 /// Refuses a member that has lost its data. A majority of such members could otherwise form a new, empty cluster
 /// in place of the existing one.
-fn expected_by_cluster(
-    config: &ServerConfig,
-    peer_tls: &PeerCredentials,
-) -> Result<Option<Introduced>, StartError> {
+fn expected_by_cluster(config: &ServerConfig, dialer: &PeerDialer) -> Result<Option<Introduced>, StartError> {
     let asked = others(config);
     let own = own_address(config);
-    match peer_tls.recognize(&asked, &own).map_err(StartError::Join)? {
+    match dialer.recognize(&asked, &own) {
         Recognition::Unknown => Ok(None),
         Recognition::Expected(introduced) => Ok(Some(*introduced)),
         Recognition::Invited(invitation) => Err(StartError::Invited(invitation)),

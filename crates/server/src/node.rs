@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate::{MemberContext, MemberKind, NodeId, PeerCredentials, Replica, RoleKind, Status as RaftStatus};
+use quorate::{MemberContext, MemberKind, NodeId, Replica, RoleKind, Status as RaftStatus};
 use quorate_etcd_api::EtcdError;
 use quorate_etcd_api::etcdserverpb::ResponseHeader;
 use quorate_kv::{Alarm, Caller, Command, DeferredReads, Member, Proposal, Reader, Response, Revision};
+use quorate_tls::CertificateRecord;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -24,6 +25,7 @@ use crate::corruption::Announcements;
 use crate::keyspace::deletions::deleted_ranges;
 use crate::keyspace::machine::{Answer, KeyspaceStats, KvMachine, Query, Shared};
 use crate::metrics::Metrics;
+use crate::security_report::SecurityState;
 use crate::threads::{Turn, Turns, Work};
 use crate::translate;
 use crate::usage::Usage;
@@ -36,8 +38,11 @@ pub(crate) struct Node {
     pub(crate) has_joined: bool,
     config: ServerConfig,
     identity: Identity,
-    /// The TLS settings for connections to peers.
-    pub(crate) peer_tls: PeerCredentials,
+    /// See [`crate::StartOptions::allow_plaintext`].
+    pub(crate) allows_plaintext: bool,
+    /// See [`crate::StartOptions::admin_certificate`].
+    pub(crate) admin_certificate: Option<CertificateRecord>,
+    pub(crate) security_report: SecurityState,
     /// The limits on transactions.
     pub(crate) limits: quorate_kv::Limits,
     pub(crate) space: Space,
@@ -66,7 +71,8 @@ pub(crate) struct Parts {
     pub(crate) has_joined: bool,
     pub(crate) config: ServerConfig,
     pub(crate) identity: Identity,
-    pub(crate) peer_tls: PeerCredentials,
+    pub(crate) allows_plaintext: bool,
+    pub(crate) admin_certificate: Option<CertificateRecord>,
     pub(crate) replica: Replica<KvMachine>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) metrics: Arc<Metrics>,
@@ -100,7 +106,9 @@ impl Node {
             ready: parts.ready,
             config: parts.config,
             identity: parts.identity,
-            peer_tls: parts.peer_tls,
+            allows_plaintext: parts.allows_plaintext,
+            admin_certificate: parts.admin_certificate,
+            security_report: SecurityState::default(),
             replica: parts.replica,
             shared: parts.shared,
             metrics: parts.metrics,

@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use quorate::archive::{ArchiveConfig, Goal};
 use quorate::managed::{Assignment, Job, Launcher, Managed, Origin};
 use quorate::recovery::Gate;
-use quorate::{Start, Stopped};
+use quorate::{PeerDialer, Start, Stopped};
 use tokio::task::JoinSet;
 
 use crate::config::{ClusterState, Identity, ServerConfig};
@@ -60,19 +60,26 @@ impl ServerProcess {
         options: StartOptions,
         members_file: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        let managed = members_file
-            .map(|file| Managed::from_file(&config.name, file))
-            .transpose()?;
-        let gate = match &managed {
-            Some(managed) => managed.gate().clone(),
-            None => Gate::unmanaged(&config.name, config.initial_peers()),
-        };
+        if let Some(file) = members_file {
+            let managed = Managed::from_file(&config.name, file)?;
+            return Ok(Self::with_members(config, options, managed));
+        }
         Ok(Self {
-            managed,
-            gate,
+            managed: None,
+            gate: Gate::unmanaged(&config.name, config.initial_peers()),
             config,
             options,
         })
+    }
+
+    /// Creates the process of a managed member whose member list comes from `managed`.
+    pub fn with_members(config: ServerConfig, options: StartOptions, managed: Managed) -> Self {
+        Self {
+            gate: managed.gate().clone(),
+            managed: Some(managed),
+            config,
+            options,
+        }
     }
 
     /// Returns the configuration, updated from the current members file if there is one.
@@ -98,6 +105,32 @@ impl ServerProcess {
         self.start_boxed().await
     }
 
+    /// Checks that a managed member with existing data would not lose its peers by requiring TLS. Blocks for up to 3
+    /// seconds.
+    ///
+    /// Call this only before the first start with a cluster secret. Plaintext answers are not authenticated, so they
+    /// must not keep a member of a secure cluster from restarting.
+    ///
+    /// # Errors
+    /// If a listed peer accepts only plaintext, or the secret cannot be read.
+    pub fn check_peers_accept_tls(&self) -> Result<(), StartError> {
+        let Some(managed) = &self.managed else {
+            return Ok(());
+        };
+        let has_data = matches!(quorate::storage::owner(&self.config.data_dir), Ok(Some(_)));
+        if self.options.allow_plaintext || !has_data {
+            return Ok(());
+        }
+        let credentials = Security::open(&self.config(), &self.options, Some(managed))?.peers;
+        let dialer = PeerDialer::open(&credentials, self.options.plaintext_peers())?;
+        let plaintext = dialer.plaintext_only(&managed.wanted().others(&self.config.name));
+        if plaintext.is_empty() {
+            Ok(())
+        } else {
+            Err(StartError::PlaintextPeers(plaintext))
+        }
+    }
+
     /// True if [`Self::start`] must be called again after a server has stopped for this reason.
     pub fn comes_back(&self, stopped: &Stopped) -> bool {
         match &self.managed {
@@ -116,6 +149,7 @@ impl ServerProcess {
     fn start_boxed(&self) -> BoxFuture<'_, Result<Server, StartError>> {
         Box::pin(async move {
             self.config().check()?;
+            self.options.check(&self.config)?;
             // Storage would take a `member` that is alone for etcd's.
             crate::etcd_guard::check(&self.config.data_dir)?;
             if let Some(managed) = &self.managed
@@ -173,14 +207,16 @@ impl Launcher for Launch<'_> {
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
 
         let mut waiting = quorate::Config::new(0).data_dir(&config.data_dir);
-        let client_pair = server.options.peer_client_pair.as_ref();
-        let credentials = Security::open(&config, client_pair, server.managed.as_ref())?.peers;
+        let credentials = Security::open(&config, &server.options, server.managed.as_ref())?.peers;
         waiting.host = quorate::config::Host::Server;
         waiting.tls = credentials.tls;
         waiting.tls_client_pair = credentials.client_pair;
+        waiting.plaintext_peers = server.options.plaintext_peers();
         waiting.archive = server.options.backup.clone();
         waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
-        if server.config.initial_cluster_state == ClusterState::Existing {
+        // A new cluster with a secret must never be open to unauthenticated clients.
+        let is_transition = server.options.allow_plaintext && config.cluster_secret().is_some();
+        if is_transition || server.config.initial_cluster_state == ClusterState::Existing {
             waiting.start = Start::Join;
         }
         Ok(waiting)

@@ -2,6 +2,7 @@
 
 mod error;
 pub(crate) mod health;
+mod options;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -9,8 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use quorate::archive::ArchiveConfig;
-use quorate::{NodeId, PeerCredentials, Priority, Replica, SnapshotPolicy, Stopped};
+use quorate::{NodeId, PeerDialer, Priority, Replica, SnapshotPolicy, Stopped};
 use quorate_kv::WatchConfig;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -18,16 +18,18 @@ use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
 
 pub use error::StartError;
+pub use options::StartOptions;
 
-use crate::auth::Tokens;
+use crate::auth::{Tokens, bootstrap};
 use crate::background::{alarms, beat, catch_up, compaction, features, leases, readiness, space, tasks};
 use crate::bool_channel::{raised, run_until};
 use crate::budget::{self, BudgetMetrics};
 use crate::config::{ConfigError, Identity, ServerConfig};
 use crate::connection::binding::{Binding, PeerPorts, bind_all};
+use crate::connection::calls::RequestHandler;
 use crate::connection::connection_limits::ClientConnections;
 use crate::connection::listener;
-use crate::connection::listener::{ListenerSettings, RequestHandler};
+use crate::connection::listener::ListenerSettings;
 use crate::connection::security::{ClientTlsAcceptor, Security};
 use crate::corruption::{self, Announcements};
 use crate::dashboard::{Dashboard, DashboardMode, Recorder};
@@ -44,6 +46,7 @@ use crate::pages::http::Pages;
 use crate::process::ProcessStart;
 use crate::routing::request_router::RequestRouter;
 use crate::routing::rpc::Methods;
+use crate::security_report;
 use crate::threads::blocking;
 use crate::url::{Scheme, Url};
 use crate::usage::{self, Usage};
@@ -61,27 +64,6 @@ pub struct Server {
     tasks: JoinSet<()>,
     markers: MarkerKeeper,
     replicator_host: Option<ReplicatorHost>,
-}
-
-/// The settings of a member beside its [`ServerConfig`].
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct StartOptions {
-    /// The setting of the dashboard.
-    pub dashboard: DashboardMode,
-    /// The continuous backup, if there is one.
-    pub backup: Option<ArchiveConfig>,
-    /// Whether the member learns from the heartbeats how long its leader may be silent: 0.3 s on a quiet network, and up to
-    /// the election timeout on a busy one. Unless this is set, it learns if both timeouts have their defaults.
-    pub learn_patience: Option<bool>,
-    /// The certificate that the member shows when it connects to another, if that is not its peer certificate.
-    pub peer_client_pair: Option<quorate::KeyPairFiles>,
-    /// The leadership moves to the voter with the highest priority that can lead.
-    pub leader_priority: u32,
-    /// True if the caller runs a replicator through [`Server::replicator_host`]. An empty cluster then serves no data
-    /// until that replicator has loaded it.
-    #[doc(hidden)]
-    pub hosts_replicator: bool,
 }
 
 /// The bound ports on which a member serves clients and probes.
@@ -152,6 +134,7 @@ impl Server {
     ) -> Result<Server, StartError> {
         let managed = process.managed;
         let configured = config.check()?;
+        options.check(&config)?;
         let tokens = Tokens::load(&config.auth).map_err(ConfigError::from)?;
         crate::etcd_guard::check(&config.data_dir)?;
         // Checked before the ports: if the node already runs, "directory in use" explains more than "address
@@ -164,11 +147,14 @@ impl Server {
         let clients = bind_all(&config.listen_client_urls, "--listen-client-urls", reuse)?;
         let pages = bind_all(&config.listen_metrics_urls, "--listen-metrics-urls", reuse)?;
         let peers = PeerPorts::bind(&config.listen_peer_urls, reuse)?;
-        let security = Security::open(&config, options.peer_client_pair.as_ref(), managed)?;
+        let security = Security::open(&config, &options, managed)?;
 
         let start = match process.identity {
             Some(identity) => identity,
-            None => resolve_identity(&config, configured, &security.peers).await?,
+            None => {
+                let dialer = PeerDialer::open(&security.peers, options.plaintext_peers())?;
+                resolve_identity(&config, configured, dialer).await?
+            }
         };
         let has_joined = joins(&config, &start);
 
@@ -178,10 +164,10 @@ impl Server {
         registry.register_collector(Box::new(BudgetMetrics(Arc::clone(&shared.budget))));
         let metrics = Arc::new(Metrics::new(registry));
 
-        let peer_tls = security.peers.clone();
         let mut settings = replica_config(&config, &start, peers.listen()?, &metrics, &shared.announced);
         settings.tls = security.peers.tls;
         settings.tls_client_pair = security.peers.client_pair;
+        settings.plaintext_peers = options.plaintext_peers();
         settings.archive = options.backup.clone();
         settings.gate = process.gate.cloned();
         settings.is_managed = managed.is_some();
@@ -189,7 +175,7 @@ impl Server {
         settings.learn_patience = options.learn_patience.or(Some(config.has_default_timeouts()));
         let replica = start_replica(&config, settings, &shared, &metrics).await?;
         if let Some(managed) = managed {
-            managed.start_reconciler(&replica, peer_tls.clone());
+            managed.start_reconciler(&replica, None);
         }
 
         let directory = replica.directory().expect("it was started in a directory");
@@ -201,7 +187,8 @@ impl Server {
             has_joined,
             config,
             identity: start.identity,
-            peer_tls,
+            allows_plaintext: options.allow_plaintext,
+            admin_certificate: options.admin_certificate.clone(),
             replica,
             shared,
             metrics,
@@ -338,16 +325,33 @@ impl Server {
         let refused = self.node.metrics().connections_refused.clone();
         let per_address = limits.max_connections_per_address;
         let connections = Arc::new(ClientConnections::new(per_address, limits.handshakes(), refused));
-        let tls = ports.tls.as_ref();
+        let common = self.listener_settings(connections);
+        let allows_plaintext = self.node.allows_plaintext;
+        self.spawn(security_report::start(
+            &self.node,
+            ports.tls.clone(),
+            allows_plaintext,
+        ));
 
         if self.node.shared().migration.has_flag {
-            self.host_replicator(Arc::clone(&router), &connections);
+            self.host_replicator(Arc::clone(&router), &common);
         }
-        self.serve(ports.clients, router, &connections, tls, &self.ready.clone());
+        let for_clients = ListenerSettings {
+            tls: ports.tls.clone(),
+            is_plain_served: allows_plaintext,
+            clients: Arc::clone(&self.node.security_report.clients),
+            ..common.clone()
+        };
+        self.serve(ports.clients, router, &for_clients);
         // Pages are served from the start, over either version of HTTP: probes must work before the member is
         // ready.
         let (_sender, always_ready) = watch::channel(true);
-        self.serve(ports.pages, pages, &connections, tls, &always_ready);
+        let for_pages = ListenerSettings {
+            tls: ports.tls.clone(),
+            ready: always_ready,
+            ..common
+        };
+        self.serve(ports.pages, pages, &for_pages);
 
         if let Some(tls) = ports.tls {
             let node = Arc::clone(&self.node);
@@ -356,7 +360,7 @@ impl Server {
         }
     }
 
-    fn host_replicator(&mut self, router: Arc<dyn RequestHandler>, connections: &Arc<ClientConnections>) {
+    fn host_replicator(&mut self, router: Arc<dyn RequestHandler>, settings: &ListenerSettings) {
         let is_chosen = watch::Sender::new(false);
         let (host, listener) = ReplicatorHost::new(&self.node, is_chosen.subscribe());
         self.replicator_host = Some(host);
@@ -367,29 +371,38 @@ impl Server {
             urls: Vec::new(),
         };
         let handler = Arc::new(ReplicatorRequests(router));
-        self.serve(vec![binding], handler, connections, None, &self.ready.clone());
+        self.serve(vec![binding], handler, settings);
+    }
+
+    /// The settings that all listeners have in common.
+    fn listener_settings(&self, connections: Arc<ClientConnections>) -> ListenerSettings {
+        let config = self.node.config();
+        ListenerSettings {
+            tls: None,
+            is_plain_served: false,
+            allowlist: config.cluster_secret().map(|_| Arc::clone(&self.node)),
+            clients: Arc::default(),
+            connections,
+            proxies: self.node.shared().migration.proxy_addresses.clone(),
+            budget: Arc::clone(&self.node.shared().budget),
+            max_concurrent_streams: config.limits.max_concurrent_streams,
+            keep_alive: config.keep_alive,
+            timeout: config.client_patience,
+            ready: self.ready.clone(),
+        }
     }
 
     fn serve(
         &mut self,
         bindings: Vec<Binding>,
         handler: Arc<dyn RequestHandler>,
-        connections: &Arc<ClientConnections>,
-        tls: Option<&Arc<ClientTlsAcceptor>>,
-        ready: &watch::Receiver<bool>,
+        settings: &ListenerSettings,
     ) {
-        let config = self.node.config();
         for binding in bindings {
             let settings = ListenerSettings {
-                tls: tls.filter(|_| binding.serves(Scheme::Https)).cloned(),
-                is_plain_served: binding.serves(Scheme::Http),
-                connections: Arc::clone(connections),
-                proxies: self.node.shared().migration.proxy_addresses.clone(),
-                budget: Arc::clone(&self.node.shared().budget),
-                max_concurrent_streams: config.limits.max_concurrent_streams,
-                keep_alive: config.keep_alive,
-                timeout: config.client_patience,
-                ready: ready.clone(),
+                tls: settings.tls.clone().filter(|_| binding.serves(Scheme::Https)),
+                is_plain_served: settings.is_plain_served || binding.serves(Scheme::Http),
+                ..settings.clone()
             };
             let serving = listener::serve(binding.listener, settings, Arc::clone(&handler), self.node.stop());
             self.tasks.spawn(serving);
@@ -418,6 +431,7 @@ impl Server {
             self.spawn(corruption::ask(node(), own.clone(), every));
         }
         self.spawn(readiness::prepare(node(), own, ready));
+        self.spawn(bootstrap::maintain(node()));
         self.spawn(tasks::follow_leader(node(), leaderless));
         self.spawn(crate::background::priority::run(node(), priority));
         self.spawn(tasks::remove_compacted(node()));
@@ -451,7 +465,7 @@ impl Server {
         } else {
             configured
         };
-        urls.iter().map(Url::to_string).collect()
+        self.node.published_urls(urls)
     }
 }
 
@@ -461,23 +475,24 @@ fn shared(config: &ServerConfig, options: &StartOptions) -> Shared {
         response_bytes: config.limits.watch_fragment_bytes(),
         progress_interval: config.watch_progress_interval,
     };
-    Shared::new(
+    let mut shared = Shared::new(
         watches,
         config.auth.simple_ttl,
         Memory::of(&config.limits),
         Migration::new(options),
-    )
+    );
+    shared.authentication = options.authentication(config);
+    shared
 }
 
 /// Determines the ids of the member. A new member that joins a cluster asks the other members for them.
 async fn resolve_identity(
     config: &ServerConfig,
     configured: Identity,
-    peer_tls: &PeerCredentials,
+    dialer: PeerDialer,
 ) -> Result<StartIdentity, StartError> {
     let config = config.clone();
-    let peer_tls = peer_tls.clone();
-    blocking(move || start_identity(&config, configured, &peer_tls)).await
+    blocking(move || start_identity(&config, configured, &dialer)).await
 }
 
 async fn start_replica(

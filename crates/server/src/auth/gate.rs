@@ -1,7 +1,7 @@
 //! Authentication of callers, and the check of the rights that a method needs.
 //!
 //! - A token takes precedence over the name in a certificate. As in etcd, certificates do not identify
-//!   callers of the gateway.
+//!   callers of the gateway. With a cluster secret they do, unless the caller is a browser.
 //! - The rights for a call are declared with its method. The keyspace checks rights to keys; this module only
 //!   checks that such a caller has logged in.
 //! - A member that has just started may not know yet that authentication was turned on. Until its state is
@@ -21,7 +21,7 @@ use super::audit::{AuditedKeys, Record};
 use super::rights::OwnRight;
 use crate::connection::security::{ClientName, names_are_users};
 use crate::dashboard::FromCtl;
-use crate::gateway::GATEWAY_MARK;
+use crate::gateway::{GATEWAY_MARK, NotFromBrowser};
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use crate::routing::rpc::RequiredRight;
@@ -196,7 +196,11 @@ impl Node {
         if let Some(token) = Token::of(headers) {
             return PresentedCredentials::Token(token);
         }
-        let is_of_gateway = || headers.contains_key(GATEWAY_MARK) && extensions.get::<FromCtl>().is_none();
+        let is_of_gateway = || {
+            headers.contains_key(GATEWAY_MARK)
+                && extensions.get::<FromCtl>().is_none()
+                && extensions.get::<NotFromBrowser>().is_none()
+        };
         match extensions.get::<ClientName>() {
             // As in etcd, a name does not count through the gateway, where it was once the server's own
             // (CVE-2018-16886).
@@ -265,12 +269,14 @@ impl Node {
         }
         let is_replicator = matches!(evidence, PresentedCredentials::Replicator);
         if !is_replicator && self.shared().auth_status().switch == AuthSwitch::Off {
-            if !self.is_catching_up() {
-                return Ok(Caller::Anonymous);
-            }
             // Entries that are still missing may turn authentication on.
-            self.confirm_current().await?;
-            if self.shared().auth_status().switch == AuthSwitch::Off {
+            if self.is_catching_up() {
+                self.confirm_current().await?;
+            }
+            // An issued certificate always identifies its user, whose watchers therefore survive the bootstrap.
+            let is_issued =
+                matches!(evidence, PresentedCredentials::Name(_)) && self.shared().authentication.is_some();
+            if !is_issued && self.shared().auth_status().switch == AuthSwitch::Off {
                 return Ok(Caller::Anonymous);
             }
         }

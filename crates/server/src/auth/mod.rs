@@ -7,12 +7,15 @@
 
 mod attempts;
 mod audit;
+pub(crate) mod bootstrap;
+mod certificate;
 mod gate;
 mod rights;
 mod root_password;
 
 pub(crate) use attempts::LoginLimiter;
 pub(crate) use audit::{About, Ended, Record, Who, audit_login, is_audited};
+pub(crate) use certificate::CertificateCheck;
 pub(crate) use gate::{Session, session, user_of};
 pub(crate) use quorate_auth::{
     AuthConfig, AuthTokenError, Passwords, ProvenPasswords, Token, Tokens, own_time,

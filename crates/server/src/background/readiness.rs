@@ -21,6 +21,7 @@ use quorate::{Configuration, Index, MemberContext, NodeId};
 use quorate_kv::{Member, MemberId};
 use tokio::sync::watch;
 
+use crate::auth::bootstrap;
 use crate::background::{features, space};
 use crate::config::InitialCluster;
 use crate::corruption;
@@ -79,7 +80,8 @@ async fn publish(node: &Node, own: &Member) {
         match features::publish(node, own).await {
             Ok(()) => {
                 space::adopt_alarm(node).await;
-                return corruption::check_start(node, own).await;
+                corruption::check_start(node, own).await;
+                return bootstrap::before_ready(node).await;
             }
             Err(status) => {
                 tracing::debug!(%status, "failed to publish member attributes to the cluster; retrying")

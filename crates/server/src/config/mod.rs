@@ -11,6 +11,7 @@ mod cluster;
 mod error;
 mod identity;
 mod limits;
+mod secret;
 #[cfg(test)]
 mod tests;
 

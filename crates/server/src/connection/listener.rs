@@ -8,17 +8,14 @@
 //! - gRPC clients wait until the member is ready. Pages are served before that.
 //! - At shutdown, connections may finish the requests they have begun, and are then closed.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{Request, Response};
-use hyper::body::Incoming;
+use futures::future::OptionFuture;
 use hyper::server::conn::{http1, http2};
-use hyper::service::Service;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate::timeouts::ACCEPT_PAUSE;
 use quorate_connections::ConnectionPermit;
@@ -28,11 +25,13 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::auth::CertificateCheck;
 use crate::bool_channel::raised;
 use crate::budget::{Account, Budget, Connected};
 use crate::config::KeepAlive;
 use crate::connection::authority::AuthorityFilter;
 use crate::connection::binding::Listener;
+use crate::connection::calls::{Calls, RequestHandler};
 use crate::connection::connection_limits::ClientConnections;
 use crate::connection::cork::Cork;
 use crate::connection::first_bytes::FirstBytes;
@@ -40,9 +39,10 @@ use crate::connection::http2_task::CallExecutor;
 use crate::connection::metered::Metered;
 use crate::connection::security::{ClientName, ClientTlsAcceptor};
 use crate::migration::proxies::ProxyAddresses;
+use crate::node::Node;
 use crate::pages::web::ByTls;
 use crate::routing::read_filter::FilteredStream;
-use crate::routing::request_router::{CountedResponse, RequestRouter};
+use crate::security_report::ClientTracker;
 
 /// The settings for connections to one listener.
 #[derive(Clone)]
@@ -51,6 +51,9 @@ pub(crate) struct ListenerSettings {
     pub(crate) tls: Option<Arc<ClientTlsAcceptor>>,
     /// True if the listener also serves clients without TLS.
     pub(crate) is_plain_served: bool,
+    /// The member whose allowlist applies to TLS connections; `None` without a cluster secret.
+    pub(crate) allowlist: Option<Arc<Node>>,
+    pub(crate) clients: Arc<ClientTracker>,
     /// The connection counts, shared by all listeners.
     pub(crate) connections: Arc<ClientConnections>,
     pub(crate) proxies: ProxyAddresses,
@@ -128,28 +131,57 @@ impl Common {
         // handshake.
         let tls = match &self.settings.tls {
             Some(tls) if !self.settings.is_plain_served || self.speaks_tls(&stream).await => tls,
-            _ => return self.converse(Stream::Plain(stream), account).await,
+            _ => return self.converse(Stream::Plain(stream), account, None).await,
         };
         let Some((stream, certificate)) = shake_hands(tls, stream, peer, &entered).await else {
             return;
         };
+        let allowlist = self.settings.allowlist.as_ref();
+        let check = allowlist.and_then(|node| CertificateCheck::of(node, &stream));
         tokio::select! {
-            () = self.converse(stream, account) => {}
-            () = revoked(certificate) => {
-                tracing::warn!(%peer, "closed client connection: the client certificate was revoked");
+            // A revocation takes effect before the connection reads another request.
+            biased;
+            reason = self.invalidated(certificate, check.as_deref()) => {
+                tracing::warn!(%peer, "closed client connection: {reason}");
             }
+            () = self.converse(stream, account, check.clone()) => {}
+        }
+    }
+
+    /// Waits until the client's certificate is no longer valid, and returns the reason. Waits forever if it has none.
+    async fn invalidated(
+        &self,
+        certificate: Option<CertificateWatch>,
+        check: Option<&CertificateCheck>,
+    ) -> &'static str {
+        let Some(mut certificate) = certificate else {
+            return std::future::pending().await;
+        };
+        if self.settings.allowlist.is_none() {
+            certificate.revoked().await;
+            return REVOKED;
+        }
+        tokio::select! {
+            _ = certificate.lost() => RETIRED,
+            Some(()) = OptionFuture::from(check.map(CertificateCheck::revoked)) => REVOKED,
         }
     }
 
     /// True if the client's first byte begins a TLS handshake; no HTTP request begins with that byte. False
     /// for a client that sends nothing in time, whose connection [`FirstBytes`] then closes.
     async fn speaks_tls(&self, stream: &TcpStream) -> bool {
-        let mut first = [0];
-        let seen = tokio::time::timeout(self.settings.timeout, stream.peek(&mut first)).await;
-        matches!(seen, Ok(Ok(1))) && first[0] == TLS_HANDSHAKE
+        matches!(
+            quorate_tls::starts_with_tls(stream, self.settings.timeout).await,
+            Ok(true)
+        )
     }
 
-    async fn converse(&self, mut stream: Stream, account: &Arc<Account>) {
+    async fn converse(
+        &self,
+        mut stream: Stream,
+        account: &Arc<Account>,
+        check: Option<Arc<CertificateCheck>>,
+    ) {
         let (peer, mut stop) = (account.address(), self.stop.clone());
         let begun = tokio::select! {
             begun = self.begin(&mut stream) => begun,
@@ -161,11 +193,13 @@ impl Common {
                 return tracing::debug!(%peer, %error, "client connection closed before its first request");
             }
         };
+        let _tracked = self.settings.clients.track(&stream, peer);
         let calls = Calls {
             handler: Arc::clone(&self.handler),
             account: Arc::clone(account),
             client: ClientName::of(&stream),
             secured: matches!(stream, Stream::Tls(_)).then_some(ByTls),
+            check,
         };
         let stream = FilteredStream::new(AuthorityFilter::after(&read), stream);
         let metered = Metered::new(account, (!is_http2).then_some(self.settings.timeout));
@@ -256,14 +290,6 @@ async fn shake_hands(
     }
 }
 
-/// Waits until a client's certificate is revoked. Waits forever if it has shown none.
-async fn revoked(certificate: Option<CertificateWatch>) {
-    match certificate {
-        Some(mut certificate) => certificate.revoked().await,
-        None => std::future::pending().await,
-    }
-}
-
 /// Sets the TCP options of a connection. `window` is the bytes that the budget charges for a request that waits.
 fn prepare(stream: &TcpStream, peer: SocketAddr, window: usize) {
     if let Err(error) = stream.set_nodelay(true) {
@@ -306,46 +332,9 @@ fn http2_builder(settings: &ListenerSettings, executor: CallExecutor) -> http2::
     builder
 }
 
-/// A handler of HTTP requests.
-pub(crate) trait RequestHandler: Send + Sync + 'static {
-    fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse;
-}
+const REVOKED: &str = "the client certificate was revoked";
+const RETIRED: &str = "the client certificate was issued from a retired cluster secret";
 
-impl RequestHandler for RequestRouter {
-    fn answer(self: Arc<Self>, request: Request<Incoming>) -> CountedResponse {
-        RequestRouter::answer(&self, request)
-    }
-}
-
-/// The request handler as seen by one connection. It adds the client's account and certificate to each request.
-struct Calls {
-    handler: Arc<dyn RequestHandler>,
-    account: Arc<Account>,
-    client: Option<ClientName>,
-    secured: Option<ByTls>,
-}
-
-impl Service<Request<Incoming>> for Calls {
-    type Response = Response<tonic::body::Body>;
-    type Error = Infallible;
-    type Future = CountedResponse;
-
-    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
-        request.extensions_mut().insert(Arc::clone(&self.account));
-        if let Some(client) = &self.client {
-            request.extensions_mut().insert(client.clone());
-        }
-        if let Some(secured) = self.secured {
-            request.extensions_mut().insert(secured);
-        }
-        Arc::clone(&self.handler)
-            .answer(request)
-            .charged_to(&self.account)
-    }
-}
-
-/// The content type of handshake records (RFC 8446, section 5.1).
-const TLS_HANDSHAKE: u8 = 22;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 const PROBE_TIME: Duration = Duration::from_secs(30);
 
@@ -369,7 +358,8 @@ const MAX_METADATA: u32 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
-    use http::StatusCode;
+    use http::{Request, Response, StatusCode};
+    use hyper::body::Incoming;
     use parking_lot::Mutex;
     use prometheus_client::metrics::counter::Counter;
     use quorate_connections::SharedLimit;
@@ -380,6 +370,7 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
+    use crate::routing::request_router::CountedResponse;
 
     /// Records the names of clients.
     #[derive(Default)]
@@ -421,6 +412,8 @@ mod tests {
         let settings = ListenerSettings {
             tls: Some(tls),
             is_plain_served: false,
+            allowlist: None,
+            clients: Arc::default(),
             connections: Arc::new(ClientConnections::new(3, handshakes, Counter::default())),
             proxies: ProxyAddresses::default(),
             budget: Budget::for_tests(1024),

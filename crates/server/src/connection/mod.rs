@@ -2,6 +2,7 @@
 
 pub(crate) mod authority;
 pub(crate) mod binding;
+pub(crate) mod calls;
 pub(crate) mod connection_limits;
 mod cork;
 pub(crate) mod first_bytes;

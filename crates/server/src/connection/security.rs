@@ -20,6 +20,7 @@ use thiserror::Error;
 use tokio::net::TcpStream;
 
 use crate::config::ServerConfig;
+use crate::server::StartOptions;
 use crate::url::{Scheme, Url};
 
 /// The TLS settings for clients that connect to `https://` URLs.
@@ -86,10 +87,34 @@ pub enum SecurityError {
     /// Some peer URLs begin with `http://` and others with `https://`.
     #[error("peer URLs {0} and {1} use different schemes; use either http:// or https:// for all peer URLs")]
     Mixed(Url, Url),
+    /// A member with a cluster secret would serve clients without TLS.
+    #[error(
+        "{0} in --listen-client-urls would accept clients without a certificate; with a cluster file, use \
+         https:// or unixs://, and use --listen-metrics-urls for probes"
+    )]
+    PlaintextClientUrl(Url),
+    /// Plaintext is allowed in addition to TLS, but the member has no TLS.
+    #[error("--allow-plaintext has no effect without TLS; set --cluster-file or the TLS flags, or remove it")]
+    TransitionWithoutTls,
+    /// A live migration would replace the users and roles with which certificates are registered.
+    #[error(
+        "--replicate-from cannot be used with a cluster file; finish the migration first, and then move the \
+         cluster to a cluster file"
+    )]
+    ReplicatorWithSecret,
 }
 
 /// Checks that the TLS settings fit the URLs and each other.
 pub(crate) fn check(config: &ServerConfig) -> Result<(), SecurityError> {
+    let plaintext = config
+        .listen_client_urls
+        .iter()
+        .find(|url| url.scheme() == Scheme::Http);
+    if let Some(url) = plaintext
+        && config.cluster_secret().is_some()
+    {
+        return Err(SecurityError::PlaintextClientUrl(url.clone()));
+    }
     // `ServerConfig::check` has already refused an empty list.
     let own = &config.listen_peer_urls[0];
     if let Some(other) = config.all_peer_urls().find(|url| url.scheme() != own.scheme()) {
@@ -141,38 +166,53 @@ impl Security {
     /// Loads the certificates, and creates the self-signed ones.
     pub(crate) fn open(
         config: &ServerConfig,
-        client_pair: Option<&KeyPairFiles>,
+        options: &StartOptions,
         managed: Option<&Managed>,
     ) -> Result<Security, TlsError> {
-        let directory = config.data_dir.join(DIRECTORY);
-        let clients = match &config.client_tls {
-            None => None,
-            Some(ClientTls::Certificate {
-                pair, clients, terms, ..
-            }) => Some((pair.clone(), clients.clone(), terms.clone())),
-            Some(ClientTls::Automatic(protocol)) => {
-                let urls = config.listen_client_urls.iter();
-                let pair = automatic(&directory, "client", urls.chain(&config.advertise_client_urls))?;
-                let terms = TlsPolicy {
-                    protocol: protocol.clone(),
-                    ..TlsPolicy::default()
-                };
-                // There is no authority that could certify clients.
-                Some((pair, Clients::Anyone, terms))
-            }
-        };
-        let acceptor =
-            clients.map(|(pair, clients, terms)| Acceptor::open_with(pair, &clients, terms, &PROTOCOLS));
+        let acceptor = client_acceptor(config, &options.client_hosts)?;
         warn_of_other_hosts(config);
-        let client_pair = peer_client_pair(config, client_pair, managed)?;
+        let client_pair = peer_client_pair(config, options.peer_client_pair.as_ref(), managed)?;
         config.create_peer_certificate()?;
         let tls = config.peer_tls_files();
         let entry = |acceptor| Arc::new(ClientTlsAcceptor::new(acceptor, HANDSHAKE));
         Ok(Security {
-            clients: acceptor.transpose()?.map(entry),
+            clients: acceptor.map(entry),
             peers: PeerCredentials { tls, client_pair },
         })
     }
+}
+
+fn client_acceptor(config: &ServerConfig, extra_hosts: &[String]) -> Result<Option<Acceptor>, TlsError> {
+    let urls = config
+        .listen_client_urls
+        .iter()
+        .chain(&config.advertise_client_urls);
+    let acceptor = match (&config.client_tls, config.cluster_secret()) {
+        (None, _) => return Ok(None),
+        (Some(ClientTls::Certificate { terms, .. }), Some(secret)) => {
+            let urls = urls
+                .chain(&config.listen_metrics_urls)
+                .chain(&config.initial_advertise_peer_urls);
+            let hosts = [&certificate_hosts(urls), extra_hosts].concat();
+            Acceptor::for_clients(secret, &hosts, terms.clone(), &PROTOCOLS)
+        }
+        (
+            Some(ClientTls::Certificate {
+                pair, clients, terms, ..
+            }),
+            None,
+        ) => Acceptor::open_with(pair.clone(), clients, terms.clone(), &PROTOCOLS),
+        (Some(ClientTls::Automatic(protocol)), _) => {
+            let pair = automatic(&config.data_dir.join(DIRECTORY), "client", urls)?;
+            let terms = TlsPolicy {
+                protocol: protocol.clone(),
+                ..TlsPolicy::default()
+            };
+            // There is no authority that could certify clients.
+            Acceptor::open_with(pair, &Clients::Anyone, terms, &PROTOCOLS)
+        }
+    };
+    acceptor.map(Some)
 }
 
 impl ServerConfig {
@@ -214,6 +254,9 @@ fn peer_client_pair(
     let Some(MemberTls::Certificates(PeerTls::Mutual { pair, allowed, .. })) = &config.peer_tls else {
         return Ok(None);
     };
+    if config.peer_secret().is_some() {
+        return Ok(None);
+    }
     let shown = given.unwrap_or(pair);
     let urls = &config.initial_advertise_peer_urls;
     let problem = if !shown.is_for_clients()? {
@@ -247,6 +290,9 @@ fn warn_of_other_hosts(config: &ServerConfig) {
     let Some(ClientTls::Certificate { pair, .. }) = &config.client_tls else {
         return;
     };
+    if config.cluster_secret().is_some() {
+        return;
+    }
     for url in refused_urls(pair, &config.advertise_client_urls) {
         tracing::warn!(
             %url,
@@ -275,17 +321,21 @@ fn automatic<'a>(
     name: &str,
     urls: impl Iterator<Item = &'a Url>,
 ) -> Result<KeyPairFiles, TlsError> {
+    // If this fails, so does the next call, with an error that names the directory.
+    let _ = quorate::storage::create_private(directory);
+    let pair = quorate_tls::self_signed(directory, name, &certificate_hosts(urls))?;
+    quorate::storage::inherit_owner(&pair.cert_file);
+    quorate::storage::inherit_owner(&pair.key_file);
+    Ok(pair)
+}
+
+/// The hosts of `urls` and the names of the local machine.
+fn certificate_hosts<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
     // These addresses stand for all others, and a certificate cannot.
     let is_everywhere = |host: &str| host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
     let hosts = urls.map(Url::host).filter(|host| !is_everywhere(host));
     let hosts: BTreeSet<String> = hosts.chain(LOOPBACK).map(str::to_owned).collect();
-    let hosts: Vec<String> = hosts.into_iter().collect();
-    // If this fails, so does the next call, with an error that names the directory.
-    let _ = quorate::storage::create_private(directory);
-    let pair = quorate_tls::self_signed(directory, name, &hosts)?;
-    quorate::storage::inherit_owner(&pair.cert_file);
-    quorate::storage::inherit_owner(&pair.key_file);
-    Ok(pair)
+    hosts.into_iter().collect()
 }
 
 /// The TLS settings of the client listeners.
@@ -311,6 +361,10 @@ impl ClientTlsAcceptor {
         stream: TcpStream,
     ) -> Result<(Stream, Option<CertificateWatch>), HandshakeError> {
         self.acceptor.accept_watched(stream, self.timeout).await
+    }
+
+    pub(crate) fn acceptor(&self) -> &Acceptor {
+        &self.acceptor
     }
 
     /// The dates of the certificates in use.

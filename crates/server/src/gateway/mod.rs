@@ -28,6 +28,21 @@ use crate::routing::request_router::{InProcess, ResponseFuture};
 /// The metadata key that marks calls from the gateway, as in etcd.
 pub(crate) const GATEWAY_MARK: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
+/// Marks a gateway request whose client certificate identifies its user.
+#[derive(Clone, Copy)]
+pub(crate) struct NotFromBrowser;
+
+impl NotFromBrowser {
+    /// Marks the request unless a browser has sent it. A browser presents its certificate on behalf of any page, but it
+    /// adds these headers to a POST, and a page cannot remove them.
+    pub(crate) fn mark<B>(request: &mut Request<B>) {
+        let headers = request.headers();
+        if !headers.contains_key(http::header::ORIGIN) && !headers.contains_key("sec-fetch-site") {
+            request.extensions_mut().insert(NotFromBrowser);
+        }
+    }
+}
+
 /// The JSON gateway.
 pub(crate) struct Gateway {
     routes: Routes,

@@ -26,6 +26,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::budget::Budget;
 use crate::corruption::{Announcements, ReceivedAnnouncement};
+use crate::keyspace::allowlist::{Allowlist, Authentication};
 use crate::keyspace::memory::Memory;
 use crate::keyspace::meter::{Meter, Work};
 pub(crate) use crate::keyspace::query::{Answer, DeferredWork, KeyspaceStats, Query};
@@ -42,6 +43,10 @@ pub(crate) struct Shared {
     pub(crate) sessions: Mutex<TokenTable>,
     /// The authentication state after the last batch: whether it is on, and the revision of users and roles.
     auth: watch::Sender<AuthStatus>,
+    /// `None` if the member has no cluster secret, in which case the allowlist is not used.
+    pub(crate) authentication: Option<Authentication>,
+    /// The registered client certificates after the last batch.
+    pub(crate) allowlist: watch::Sender<Allowlist>,
     /// The keyspace's revision after the last batch.
     revision: AtomicI64,
     /// The keyspace's size after the last batch.
@@ -87,6 +92,8 @@ impl Shared {
             leases: Mutex::new(LeaseClock::tied_to_log()),
             sessions: Mutex::new(TokenTable::new(token_ttl).with_max_bytes(memory.token_bytes())),
             auth: watch::Sender::new(Keyspace::new().auth().status()),
+            authentication: None,
+            allowlist: watch::Sender::default(),
             revision: AtomicI64::new(Revision::FIRST.0),
             bytes: AtomicUsize::new(0),
             index_bytes: AtomicUsize::new(0),
@@ -342,7 +349,7 @@ impl KvMachine {
         clock.expired_batch(&self.keyspace, self.shared.now())
     }
 
-    /// Revokes tokens before the new state is published: whoever sees the new state must not find a token
+    /// Revokes tokens and certificates before the new state is published: whoever sees the new state must not find one
     /// that it made invalid.
     fn publish_auth(&mut self) {
         if !self.session_events.is_empty() {
@@ -351,6 +358,12 @@ impl KvMachine {
             events.for_each(|event| sessions.apply(&event, now));
         }
         let status = self.keyspace.auth().status();
+        if let Some(authentication) = self.shared.authentication
+            && status != self.shared.auth_status()
+        {
+            let allowlist = Allowlist::of(self.keyspace.auth(), authentication);
+            self.shared.allowlist.send_replace(allowlist);
+        }
         self.shared.auth.send_if_modified(|known| {
             let is_new = *known != status;
             *known = status;

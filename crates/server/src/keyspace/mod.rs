@@ -1,5 +1,6 @@
 //! The replicated state machine, and what is asked of it.
 
+pub(crate) mod allowlist;
 mod answers;
 pub(crate) mod deletions;
 pub(crate) mod machine;

@@ -20,7 +20,7 @@ use super::state::State;
 use crate::background::beat::next_beat;
 use crate::background::features::appliers;
 use crate::connection::binding::Listener;
-use crate::connection::listener::RequestHandler;
+use crate::connection::calls::RequestHandler;
 use crate::node::Node;
 use crate::routing::request_router::CountedResponse;
 

@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use crate::ETCD_VERSION;
-use crate::connection::listener::RequestHandler;
+use crate::connection::calls::RequestHandler;
 use crate::metrics::Format;
 use crate::node::Node;
 use crate::pages::probes;

@@ -21,6 +21,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tonic::Status;
 
+use crate::auth::bootstrap;
 use crate::background::alarms::source;
 use crate::keyspace::machine::Query;
 use crate::node::Node;
@@ -156,7 +157,8 @@ async fn confirm_current(node: &Node) -> Result<(), Status> {
     if node.is_witness() {
         return Ok(());
     }
-    node.confirm_current().await
+    node.confirm_current().await?;
+    bootstrap::check_enabled(node)
 }
 
 /// Checks that linearizable reads work, and that writes do not fail.

@@ -27,7 +27,7 @@ use tonic_health::server::HealthService;
 use crate::auth::{Ended, Record, Session, Who, is_audited};
 use crate::budget::{Account, account};
 use crate::dashboard::Dashboard;
-use crate::gateway::{self, BodyLimits, Gateway};
+use crate::gateway::{self, BodyLimits, Gateway, NotFromBrowser};
 use crate::migration::access::{is_for_monitoring, still_loading};
 use crate::node::Node;
 use crate::pages::http::Pages;
@@ -96,7 +96,7 @@ impl RequestRouter {
     }
 
     /// Answers a request that is not gRPC: a page or a call through the JSON gateway.
-    fn answer_web(self: &Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
+    fn answer_web(self: &Arc<Self>, mut request: Request<Incoming>) -> ResponseFuture {
         let web = &self.node.config().web;
         let origin = web.allowed_origin(request.headers());
         let answer: ResponseFuture = if self.dashboard.is_for(&request) {
@@ -105,6 +105,9 @@ impl RequestRouter {
         } else if let Some(response) = web.turn_away(&request) {
             Box::pin(std::future::ready(Ok(response)))
         } else if web.gateway && self.gateway.is_for(request.uri().path()) {
+            if self.node.config().cluster_secret().is_some() {
+                NotFromBrowser::mark(&mut request);
+            }
             self.answer_gateway(request)
         } else {
             self.pages.answer(request)
@@ -369,7 +372,7 @@ fn needs_data(service: ServiceName) -> bool {
     }
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers
         .get(http::header::CONTENT_TYPE)
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
@@ -395,4 +398,4 @@ fn refusal(status: Status) -> ResponseFuture {
 /// The limit on requests without values, which is the default of gRPC.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// The memory of a request for a page, besides its body and its response.
-const PAGE_BYTES: usize = 16 << 10;
+pub(crate) const PAGE_BYTES: usize = 16 << 10;

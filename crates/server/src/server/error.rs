@@ -91,6 +91,13 @@ pub enum StartError {
     /// The data directory is empty, and a recovered cluster expects this member. [`crate::ServerProcess`] joins it.
     #[error("the data directory is empty, and cluster {} was recovered without this member; add the member to it", .0.cluster)]
     Invited(quorate::succession::Invitation),
+    /// The member requires TLS, but the peers at these addresses accept only plaintext.
+    #[error(
+        "cannot require TLS yet, because these peers accept only plaintext: {}. Restart each member with \
+         --allow-plaintext first, and then restart each member without it",
+        .0.join(", ")
+    )]
+    PlaintextPeers(Vec<String>),
 }
 
 impl From<quorate::StartError> for StartError {

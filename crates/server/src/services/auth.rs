@@ -15,7 +15,7 @@ use quorate_kv::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::auth::{ProvenPasswords, Token, Tokens, audit_login, own_time, session};
+use crate::auth::{ProvenPasswords, Token, Tokens, audit_login, bootstrap, own_time, session};
 use crate::budget::account;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
@@ -32,6 +32,7 @@ impl Auth {
     async fn change<T>(&self, request: &Request<T>, command: AuthCommand) -> Result<ResponseHeader, Status> {
         let session = session(request);
         session.note(&command);
+        bootstrap::protect(&self.node, &command).await?;
         let propose = |caller| async {
             self.node.protect_migration_login(&caller, &command).await?;
             self.node.propose(caller, Command::Auth(command.clone())).await

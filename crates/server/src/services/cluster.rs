@@ -75,7 +75,7 @@ impl Cluster {
         let unpublished = |member: &&mut Member| member.id == id && member.name.is_empty();
         if let Some(own) = list.iter_mut().find(unpublished) {
             own.name.clone_from(&config.name);
-            own.client_ur_ls = config.advertise_client_urls.iter().map(Url::to_string).collect();
+            own.client_ur_ls = self.node.published_urls(&config.advertise_client_urls);
         }
     }
 
@@ -211,6 +211,7 @@ impl ClusterRpc for Cluster {
             self.node.confirm_current().await?;
         }
         let mut members = self.listed().await?;
+        self.node.adapt_client_urls(&mut members, request.extensions());
         proxies::advertise(&self.node, &request, &mut members).await?;
         let mut metadata = MetadataMap::new();
         let configuration = self.members().await?;

@@ -157,8 +157,8 @@ async fn ask(node: &Node, status: &RaftStatus, voter: NodeId) -> Option<NodeId> 
 /// answers in time.
 async fn is_at(node: &Node, voter: NodeId, address: String) -> bool {
     let cluster = node.identity().cluster_id;
-    let tls = node.peer_tls.clone();
-    let ask = move || tls.inquire(std::slice::from_ref(&address), &address);
+    let dialer = node.replica().peer_dialer();
+    let ask = move || dialer.inquire(std::slice::from_ref(&address), &address);
     let answered = tokio::time::timeout(QUESTION_TIMEOUT, tokio::task::spawn_blocking(ask)).await;
     matches!(answered, Ok(Ok(Ok(found))) if found.node == voter && found.cluster.0 == cluster)
 }

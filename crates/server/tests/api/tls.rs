@@ -91,12 +91,12 @@ impl World {
     }
 }
 
-fn https(urls: &[quorate_server::Url]) -> Vec<quorate_server::Url> {
+pub(crate) fn https(urls: &[quorate_server::Url]) -> Vec<quorate_server::Url> {
     let urls = urls.iter().cloned();
     urls.map(|url| url.with_scheme(Scheme::Https)).collect()
 }
 
-fn https_peers(config: &mut ServerConfig) {
+pub(crate) fn https_peers(config: &mut ServerConfig) {
     config.listen_peer_urls = https(&config.listen_peer_urls);
     config.initial_advertise_peer_urls = https(&config.initial_advertise_peer_urls);
     let mut cluster = InitialCluster::default();
@@ -109,7 +109,7 @@ fn https_peers(config: &mut ServerConfig) {
 }
 
 /// Opens a TLS channel to a member.
-fn channel(cluster: &Cluster, member: usize, connector: Connector) -> Channel {
+pub(crate) fn channel(cluster: &Cluster, member: usize, connector: Connector) -> Channel {
     let addr = cluster.addr(member);
     let connector = Arc::new(connector);
     let connect = move |_: Uri| {

@@ -140,9 +140,14 @@ impl Cluster {
 
     /// Stops a member, and starts it as `--replicate-from` does.
     pub(crate) async fn host_replicator(&mut self, member: usize) {
-        self.stop(member).await;
         let mut options = StartOptions::default();
         options.hosts_replicator = true;
+        self.restart_with(member, options).await;
+    }
+
+    /// Stops a member, starts it with these options, and waits until it is ready.
+    pub(crate) async fn restart_with(&mut self, member: usize, options: StartOptions) {
+        self.stop(member).await;
         let server = Server::start_with(self.configs[member].clone(), options)
             .await
             .unwrap();
