@@ -12,7 +12,7 @@ const CLIENT_TROUBLES = { watcher: "a watcher is lagging", flood: "one client is
 
 /**
  * The `level`, a `headline`, the `members`, and `findings` with advice and commands. The verdict is that of `status`.
- * The other `reports` only add figures.
+ * The other `reports` only add figures and security `warnings`.
  */
 export function present(status, reports) {
   const { state, findings, migration } = status.health;
@@ -33,7 +33,21 @@ export function present(status, reports) {
     detail: migration ? `${detail} Live migration: ${migration.summary}.` : detail,
     members,
     findings: [...[...kinds.values()].map((alarms) => aboutAlarm(alarms, status)), ...advised],
+    warnings: securityWarnings(status, members),
   };
+}
+
+/** Merges the equal warnings of all members. Older releases report none. */
+function securityWarnings(status, members) {
+  const reported = members.flatMap(({ id, name, report }) => {
+    const warnings = (id === status.id ? status : report)?.warnings ?? [];
+    return warnings.map((warning) => ({ ...warning, name }));
+  });
+  return [...Map.groupBy(reported, ({ text }) => text)].map(([text, equal]) => ({
+    text: `Warning: ${text} (${memberList(equal.map(({ name }) => name))}).`,
+    advice: equal[0].advice,
+    details: [...new Set(equal.flatMap(({ details = [] }) => details))],
+  }));
 }
 
 /** Adds the members' notices about clients and keys to the result of `present`. */

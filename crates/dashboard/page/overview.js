@@ -14,6 +14,7 @@ export function Overview({ status, health }) {
   const [tops, events] = [useFeed(TOP, members), useEvents(members)];
   // The past stays on the page when no member answers any more.
   return html`${health && html`<${Verdict} ...${withNotices(health, tops.current.flatMap(({ notices }) => notices))} />
+      ${health.warnings.map((warning) => html`<${SecurityWarning} ...${warning} />`)}
       <${Figures} status=${status} tops=${tops} />
       <${Members} members=${health.members} />`}
     <${Plots} members=${members} />
@@ -28,6 +29,11 @@ const Verdict = ({ level, headline, detail, findings }) => html`<section class="
     ${commands.map((text) => html`<${Command} text=${text} />`)}
   </div>`,
   )}
+</section>`;
+
+const SecurityWarning = ({ text, advice, details }) => html`<section class="card stack security warn">
+  <p><b>${text}</b> ${advice}</p>
+  ${details.map((detail) => html`<p class="muted">${detail}</p>`)}
 </section>`;
 
 const Figure = ({ name, value, note, view, level = "" }) =>

@@ -61,6 +61,20 @@ export async function checkUnits(page) {
     assert.equal(shown.findings[0].text, "Replication is failing. Details: etcd is unreachable.");
   });
 
+  await check("equal security warnings are merged, and the cluster stays healthy", async () => {
+    const warnings = [{ text: "a certificate expires", advice: "Renew it.", details: ["alice"] }];
+    const members = [1, 2, 3].map((id) => ({ id, name: `n${id}`, voter: true }));
+    const health = { state: "well", findings: [], members: [] };
+    const status = { id: 1, leader: 1, alarms: [], members, health, warnings };
+    const reports = [{ id: 2, warnings }, { id: 3 }];
+    const shown = await page.evaluate(
+      async ([status, reports]) => (await import("./health.js")).present(status, reports),
+      [status, reports],
+    );
+    assert.equal(shown.level, "good");
+    assert.deepEqual(shown.warnings, [{ ...warnings[0], text: 'Warning: a certificate expires (members "n1", "n2").' }]);
+  });
+
   await check("a compaction is advised for a full disk only if the keys fill it", async () => {
     const adviceFor = async (isDataNegligible) => {
       const status = {

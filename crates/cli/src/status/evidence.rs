@@ -200,7 +200,7 @@ async fn through_client_port(flags: &ClusterFlags, deadline: Instant) -> anyhow:
     {
         let has_quorum = evidence.views.iter().any(|view| view.has_quorum);
         let (reason, login) = if has_quorum {
-            (error.as_str(), "log in with --user, or ")
+            (error.as_str(), "log in with --credentials or --user, or ")
         } else {
             ("no quorum", "")
         };

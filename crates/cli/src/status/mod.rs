@@ -3,7 +3,8 @@
 //! [`evidence`] asks the members, [`report`] combines their answers, and [`text`] and [`bundle`] present the result.
 //!
 //! - The command works on a full or read-only disk. It changes none of the member's files.
-//! - It has no advice of its own. All advice belongs to a [`quorate::health::Cause`], as in the logs and the dashboard.
+//! - It has no advice of its own. All advice belongs to a [`quorate::health::Cause`] or to a member's security
+//!   warning, as in the logs and the dashboard.
 //! - Every request has a deadline, and whatever has not answered by then is reported as unreachable.
 
 mod bundle;
@@ -13,6 +14,7 @@ mod problems;
 mod report;
 mod text;
 mod view;
+mod warnings;
 
 use crate::local_member;
 use crate::privileges::write_as_operator;
@@ -31,7 +33,8 @@ Examples:
   quorate status --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root -w json
 
 On a member's machine, the command needs no credentials and works without a
-quorum. Elsewhere, or if --endpoints is given, it uses the client port.
+quorum. Elsewhere, or with --endpoints or --credentials, it uses the
+client port.
 
 Exit codes:
   0  the cluster is healthy
@@ -41,7 +44,8 @@ Exit codes:
   4  the cluster does not accept writes
   5  split brain
 
-The read-only replica of a live migration also exits with 0 or 3.";
+The read-only replica of a live migration also exits with 0 or 3.
+Security warnings do not affect the exit code.";
 
 /// The arguments of `quorate status`.
 #[derive(Args)]
@@ -57,7 +61,8 @@ pub(crate) struct Options {
     bundle: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Remote access")]
     cluster: ClusterFlags,
-    /// True if `--endpoints` is on the command line. Its variable does not count, because it is often set on members.
+    /// True if `--endpoints` or `--credentials` is on the command line. Their variables do not count, because they are
+    /// often set on members.
     #[arg(skip)]
     pub(crate) has_endpoints: bool,
 }

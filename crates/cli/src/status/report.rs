@@ -4,6 +4,7 @@ use super::evidence::Evidence;
 use super::members::{self, Member};
 use super::problems::{self, OUTAGES, Problem, absence};
 use super::view::{Migration, View};
+use super::warnings::{self, Warning};
 use quorate::health::{Cause, Effect};
 use quorate::recovery::Activity;
 use serde::Serialize;
@@ -18,6 +19,7 @@ pub(super) struct Report {
     /// The advice for the most important problem.
     next_step: Option<String>,
     pub(super) problems: Vec<Problem>,
+    pub(super) warnings: Vec<Warning>,
     pub(super) members: Vec<Member>,
     pub(super) backup: Backup,
     pub(super) migration: Option<Migration>,
@@ -90,6 +92,7 @@ impl Report {
             failures_tolerated: working_view.and_then(|view| failures_tolerated(view, &members)),
             next_step: problems.first().map(|problem| problem.advice.clone()),
             problems,
+            warnings: warnings::list(&evidence.views),
             members,
             backup: backup(evidence),
             certificates: evidence.views.iter().flat_map(certificates).collect(),
@@ -97,7 +100,7 @@ impl Report {
         }
     }
 
-    /// Removes the replicator's problems, which can name keys and users.
+    /// Removes the replicator's problems and the details of warnings, which can name keys and users.
     pub(super) fn redacted(mut self) -> Self {
         for problem in self
             .problems
@@ -105,6 +108,9 @@ impl Report {
             .filter(|problem| problem.is_of_replicator())
         {
             problem.details.clear();
+        }
+        for warning in &mut self.warnings {
+            warning.details.clear();
         }
         self
     }

@@ -3,6 +3,7 @@
 use super::members::{DataSummary, Member};
 use super::problems::Problem;
 use super::report::{Backup, Certificate, Report, State};
+use super::warnings::Warning;
 use comfy_table::{Table, presets};
 use quorate::health::{Size, Span};
 use std::collections::BTreeSet;
@@ -17,6 +18,8 @@ pub(super) fn render(report: &Report) -> String {
         lines.push(format!("Live migration: {}", migration.summary));
     }
     lines.extend(report.certificates.first().map(certificate));
+    // Problems come last, so that the next step in an outage stays on the screen.
+    lines.extend(report.warnings.iter().flat_map(warning));
     lines.extend(problems(&report.problems));
     if !report.notes.is_empty() {
         lines.push(String::new());
@@ -127,6 +130,19 @@ fn certificate(first: &Certificate) -> String {
         "Certificates: the first {when} ({} of {:?})",
         first.description, first.member
     )
+}
+
+fn warning(warning: &Warning) -> Vec<String> {
+    let names = Vec::from_iter(warning.members.iter().map(|name| format!("{name:?}")));
+    let members = match names.as_slice() {
+        [] => String::new(),
+        [name] => format!(" (member {name})"),
+        names => format!(" (members {})", names.join(", ")),
+    };
+    let mut lines = vec![String::new(), format!("Warning: {}{members}.", warning.text)];
+    lines.extend(warning.details.iter().map(|detail| format!("  - {detail}")));
+    lines.push(format!("To fix: {}", warning.advice));
+    lines
 }
 
 /// Groups the problems that have the same next step.

@@ -21,6 +21,9 @@ pub(super) struct View {
     #[serde(skip_serializing)]
     pub(super) replicator_problems: Vec<String>,
     pub(super) findings: Vec<ViewFinding>,
+    /// Left out of the support bundle, because they can name users. The status in the bundle has a redacted copy.
+    #[serde(skip_serializing)]
+    pub(super) warnings: Vec<ViewWarning>,
     pub(super) members: Vec<ViewMember>,
     /// By member ID.
     pub(super) replication: BTreeMap<String, Replication>,
@@ -49,6 +52,16 @@ pub(super) struct ViewFinding {
     pub(super) cause: String,
     pub(super) effect: String,
     pub(super) text: String,
+    pub(super) advice: String,
+}
+
+/// A security warning about the reporting member.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ViewWarning {
+    pub(super) cause: String,
+    pub(super) text: String,
+    pub(super) details: Vec<String>,
     pub(super) advice: String,
 }
 

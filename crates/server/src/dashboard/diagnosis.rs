@@ -1,8 +1,8 @@
 //! This member's view of the cluster, for `quorate status`.
 //!
-//! The report extends the verdict of `/health?verbose`. It waits for neither the disk nor the state machine, and
-//! contains no keys, values or user names, except in the replicator's problems for a caller who may see those. On the
-//! client port it needs a login, like the other reports.
+//! The report extends the verdict of `/health?verbose`. A stuck disk or state machine delays it only briefly. It
+//! contains no keys, values or user names, except in the replicator's problems and the security report for a caller who
+//! may see those. On the client port it needs a login, like the other reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::status::{hex, lag};
 use crate::migration::diagnosis::problems_for_peers;
 use crate::node::Node;
 use crate::pages::verdict;
+use crate::security_report::{self, Audience};
 
 /// The name of the report on both ports.
 pub(super) const NAME: &str = "diagnosis";
@@ -27,13 +28,16 @@ pub(super) fn serve_queries(node: &Arc<Node>) {
         let node = weak.upgrade();
         async move {
             let node = node.ok_or_else(|| "the member is stopping".to_owned())?;
-            Ok(report(&node, problems_for_peers(&node)).await.to_string().into())
+            let report = report(&node, problems_for_peers(&node), Audience::of_peers(&node)).await;
+            Ok(report.to_string().into())
         }
     });
 }
 
-pub(super) async fn report(node: &Node, replicator_problems: Vec<String>) -> Value {
+pub(super) async fn report(node: &Node, replicator_problems: Vec<String>, audience: Audience) -> Value {
     let has_quorum = confirm_quorum(node).await;
+    // After that read, the local state includes every acknowledged revocation.
+    let security = security_report::report(node, audience).await;
     let raft = node.raft();
     let roles = raft.configuration.members().into_iter().map(|id| {
         let lag = if raft.leader == Some(id) {
@@ -51,6 +55,8 @@ pub(super) async fn report(node: &Node, replicator_problems: Vec<String>) -> Val
     report["replication"] = roles.collect();
     report["certificates"] = certificates.collect();
     report["replicatorProblems"] = replicator_problems.into();
+    report["security"] = security;
+    report["warnings"] = json!(security_report::warnings(node, audience));
     report
 }
 

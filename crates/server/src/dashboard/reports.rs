@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::{Dashboard, diagnosis, status};
 use crate::migration::access::still_loading;
 use crate::migration::diagnosis::problems_for;
+use crate::security_report::Audience;
 use crate::{translate, usage};
 
 /// The names of the reports.
@@ -29,7 +30,11 @@ async fn own(dashboard: &Dashboard, caller: &Caller, name: &str, request: &Value
     let node = &dashboard.node;
     match name {
         "status" => status::report(dashboard, caller, request).await,
-        diagnosis::NAME => Ok(diagnosis::report(node, problems_for(node, caller).await).await),
+        diagnosis::NAME => {
+            let (problems, audience) =
+                tokio::join!(problems_for(node, caller), Audience::of_client(node, caller));
+            Ok(diagnosis::report(node, problems, audience).await)
+        }
         "top" | "du" | "events" if node.shared().migration.is_in_first_load() => Err(still_loading()),
         _ => usage::report(node, caller, name, request).await,
     }

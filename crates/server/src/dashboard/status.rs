@@ -10,6 +10,7 @@ use crate::background::alarms::{shortage, source};
 use crate::migration::diagnosis::problems_for;
 use crate::node::Node;
 use crate::pages::verdict::{self, unless_stuck};
+use crate::security_report::{self, Audience};
 use crate::translate::alarm_name;
 
 /// The report. A request that is `brief` gets it without the fields for earlier pages.
@@ -29,6 +30,7 @@ pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Val
         }));
     }
     let replicator_problems = problems_for(node, caller).await;
+    let audience = Audience::of_client(node, caller).await;
     let raft = node.raft();
     let members = raft
         .configuration
@@ -54,6 +56,7 @@ pub(super) async fn report(dashboard: &Dashboard, caller: &Caller, request: &Val
         "quota": node.quota_bytes(),
         "alarms": alarms,
         "health": verdict::json(node),
+        "warnings": security_report::warnings(node, audience),
         "replicatorProblems": replicator_problems,
         "members": members.collect::<Value>(),
         "past": {"uptime": node.shared().now().as_secs()},

@@ -17,6 +17,7 @@ use quorate::health::{MemberHealth, State, Verdict};
 
 use super::register::{BareCounter, Labels, add, family};
 use crate::node::Node;
+use crate::security_report::{self, Audience};
 
 /// Metrics of the health checks.
 pub(crate) struct HealthCounts {
@@ -26,6 +27,7 @@ pub(crate) struct HealthCounts {
     pub(crate) failures: BareCounter,
     last: Family<Labels<2>, Gauge>,
     checks: Family<Labels<3>, Counter>,
+    security_warnings: Family<Labels<1>, Gauge>,
     shown: Shown,
 }
 
@@ -47,6 +49,11 @@ impl HealthCounts {
                 "Total number of failed /health checks",
                 BareCounter::default(),
             ),
+            security_warnings: family(
+                r,
+                "quorate_security_warning",
+                "1 if this member has the security warning, 0 otherwise",
+            ),
             last: family(
                 r,
                 "etcd_server_healthcheck",
@@ -60,7 +67,7 @@ impl HealthCounts {
         }
     }
 
-    /// Takes the present verdict for the next page.
+    /// Takes the present verdict and security warnings for the next page.
     pub(crate) fn show(&self, node: &Node) {
         let verdict = node.replica().health();
         let named = verdict.findings.iter().filter_map(|finding| finding.member);
@@ -70,6 +77,14 @@ impl HealthCounts {
             .map(|id| (id, node.name_of(id).replace(['"', '\\', '\n'], "_")))
             .collect();
         *self.shown.0.lock() = Some((verdict, names));
+
+        let warnings = security_report::warnings(node, Audience::Public);
+        for cause in security_report::CAUSES {
+            let is_active = warnings.iter().any(|warning| warning.cause == cause);
+            self.security_warnings
+                .get_or_create(&[("cause", cause)])
+                .set(is_active.into());
+        }
     }
 
     /// Counts the outcome of a check on the page with this name.

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::state::{Stage, State};
 use crate::background::beat::next_beat;
-use crate::connection::security::MemberTls;
 use crate::node::Node;
+use crate::security_report::are_peers_verified;
 
 /// Keeps the migration's health findings up to date. Never returns.
 pub(crate) async fn report_findings(node: Arc<Node>) {
@@ -222,10 +222,9 @@ pub(crate) async fn problems_for(node: &Node, caller: &Caller) -> Vec<String> {
 pub(crate) fn problems_for_peers(node: &Node) -> Vec<String> {
     let migration = &node.shared().migration;
     let config = node.config();
-    let are_peers_verified = matches!(config.peer_tls, Some(MemberTls::Certificates(_)));
     let are_keys_public = config.client_tls.is_none() && is_auth_off(node) && !migration.is_in_first_load();
     let state = migration.state();
-    if are_peers_verified || are_keys_public {
+    if are_peers_verified(node) || are_keys_public {
         state.problems().to_vec()
     } else {
         public_problems(&state)

@@ -13,6 +13,7 @@ use tonic::{Response, Status};
 
 use crate::migration::diagnosis;
 use crate::node::Node;
+use crate::security_report::{self, Audience};
 
 /// The troubles, in one line, if writes through this member fail.
 pub(crate) fn obstacle(node: &Node) -> Option<String> {
@@ -220,6 +221,7 @@ pub(crate) fn json(node: &Node) -> Value {
         "backupLag": verdict.backup_lag.map(|lag| lag.as_secs_f64()),
         "following": diagnosis::following_json(node),
         "findings": verdict.findings.iter().map(finding).collect::<Value>(),
+        "warnings": security_report::warnings(node, Audience::Public),
         "members": verdict.members.iter().map(member).collect::<Value>(),
     });
     if let Some(migration) = diagnosis::json(node) {
