@@ -71,7 +71,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
 async fn list(session: &Session, format: Output) -> anyhow::Result<()> {
     let survey = session.survey().await?;
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(["USER", "SERIAL", "EXPIRES", "STATE", "IN USE"]);
     let mut values = Vec::new();
     for (user, record) in records::fetch(session).await? {
