@@ -167,14 +167,7 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         if let Some(reason) = &reason
             && member.comes_back(reason)
         {
-            if reason.is_directory_replaced() {
-                tracing::warn!("restarting member {name:?}: its data directory was replaced");
-            } else if *reason != quorate::Stopped::Fenced {
-                tracing::warn!(
-                    "restarting member {name:?} to either recover from quorum loss or rejoin the cluster, \
-                     with a new member ID if needed"
-                );
-            }
+            log_restart(&name, reason);
             server.shutdown().await;
             continue;
         }
@@ -197,6 +190,17 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         supervisor.tell("STOPPING=1\nSTATUS=Stopping").await;
         server.shutdown().await;
         return outcome;
+    }
+}
+
+fn log_restart(name: &str, reason: &quorate::Stopped) {
+    if reason.is_directory_replaced() {
+        tracing::warn!("restarting member {name:?}: its data directory was replaced");
+    } else if *reason != quorate::Stopped::Fenced {
+        tracing::warn!(
+            "restarting member {name:?} to either recover from quorum loss or rejoin the cluster, \
+             with a new member ID if needed"
+        );
     }
 }
 
