@@ -168,6 +168,8 @@ impl Archiver {
                 .note(present, caught_up_index(verdict, status, term_start));
         }
 
+        // The key changes without a restart when a cluster secret is retired.
+        tracker.agreement.own.key = self.setup.archive.keys.ids().next();
         tracker.agreement.observe(verdict, status, self.uptime());
         *self.findings.lock() = tracker.tick(verdict, status.leader, self.now());
         // The local clock may have been set back since the points were saved, which would understate the lag. `oldest`

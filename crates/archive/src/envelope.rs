@@ -40,9 +40,9 @@ impl Keys {
 
     /// The fingerprints of all keys as numbers, beginning with the key that encrypts.
     pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
-        self.0.iter().map(|key| {
+        self.current().into_iter().map(|key| {
             // The fixed salt gives the same result on every member. Nothing is encrypted with it.
-            let check = ObjectKey::derive(key, &[0; SALT_BYTES]).check;
+            let check = ObjectKey::derive(&key, &[0; SALT_BYTES]).check;
             u32::from_be_bytes(std::array::from_fn(|index| check[index]))
         })
     }
@@ -51,12 +51,11 @@ impl Keys {
     pub(crate) fn seal(&self, name: &str, contents: &[u8]) -> Result<Bytes, ArchiveError> {
         // Compression comes first, because ciphertext does not compress.
         let mut body = zstd::bulk::compress(contents, COMPRESSION_LEVEL).map_err(ArchiveError::local)?;
-        // `self.0` lists the keys. It is empty only if no key file is configured: the parser rejects a file without
-        // keys.
-        let mode = if self.0.is_empty() { PLAIN } else { ENCRYPTED };
+        let keys = self.current();
+        let mode = if keys.is_empty() { PLAIN } else { ENCRYPTED };
         let mut object = [MAGIC, &VERSION.to_le_bytes(), &[mode]].concat();
 
-        if let Some(key) = self.0.first() {
+        if let Some(key) = keys.first() {
             let salt = random_salt()?;
             let ObjectKey { cipher, check } = ObjectKey::derive(key, &salt);
             object.extend(salt.iter().chain(&check));
@@ -76,7 +75,7 @@ impl Keys {
         let after_version = check_framing(name, object)?;
         let (&mode, body) = after_version.split_first().ok_or_else(|| corrupt(name))?;
 
-        let has_keys = !self.0.is_empty();
+        let has_keys = !self.current().is_empty();
         match mode {
             // Anyone who can write to the bucket could otherwise inject entries without knowing a key.
             PLAIN if has_keys => Err(ArchiveError::NotEncrypted),
@@ -95,7 +94,10 @@ impl Keys {
         let (check, ciphertext) = rest.split_first_chunk().ok_or_else(|| corrupt(name))?;
 
         // All keys are tried, so that objects from before a key rotation stay readable.
-        let mut candidates = self.0.iter().map(|key| ObjectKey::derive(key, salt));
+        let mut candidates = self
+            .current()
+            .into_iter()
+            .map(|key| ObjectKey::derive(&key, salt));
         let key = candidates
             .find(|key| key.check == *check)
             .ok_or(ArchiveError::WrongKey)?;

@@ -35,8 +35,8 @@ pub enum ArchiveError {
     Overwrites,
     /// None of the supplied keys can decrypt the backup.
     #[error(
-        "the backup is encrypted with a different key: add that key to the key file, or use a different \
-         backup location"
+        "the backup is encrypted with a different key: add that key to the key file, use the latest \
+         cluster file if the cluster has one, or use a different backup location"
     )]
     WrongKey,
     /// The backup is encrypted, but no key was supplied.

@@ -19,14 +19,17 @@
 //!   unreadable.
 //! - Errors and debug output never contain key material.
 
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use crate::key_line::{KeyLine, MIN_KEY_BYTES, embedded_keys, looks_random};
 
 /// The keys of an archive. The first one encrypts, and any of them decrypts. Without one, nothing is encrypted.
 #[derive(Clone, Default, derive_more::Debug)]
-#[debug("{} keys", self.0.len())]
-pub struct Keys(pub(crate) Arc<[Vec<u8>]>);
+#[debug("{} keys", self.current().len())]
+pub struct Keys(Option<Arc<KeySource>>);
+
+type KeySource = dyn Fn() -> Vec<Vec<u8>> + Send + Sync + RefUnwindSafe;
 
 /// The reason why a file cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -100,6 +103,26 @@ impl Keys {
         }
         Ok(parsed.into_keys())
     }
+
+    /// Creates keys that can be rotated while they are in use. `source` is called for every object. It must not block,
+    /// and must return at least one key.
+    #[must_use]
+    pub fn from_source(source: impl Fn() -> Vec<Vec<u8>> + Send + Sync + RefUnwindSafe + 'static) -> Self {
+        Self(Some(Arc::new(source)))
+    }
+
+    /// Returns the keys, beginning with the one that encrypts. The list is empty only if encryption is disabled.
+    pub(crate) fn current(&self) -> Vec<Vec<u8>> {
+        let Some(source) = &self.0 else {
+            return Vec::new();
+        };
+        let keys = source();
+        assert!(
+            !keys.is_empty(),
+            "a source without keys would turn encryption off"
+        );
+        keys
+    }
 }
 
 /// The contents of a key file.
@@ -167,7 +190,7 @@ impl KeyFile {
             !keys.is_empty(),
             "accepting a key file without keys would turn encryption off"
         );
-        Keys(keys.into())
+        Keys::from_source(move || keys.clone())
     }
 
     /// Adds the keys on the lines of `text`, and records the first mistake.
@@ -366,16 +389,17 @@ mod tests {
         ] {
             let file = lines.join(&b'\n');
             let writing = Keys::for_writing(&file).ok();
-            assert_eq!(writing.as_ref().map(|keys| &keys.0[0][..]), first, "{lines:?}");
+            let encrypting = writing.as_ref().map(|keys| keys.current().remove(0));
+            assert_eq!(encrypting.as_deref(), first, "{lines:?}");
             assert!(
-                Keys::parse(&file).unwrap().0.iter().any(|key| key == old),
+                Keys::parse(&file).unwrap().current().iter().any(|key| key == old),
                 "{lines:?}"
             );
         }
     }
 
     fn decrypts(keys: &Keys, secret: &str) -> bool {
-        keys.0.iter().any(|key| key == secret.as_bytes())
+        keys.current().iter().any(|key| key == secret.as_bytes())
     }
 
     #[test]
@@ -443,7 +467,10 @@ mod tests {
             &format!("\"{HEX}\""),
             "x7#Kq$2m{Zr9:/Tb4!nW8&cY1(pL5;vD3",
         ] {
-            assert_eq!(Keys::for_writing(line.as_bytes()).unwrap().0[0], line.as_bytes());
+            assert_eq!(
+                Keys::for_writing(line.as_bytes()).unwrap().current()[0],
+                line.as_bytes()
+            );
         }
     }
 

@@ -23,13 +23,12 @@
 
 mod archiving;
 mod comparing;
+mod key_file;
 mod lookup;
 mod mounts;
 mod restore;
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -40,7 +39,6 @@ pub use quorate_archive::rfc3339;
 pub use quorate_archive::{
     Archive, ArchiveError, BucketError, Damage, Goal, Loss, Moment, Point, Progress, Span, Survey, Watch,
 };
-use quorate_archive::{Keys, KeysError};
 use quorate_bucket::{Location, Store};
 use quorate_node::recovery::Source;
 
@@ -86,21 +84,14 @@ impl ArchiveConfig {
 
     /// Encrypts the backup with the first key in the given file. Keys on subsequent lines are used only for
     /// decryption.
+    ///
+    /// The file can instead contain a cluster secret, which includes backup keys. If the node also uses that file for
+    /// peer TLS, the backup follows a rotation of the secret without a restart.
     #[must_use]
     pub fn key_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.key_file = Some(file.into());
         self.key_bytes = None;
         self
-    }
-
-    /// Like [`Self::key_file`], but reads the file now, for a caller that cannot access it later.
-    #[doc(hidden)]
-    pub fn load_key_file(self, file: &Path) -> Result<Self, ArchiveError> {
-        let bytes = read_key_file(file).map_err(|problem| key_file_error(file, &problem))?;
-        Ok(Self {
-            key_bytes: Some(bytes),
-            ..self.key_file(file)
-        })
     }
 
     /// Sets the retention period for point-in-time recovery. The default is 7 days and the minimum is 2
@@ -137,7 +128,7 @@ impl ArchiveConfig {
     /// invalid.
     pub fn open(&self) -> Result<Archive, ArchiveError> {
         let store = Store::open(self.location.clone())?.retrying();
-        Ok(Archive::new(Arc::new(store), self.keys(Keys::parse)?))
+        Ok(Archive::new(Arc::new(store), self.keys_for_reading()?))
     }
 
     /// Describes the backup for a recovery plan, without downloading a full backup. Blocks for at most `timeout`.
@@ -158,7 +149,7 @@ impl ArchiveConfig {
         read: impl FnOnce(&Archive) -> Result<Vec<Source>, ArchiveError> + Send + 'static,
     ) -> Result<Vec<Source>, ArchiveError> {
         let store = Arc::new(Store::open(self.location.clone())?);
-        let archive = Archive::new(Arc::clone(&store) as _, self.keys(Keys::parse)?);
+        let archive = Archive::new(Arc::clone(&store) as _, self.keys_for_reading()?);
         let (sender, receiver) = mpsc::channel();
         // The thread is detached, because a read from a network file system cannot be interrupted.
         std::thread::Builder::new()
@@ -183,21 +174,6 @@ impl ArchiveConfig {
     pub fn check(&self) -> Result<(), ArchiveError> {
         self.keys_for_writing().and(self.open()).map(drop)
     }
-
-    fn keys_for_writing(&self) -> Result<Keys, ArchiveError> {
-        self.keys(Keys::for_writing)
-    }
-
-    fn keys(&self, parse: ParseKeys) -> Result<Keys, ArchiveError> {
-        let Some(file) = &self.key_file else {
-            return Ok(Keys::default());
-        };
-        // An unusable key file is an error. Continuing without keys would upload plaintext.
-        let bytes = self.key_bytes.clone().map_or_else(|| read_key_file(file), Ok);
-        bytes
-            .and_then(|bytes| parse(&bytes).map_err(KeyFileError::Invalid))
-            .map_err(|problem| key_file_error(file, &problem))
-    }
 }
 
 impl Config {
@@ -208,39 +184,3 @@ impl Config {
         self
     }
 }
-
-type ParseKeys = fn(&[u8]) -> Result<Keys, KeysError>;
-
-#[derive(Debug, thiserror::Error)]
-enum KeyFileError {
-    #[error("{0}; specify the path to a file that contains the encryption key")]
-    Unreadable(#[from] io::Error),
-    #[error("the file must be smaller than 64 KiB")]
-    TooLarge,
-    #[error(transparent)]
-    Invalid(KeysError),
-}
-
-fn key_file_error(file: &Path, problem: &KeyFileError) -> ArchiveError {
-    // An operator may have passed the key itself instead of a path. It must not end up in the log.
-    let looks_like_path = file.exists() || file.extension().is_some();
-    let name = if looks_like_path {
-        format!("the key file {}", file.display())
-    } else {
-        "the key file".to_owned()
-    };
-    ArchiveError::Setting(format!("failed to load {name}: {problem}"))
-}
-
-fn read_key_file(file: &Path) -> Result<Arc<[u8]>, KeyFileError> {
-    let mut bytes = Vec::new();
-    let length = File::open(file)?.take(KEY_FILE_LIMIT).read_to_end(&mut bytes)?;
-    // Using only the beginning of the file could truncate or omit a key.
-    if length as u64 == KEY_FILE_LIMIT {
-        return Err(KeyFileError::TooLarge);
-    }
-    Ok(bytes.into())
-}
-
-/// Enough for hundreds of keys. Bounds the read if the path names a device such as `/dev/urandom`.
-const KEY_FILE_LIMIT: u64 = 64 << 10;
