@@ -232,6 +232,83 @@ migrates() {
     check "Quorate serves the data" quorate "$(value)"
 }
 
+reinstall() {
+    dpkg --purge quorate >/dev/null
+    rm -rf /var/lib/quorate /etc/quorate /etc/systemd/system/quorate.service.d
+    dpkg --install new.deb >/dev/null
+}
+admin_value() { value --credentials admin/credentials.conf; }
+anonymous_code() { quorate ctl --dial-timeout 10s --command-timeout 10s get key >/dev/null 2>&1; echo $?; }
+backup_has_write() {
+    quorate backup restore /srv/secure --key-file cluster.conf --revision "$1" --file secure.db >/dev/null 2>&1 && echo yes
+}
+
+installs_cluster_file() {
+    local before
+    unset "${!ETCDCTL_@}"
+    systemctl stop etcd
+    reinstall
+    succeeds quorate init a=127.0.0.1 --backup-url /srv/secure
+    head -n -2 cluster.conf >truncated.conf
+    check_like "a truncated file is refused" "nothing was installed.*truncated.conf" "$(quorate install truncated.conf 2>&1)"
+    check_like "a missing backup directory is refused" "backup directory /srv/secure" "$(quorate install cluster.conf 2>&1)"
+    check "a refusal changes nothing" "" "$(ls -d /etc/quorate 2>/dev/null; grep ^QUORATE /etc/default/quorate)"
+
+    install -d -o quorate /srv/secure
+    succeeds quorate install cluster.conf
+    await active property ActiveState
+    check "the administrator can write" OK "$(ctl --credentials admin/credentials.conf put key secure)"
+    check "the service can only read the secret" "640 root quorate" "$(stat -c '%a %U %G' /etc/quorate/cluster.conf)"
+    check_like "status needs no flags" "the cluster accepts writes" "$(status_with "the cluster accepts writes")"
+    check "the sandbox allows the marker" quorate "$(stat -c %U /etc/quorate/cluster.conf.a.state)"
+    await yes backup_has_write 2
+
+    before=$(property MainPID)
+    cp cluster.conf outdated.conf
+    succeeds quorate install cluster.conf
+    succeeds quorate secret rotate
+    succeeds quorate install cluster.conf
+    await yes sh -c 'grep -q rotating /etc/quorate/cluster.conf.a.state && echo yes'
+    succeeds quorate secret retire --force
+    succeeds quorate install cluster.conf
+    await yes sh -c 'grep -q stable /etc/quorate/cluster.conf.a.state && echo yes'
+    check "repetition and rotation need no restart" "$before" "$(property MainPID)"
+    check_like "an outdated file is refused" "outdated.conf cannot replace" "$(quorate install outdated.conf 2>&1)"
+    check "the new secret grants access" OK "$(ctl --credentials cluster.conf put key rotated)"
+    await yes backup_has_write 3
+    check_like "the old secret cannot read new backups" "different key" \
+        "$(quorate backup verify /srv/secure --key-file outdated.conf 2>&1)"
+}
+
+recovers_with_cluster_file() {
+    reinstall
+    check_like "a new machine does not bootstrap beside a backup" "not ready yet" "$(quorate install cluster.conf 2>&1)"
+    check_like "the cluster file and the backup suffice" "exit code 0$" "$(recover)"
+    await active property ActiveState
+    check "the recovered cluster has the last write" rotated "$(value --credentials cluster.conf)"
+}
+
+moves_to_tls() {
+    reinstall
+    rm -r cluster.conf admin
+    printf 'ETCD_%s\n' NAME=a LISTEN_CLIENT_URLS=http://127.0.0.1:2379 LISTEN_PEER_URLS=http://127.0.0.1:2380 \
+        INITIAL_CLUSTER=a=http://127.0.0.1:2380 >>/etc/default/quorate
+    systemctl start quorate
+    ctl put key plain >/dev/null
+    succeeds quorate init a=127.0.0.1
+    check_like "a plaintext member needs the flag" "with --allow-plaintext" "$(quorate install cluster.conf 2>&1)"
+    succeeds quorate install cluster.conf --allow-plaintext
+    await plain admin_value
+    check "both kinds of client are served" "plain plain" "$(value) $(admin_value)"
+    succeeds quorate install cluster.conf
+    check_like "only the administrator is served" "^[1-9] plain$" "$(anonymous_code) $(admin_value)"
+
+    systemctl stop quorate
+    rm -r /var/lib/quorate
+    check_like "a member without its data waits" "not ready yet" "$(quorate install cluster.conf 2>&1)"
+    check "it creates no empty cluster" "" "$(find /var/lib/quorate -name IDENTITY)"
+}
+
 check "control groups have version 2" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
 installs old.deb "^(Serves|Serving) clients"
 upgrades
@@ -244,5 +321,8 @@ keeps_to_its_memory
 follows
 prepares_migration
 migrates
+installs_cluster_file
+recovers_with_cluster_file
+moves_to_tls
 [ "$failed" -eq 0 ] || journalctl --unit 'quorate*' --lines 40 --output cat --no-pager
 summary

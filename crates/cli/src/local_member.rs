@@ -4,21 +4,24 @@
 //! process's environment, and the environment file of the packaged service. Sources are never mixed, because they may
 //! describe different members.
 
-mod service;
+pub(crate) mod service;
 
 use crate::privileges::{self, Owner};
 use crate::settings_file::{self, Settings};
 use crate::{args, start};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use quorate::config::Plaintext;
 use quorate::managed::Managed;
 use quorate::recovery::{self, Peer};
+use quorate_ctl::cluster_file::ClusterFile;
 use quorate_ctl::output::shell_word;
-use quorate_server::{ManagedServer, ServerConfig, StartOptions};
+use quorate_server::{ClusterState, ManagedServer, ServerConfig, StartOptions};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use service::ServiceEnvironment;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -43,7 +46,7 @@ pub(crate) struct LocalMember {
     pub(crate) config: ServerConfig,
     /// Its backup and peer client certificate. The backup's key file has not been checked.
     pub(crate) options: StartOptions,
-    /// The members file, if the cluster is managed.
+    /// The members file or cluster file, if the cluster is managed.
     pub(crate) members_file: Option<PathBuf>,
     /// The settings that contain no secrets.
     pub(crate) settings: Settings,
@@ -140,16 +143,9 @@ impl LocalMember {
     /// Returns the client that contacts the peers on this member's behalf.
     pub(crate) fn recovery_client(&self) -> recovery::LocalMember {
         let config = &self.config;
-        let managed = self
-            .members_file
-            .as_ref()
-            .and_then(|file| Managed::from_file(&config.name, file).ok());
         let mut client = recovery::LocalMember::new(&config.name, &config.data_dir);
         // If the members file is invalid, a running member still reports the last valid list.
-        client.peers = managed.map_or_else(
-            || config.initial_peers(),
-            |managed| Peer::listed_in(&managed.wanted()),
-        );
+        client.peers = self.listed_peers().unwrap_or_else(|| config.initial_peers());
         client.is_managed = self.members_file.is_some();
         client.credentials.tls = config.peer_tls_files();
         client
@@ -157,11 +153,28 @@ impl LocalMember {
             .client_pair
             .clone_from(&self.options.peer_client_pair);
         client.listen = config.listen_peer_urls.first().map(|url| url.authority());
+        if self.options.allow_plaintext {
+            client.plaintext_peers = Plaintext::Allowed;
+        }
         client
     }
 
-    fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
+    fn listed_peers(&self) -> Option<BTreeMap<String, Peer>> {
+        if let Some(file) = self.config.cluster_secret() {
+            return Some(Peer::listed_in(ClusterFile::read(file).ok()?.wanted()));
+        }
+        let managed = Managed::from_file(&self.config.name, self.members_file.as_ref()?).ok()?;
+        Some(Peer::listed_in(&managed.wanted()))
+    }
+
+    /// Describes the member that has these settings and uses `data_dir`.
+    pub(crate) fn new(start: start::Options, data_dir: PathBuf) -> anyhow::Result<Self> {
         let mut member = start.into_local_member(data_dir)?;
+        if member.config.cluster_secret().is_some() {
+            // As in `ManagedServer::config`. The cluster file has already supplied the addresses.
+            member.config.initial_cluster_state = ClusterState::New;
+            return Ok(member);
+        }
         // A member keeps running with an invalid members file, so that must not prevent a diagnosis.
         if let Some(file) = &member.members_file
             && let Ok(managed) = ManagedServer::new(member.config.clone(), member.options.clone(), file)
@@ -210,6 +223,8 @@ fn adopt_settings(settings: &Settings, owner: Owner, data_dir: &Path) -> anyhow:
             path.display()
         );
     }
+    // An invalid cluster file must not be reported as a problem with `SETTINGS`.
+    settings.cluster_file().map(ClusterFile::read).transpose()?;
     args::start_options(settings.arguments().map(OsString::from), |_| None)
         .with_context(|| format!("invalid {shown}"))
 }

@@ -1,7 +1,8 @@
 //! The file `SETTINGS`, in which a member records how it was started, so that `quorate status` and `quorate recover`
 //! need no flags.
 //!
-//! The file is a JSON object of flag names and values. A server never reads it.
+//! The file is a JSON object of flag names and values. A starting member reads only the path of its previous cluster
+//! file from it.
 //!
 //! - It contains only the flags in [`VALUE_FLAGS`] and [`PATH_FLAGS`], none of which holds a secret. A reader ignores
 //!   all others.
@@ -16,7 +17,7 @@ pub(crate) use format::Settings;
 use crate::privileges::Owner;
 use anyhow::Context;
 use clap::ArgMatches;
-use format::{BACKUP_URL, PATH_FLAGS, REPLICATE_FROM, VALUE_FLAGS};
+use format::{BACKUP_URL, CLUSTER_FILE, PATH_FLAGS, REPLICATE_FROM, VALUE_FLAGS};
 use quorate_server::archive::ArchiveConfig;
 use quorate_wal::{Disk, OpenMode, OsDisk};
 use rustix::fs::{Mode, OFlags};
@@ -40,6 +41,21 @@ impl Settings {
             .collect()
     }
 
+    /// Keeps only the flags for which `keep` returns true.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        self.0.retain(|flag, _| keep(flag));
+    }
+
+    /// Records a member name that was detected instead of given.
+    pub(crate) fn set_name(&mut self, name: &str) {
+        self.0.insert("name".to_owned(), name.to_owned());
+    }
+
+    /// Returns the absolute path of the member's cluster file.
+    pub(crate) fn cluster_file(&self) -> Option<&Path> {
+        self.0.get(CLUSTER_FILE).map(Path::new)
+    }
+
     /// True if the member was started with `--replicate-from`.
     pub(crate) fn is_migrating(&self) -> bool {
         self.0.contains_key(REPLICATE_FROM)
@@ -47,7 +63,9 @@ impl Settings {
 
     /// Returns the TLS files that are needed to contact the peers.
     pub(crate) fn peer_files(&self) -> impl Iterator<Item = &Path> {
-        let flags = PATH_FLAGS.into_iter().filter(|flag| flag.starts_with("peer-"));
+        let flags = PATH_FLAGS
+            .into_iter()
+            .filter(|flag| flag.starts_with("peer-") || *flag == CLUSTER_FILE);
         flags.filter_map(|flag| self.0.get(flag)).map(Path::new)
     }
 

@@ -66,7 +66,7 @@ struct Source {
     /// Backup location: a directory path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
     #[arg(env = "QUORATE_BACKUP_URL", hide_env_values = true)]
     url: String,
-    /// Path to the key file for decrypting an encrypted backup
+    /// Path to the key file or cluster file for decrypting an encrypted backup
     #[arg(
         long,
         alias = "backup-key-file",

@@ -1,14 +1,16 @@
 //! The environment that the packaged systemd unit gives to a member.
 
+use crate::start::etcd_flags::VARIABLES;
 use anyhow::Context;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
 /// The variables in the unit's environment file.
-pub(super) struct ServiceEnvironment(BTreeMap<String, String>);
+pub(crate) struct ServiceEnvironment(BTreeMap<String, String>);
 
 impl ServiceEnvironment {
     /// Returns `None` if the package is not installed, or this user may not read the file.
@@ -16,7 +18,7 @@ impl ServiceEnvironment {
         Some(Self::parse(&fs::read_to_string(FILE).ok()?))
     }
 
-    fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let mut variables =
             BTreeMap::from([("ETCD_DATA_DIR".to_owned(), super::PACKAGE_DATA_DIR.to_owned())]);
         let lines = text
@@ -33,7 +35,22 @@ impl ServiceEnvironment {
         Self(variables)
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<OsString> {
+    /// Returns the value of a setting of `quorate start`, such as `NAME`, under either prefix.
+    pub(crate) fn setting(&self, suffix: &str) -> Option<&str> {
+        let values = VARIABLES.map(|prefix| self.0.get(&format!("{prefix}_{suffix}")));
+        values
+            .into_iter()
+            .flatten()
+            .map(String::as_str)
+            .find(|value| !value.is_empty())
+    }
+
+    /// Returns the data directory, provided that the service has no configuration file.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.setting("DATA_DIR").unwrap_or(super::PACKAGE_DATA_DIR).into()
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<OsString> {
         self.0.get(name).map(OsString::from)
     }
 
@@ -62,7 +79,7 @@ impl ServiceEnvironment {
     }
 }
 
-pub(super) const FILE: &str = "/etc/default/quorate";
+pub(crate) const FILE: &str = "/etc/default/quorate";
 const STORE_PREFIXES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub(crate) struct Options {
     /// writes since that recovery
     #[arg(long)]
     pub(super) start_over: bool,
-    /// Path to the key file of an encrypted backup [default: the member's --backup-key-file, for its own backup]
+    /// Path to the key file or cluster file of an encrypted backup [default: the member's key, for its own backup]
     #[arg(long, value_name = "FILE")]
     pub(super) key_file: Option<PathBuf>,
     /// Do not examine the member's continuous backup, even though it may have the newest writes

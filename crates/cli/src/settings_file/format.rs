@@ -37,9 +37,10 @@ impl FromIterator<(&'static str, String)> for Settings {
 }
 
 pub(super) const BACKUP_URL: &str = "backup-url";
+pub(super) const CLUSTER_FILE: &str = "cluster-file";
 pub(super) const REPLICATE_FROM: &str = "replicate-from";
 
-pub(super) const VALUE_FLAGS: [&str; 20] = [
+pub(super) const VALUE_FLAGS: [&str; 21] = [
     "name",
     "listen-peer-urls",
     "listen-client-urls",
@@ -49,6 +50,7 @@ pub(super) const VALUE_FLAGS: [&str; 20] = [
     "initial-advertise-peer-urls",
     "initial-cluster",
     "initial-witnesses",
+    "allow-plaintext",
     "auto-tls",
     "client-cert-auth",
     "peer-auto-tls",
@@ -62,7 +64,8 @@ pub(super) const VALUE_FLAGS: [&str; 20] = [
     REPLICATE_FROM,
 ];
 
-pub(super) const PATH_FLAGS: [&str; 12] = [
+pub(super) const PATH_FLAGS: [&str; 13] = [
+    CLUSTER_FILE,
     "members-file",
     "cert-file",
     "key-file",

@@ -13,7 +13,7 @@ pub(super) struct Flags {
     /// Enable continuous backup, which copies every write to this location within seconds. Accepts a directory
     /// path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Must be the same on all members
     #[arg(long, value_name = "URL", hide_env_values = true)]
-    backup_url: Option<String>,
+    pub(super) backup_url: Option<String>,
     /// How long the continuous backup retains every revision for point-in-time recovery. The latest revision is
     /// always retained
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = retention)]
@@ -21,7 +21,7 @@ pub(super) struct Flags {
     /// Path to the backup encryption key file. Generate a key with `openssl rand -hex 32`. The first key in the
     /// file encrypts new data; keys on later lines are used only for decryption
     #[arg(long, value_name = "FILE")]
-    backup_key_file: Option<PathBuf>,
+    pub(super) backup_key_file: Option<PathBuf>,
     /// Automatically restore the latest continuous backup if none of the members in --members-file has data. If
     /// false, a cluster that has a backup but no data waits instead of starting
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,

@@ -54,6 +54,7 @@ impl Options {
         let mut options = StartOptions::default();
         options.peer_client_pair = self.security.peer_client_pair()?;
         options.backup = self.backup.location()?;
+        options.allow_plaintext = self.cluster.allow_plaintext;
         Ok(LocalMember {
             options,
             members_file: self.cluster.members_file.clone(),

@@ -1,0 +1,199 @@
+//! Validates an installation and decides what it changes. Writes only a temporary copy of the cluster file.
+
+use super::environment::Environment;
+use super::host::Host;
+use super::{CLUSTER_FILE, Options};
+use crate::local_member::LocalMember;
+use crate::local_member::service::{self, ServiceEnvironment};
+use crate::{args, start};
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
+use std::io::Write;
+use std::path::Path;
+use tempfile::NamedTempFile;
+
+/// A validated installation.
+pub(super) struct Plan {
+    pub(super) name: String,
+    pub(super) file: ClusterFile,
+    /// The new contents of the service's environment file.
+    pub(super) environment: Environment,
+    /// The member as it will run, except that it refers to `_copy`.
+    pub(super) member: LocalMember,
+    pub(super) needs_restart: bool,
+    /// True if the member has data and is about to start without plaintext, so its peers must support TLS.
+    pub(super) needs_tls_peers: bool,
+    /// The backup location, if the service has not used it yet.
+    pub(super) new_backup_url: Option<String>,
+    /// The operator's file may be a pipe, or have permissions that `quorate start` refuses.
+    _copy: NamedTempFile,
+}
+
+impl Plan {
+    pub(super) fn new(options: &Options, bytes: &[u8], host: &Host) -> anyhow::Result<Self> {
+        let source = options.file.display().to_string();
+        let file = ClusterFile::parse(bytes).with_context(|| format!("invalid cluster file {source}"))?;
+        start::check_shared_settings(&file.settings)
+            .with_context(|| format!("invalid cluster file {source}"))?;
+        if let Some(installed) = &host.installed {
+            let order = file.secret.stage().check_not_before(&installed.secret.stage());
+            order.with_context(|| format!("{source} cannot replace {CLUSTER_FILE}"))?;
+        }
+        let current = host.variables(&host.environment);
+        check_current_settings(options, host, &current)?;
+        let name = member_name(options, &file, host, &current)?;
+        let listed = file.member(&name);
+        if let Some(listed) = &listed
+            && options.allow_plaintext
+            && current.setting("CLUSTER_FILE").is_none()
+            && host.has_data
+        {
+            check_present_addresses(listed, &current)?;
+        }
+        let environment = new_environment(options, &name, host);
+
+        let mut copy = NamedTempFile::new().context(NO_TEMPORARY_FILE)?;
+        copy.write_all(bytes).context(NO_TEMPORARY_FILE)?;
+        // The address of a member that is being removed is known only from the installed file and its marker.
+        let path = if listed.is_some() {
+            copy.path()
+        } else {
+            Path::new(CLUSTER_FILE)
+        };
+        let member = resolve(&host.variables(&environment.text), path).map_err(|error| {
+            let reason = format!("{error:#}").replace(&*copy.path().to_string_lossy(), &source);
+            anyhow!(
+                "the member cannot start with {source} and the settings in {}: {reason}",
+                service::FILE
+            )
+        })?;
+
+        let installed = host.installed.as_ref();
+        let can_reload = installed.is_some_and(|installed| can_reload(installed, &file, &name));
+        let needs_restart = !host.is_ready || !can_reload || environment.text != host.environment;
+        let url = file.settings.backup_url.as_deref();
+        let previous_url = installed.and_then(|installed| installed.settings.backup_url.as_deref());
+        let backup = member.options.backup.as_ref().filter(|_| url != previous_url);
+        Ok(Self {
+            needs_restart,
+            needs_tls_peers: needs_restart && host.has_data && !options.allow_plaintext,
+            new_backup_url: backup.map(|backup| backup.url()),
+            name,
+            file,
+            environment,
+            member,
+            _copy: copy,
+        })
+    }
+}
+
+fn check_current_settings(
+    options: &Options,
+    host: &Host,
+    current: &ServiceEnvironment,
+) -> anyhow::Result<()> {
+    if let Some(file) = current.setting("CONFIG_FILE") {
+        bail!(
+            "the service reads its settings only from {file}; set `cluster-file` there, or move the settings to {}",
+            service::FILE
+        );
+    }
+    let is_converted = host.is_ready && host.has_data && current.setting("CLUSTER_FILE").is_none();
+    ensure!(
+        !is_converted || options.allow_plaintext,
+        "this machine runs a member without a cluster file, whose peers and clients would be locked out; install \
+         the file with --allow-plaintext on every machine first (see `quorate docs tls`)"
+    );
+    Ok(())
+}
+
+/// The move to TLS must neither disconnect a member from its peers nor expose a plaintext port that was private.
+fn check_present_addresses(listed: &ListedMember, current: &ServiceEnvironment) -> anyhow::Result<()> {
+    let ListedMember {
+        name,
+        host,
+        peer_port,
+        ..
+    } = listed;
+    let peer_urls = current
+        .setting("INITIAL_ADVERTISE_PEER_URLS")
+        .or(current.setting("LISTEN_PEER_URLS"));
+    ensure!(
+        peer_urls.is_none_or(|urls| urls.contains(&format!(":{peer_port}"))),
+        "member {name:?} has peer port {peer_port} in the cluster file, but another port in {}; correct the \
+         cluster file",
+        service::FILE
+    );
+    for setting in ["LISTEN_PEER_URLS", "LISTEN_CLIENT_URLS"] {
+        ensure!(
+            current.setting(setting).is_some() || start::is_loopback_host(host),
+            "member {name:?} has a port that is open only on localhost, and --allow-plaintext would open it on \
+             {host} without authentication; set QUORATE_{setting} in {} to choose its addresses",
+            service::FILE
+        );
+    }
+    Ok(())
+}
+
+/// A member with data keeps its name. Under another one, it would compete with the member that has that name.
+fn member_name(
+    options: &Options,
+    file: &ClusterFile,
+    host: &Host,
+    current: &ServiceEnvironment,
+) -> anyhow::Result<String> {
+    let current_name = current.setting("NAME").or(host.is_ready.then_some("default"));
+    let given = options.name.as_deref();
+    let Some(name) = current_name.filter(|_| host.has_data) else {
+        return start::local_name(file, given.or(current_name));
+    };
+    ensure!(
+        given.is_none_or(|given| given == name),
+        "this machine has the data of member {name:?}, which cannot be renamed; omit --name"
+    );
+    // A member that is being removed from the cluster gets a file that no longer lists it.
+    if host.installed.is_some() {
+        return Ok(name.to_owned());
+    }
+    start::local_name(file, Some(name))
+        .with_context(|| format!("this machine has the data of member {name:?}"))
+}
+
+fn new_environment(options: &Options, name: &str, host: &Host) -> Environment {
+    let mut environment = Environment::new(&host.environment);
+    environment.adopt_cluster_file(CLUSTER_FILE);
+    environment.set("NAME", name);
+    if options.allow_plaintext {
+        environment.set("ALLOW_PLAINTEXT", "true");
+    } else {
+        environment.unset("ALLOW_PLAINTEXT");
+    }
+    if options.existing {
+        environment.set("INITIAL_CLUSTER_STATE", "existing");
+    }
+    environment
+}
+
+/// Checks the settings with the code of `quorate start`.
+fn resolve(variables: &ServiceEnvironment, cluster_file: &Path) -> anyhow::Result<LocalMember> {
+    let arguments = ["--cluster-file".into(), cluster_file.into()];
+    let options = args::start_options(arguments, |name| variables.get(name))?;
+    let member = LocalMember::new(options, variables.data_dir())?;
+    member.config.check()?;
+    Ok(member)
+}
+
+/// A running member reloads the member list and the next stage of the secret. It reads everything else at startup.
+fn can_reload(installed: &ClusterFile, new: &ClusterFile, name: &str) -> bool {
+    let address = |file: &ClusterFile| {
+        let own = file.member(name)?;
+        Some((own.host, own.peer_port))
+    };
+    let has_moved = address(new).is_some() && address(new) != address(installed);
+    !has_moved && new.settings == installed.settings && new.secret.check_follows(&installed.secret).is_ok()
+}
+
+const NO_TEMPORARY_FILE: &str = "cannot write a temporary file; set TMPDIR to a writable directory";
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,125 @@
+use super::*;
+use quorate_ctl::cluster_file::{Settings, parse_members};
+use quorate_tls::ClusterSecret;
+
+const MEMBERS: &str = "a=127.0.0.1\nb=192.0.2.2";
+const PLAINTEXT: &str = "ETCD_NAME=a\nQUORATE_MEMBERS_FILE=/members\nETCD_INITIAL_CLUSTER_STATE=existing\n\
+    ETCD_LISTEN_PEER_URLS=http://127.0.0.1:2380\nETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379\n";
+
+fn file_with(members: &str, secret: &ClusterSecret) -> ClusterFile {
+    ClusterFile::new(
+        Settings::default(),
+        parse_members(members).unwrap(),
+        secret.clone(),
+    )
+}
+
+fn new_file() -> ClusterFile {
+    file_with(MEMBERS, &ClusterSecret::generate().unwrap())
+}
+
+fn empty_host() -> Host {
+    Host {
+        unit_variables: "ETCD_DATA_DIR=/nonexistent".to_owned(),
+        ..Host::default()
+    }
+}
+
+fn running(environment: &str, installed: Option<&ClusterFile>) -> Host {
+    Host {
+        environment: environment.to_owned(),
+        installed: installed.cloned(),
+        is_ready: true,
+        has_data: true,
+        ..empty_host()
+    }
+}
+
+fn plan(flags: &str, file: &ClusterFile, host: &Host) -> Result<Plan, String> {
+    let command = <Options as clap::Args>::augment_args(clap::Command::new("install"));
+    let words = ["install", "given.conf"]
+        .into_iter()
+        .chain(flags.split_whitespace());
+    let options =
+        clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(words).unwrap()).unwrap();
+    Plan::new(&options, file.to_text().as_bytes(), host).map_err(|error| format!("{error:#}"))
+}
+
+#[test]
+fn member_restarts_only_if_it_cannot_reload_the_change() {
+    let file = new_file();
+    let first = plan("--name a --existing", &file, &empty_host()).unwrap();
+    assert!(first.needs_restart && first.environment.text.contains("STATE=existing"));
+    let host = running(&first.environment.text, Some(&file));
+
+    let rotated = file.secret.rotate().unwrap();
+    let mut with_backup = file.clone();
+    with_backup.settings.backup_url = Some("/srv/backup".to_owned());
+    for (update, needs_restart) in [
+        (file.clone(), false),
+        (file_with("a=127.0.0.1", &file.secret), false),
+        (file_with(MEMBERS, &rotated), false),
+        (file_with(MEMBERS, &rotated.retire()), true),
+        (file_with("a=127.0.0.1:2390", &file.secret), true),
+        (with_backup, true),
+    ] {
+        assert_eq!(
+            plan("", &update, &host).unwrap().needs_restart,
+            needs_restart,
+            "{update:?}"
+        );
+    }
+}
+
+#[test]
+fn foreign_and_outdated_secrets_are_refused() {
+    let old = new_file();
+    let host = running("", Some(&file_with(MEMBERS, &old.secret.rotate().unwrap())));
+    for file in [old, new_file()] {
+        let error = plan("", &file, &host).err().unwrap();
+        assert!(error.starts_with("given.conf cannot replace"), "{error}");
+    }
+}
+
+#[test]
+fn plaintext_member_moves_to_tls_in_two_steps() {
+    let file = new_file();
+    let first = plan("--allow-plaintext", &file, &running(PLAINTEXT, None)).unwrap();
+    assert!(first.needs_restart && !first.needs_tls_peers);
+    assert!(first.member.options.allow_plaintext);
+
+    let second = plan("", &file, &running(&first.environment.text, Some(&file))).unwrap();
+    assert!(second.needs_restart && second.needs_tls_peers);
+    assert!(!second.member.options.allow_plaintext);
+    assert_eq!(second.member.recovery_client().peers.len(), 2);
+}
+
+#[test]
+fn conversion_that_would_break_the_member_is_refused() {
+    let file = new_file();
+    for (flags, variable, expected) in [
+        ("", "", "would be locked out"),
+        ("--allow-plaintext --name b", "", "cannot be renamed"),
+        (
+            "--allow-plaintext",
+            "QUORATE_NAME=z",
+            "\"z\" is not in the cluster file",
+        ),
+        ("--allow-plaintext", "ETCD_CONFIG_FILE=/q.yml", "only from /q.yml"),
+        ("--allow-plaintext", "ETCD_PEER_AUTO_TLS=true", "--peer-auto-tls"),
+        (
+            "--allow-plaintext",
+            "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:7000",
+            "peer port 2380",
+        ),
+        (
+            "--allow-plaintext",
+            "ETCD_NAME=b\nETCD_LISTEN_CLIENT_URLS=",
+            "only on localhost",
+        ),
+    ] {
+        let host = running(&format!("{PLAINTEXT}{variable}"), None);
+        let error = plan(flags, &file, &host).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+}
