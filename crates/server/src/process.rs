@@ -7,7 +7,7 @@
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::response::IntoResponse;
@@ -39,6 +39,7 @@ pub struct ServerProcess {
     gate: Gate,
     config: ServerConfig,
     options: StartOptions,
+    is_bootstrap_forbidden: AtomicBool,
 }
 
 /// What the start of a server has beyond its configuration.
@@ -69,6 +70,7 @@ impl ServerProcess {
             gate: Gate::unmanaged(&config.name, config.initial_peers()),
             config,
             options,
+            is_bootstrap_forbidden: AtomicBool::new(false),
         })
     }
 
@@ -79,6 +81,7 @@ impl ServerProcess {
             managed: Some(managed),
             config,
             options,
+            is_bootstrap_forbidden: AtomicBool::new(false),
         }
     }
 
@@ -129,6 +132,11 @@ impl ServerProcess {
         } else {
             Err(StartError::PlaintextPeers(plaintext))
         }
+    }
+
+    /// Prevents later starts of a managed member from bootstrapping an empty cluster, as [`ClusterState::Existing`] does.
+    pub fn forbid_bootstrap(&self) {
+        self.is_bootstrap_forbidden.store(true, Ordering::Relaxed);
     }
 
     /// True if [`Self::start`] must be called again after a server has stopped for this reason.
@@ -216,7 +224,8 @@ impl Launcher for Launch<'_> {
         waiting.listeners = peers.listen()?.into_iter().map(Arc::new).collect();
         // A new cluster with a secret must never be open to unauthenticated clients.
         let is_transition = server.options.allow_plaintext && config.cluster_secret().is_some();
-        if is_transition || server.config.initial_cluster_state == ClusterState::Existing {
+        let is_forbidden = server.is_bootstrap_forbidden.load(Ordering::Relaxed);
+        if is_transition || is_forbidden || server.config.initial_cluster_state == ClusterState::Existing {
             waiting.start = Start::Join;
         }
         Ok(waiting)

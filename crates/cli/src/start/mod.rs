@@ -156,11 +156,11 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         };
         recording::after_start(&settings, &config.data_dir, &started);
         let server = started.map_err(with_flag)?;
-        cluster_file::record_join(applied.as_ref(), &name);
+        let on_ready = || cluster_file::record_join(applied.as_ref(), &name, &member);
         let reason = tokio::select! {
-            never = announce(&server, &name, &supervisor) => match never {},
+            never = announce(&server, &name, &supervisor, on_ready) => match never {},
             never = replicator::supervise(&server, old_cluster.as_ref()) => match never {},
-            never = cluster_file::follow(applied.as_ref(), &name, Phase::Joined) => match never {},
+            never = cluster_file::follow_server(applied.as_ref(), &name, &server) => match never {},
             () = &mut stop => None,
             reason = server.failed() => Some(reason),
         };
@@ -224,7 +224,12 @@ fn warn_about_options(options: &Options) {
 }
 
 /// Tells the log and systemd that a node has started, that it is ready, and that it still works.
-async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier) -> Infallible {
+async fn announce(
+    server: &Server,
+    name: &str,
+    supervisor: &SystemdNotifier,
+    on_ready: impl FnOnce(),
+) -> Infallible {
     let identity = server.identity();
     tracing::info!(
         %name,
@@ -234,7 +239,7 @@ async fn announce(server: &Server, name: &str, supervisor: &SystemdNotifier) -> 
     );
     supervisor.tell("STATUS=Waiting for a quorum").await;
     tokio::select! {
-        () = server.ready() => {}
+        () = server.ready() => on_ready(),
         never = supervisor.keep_alive(|| None) => match never {},
     }
     let clients = join(server.client_urls());

@@ -13,7 +13,7 @@ mod tests;
 
 pub(crate) use addresses::{is_loopback_host, local_name};
 pub(crate) use marker::check_cluster_file;
-pub(super) use running::{Phase, follow, open_process, record_join};
+pub(super) use running::{Phase, follow, follow_server, open_process, record_join};
 
 use super::{Options, values};
 use addresses::Hosts;

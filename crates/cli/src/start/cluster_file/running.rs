@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use quorate::managed::{Managed, Wanted};
 use quorate_ctl::cluster_file::ClusterFile;
 use quorate_ctl::output::shell_word;
-use quorate_server::{ClusterState, ServerConfig, ServerProcess, StartOptions};
+use quorate_server::{ClusterState, Server, ServerConfig, ServerProcess, StartOptions};
 use quorate_tls::{ClusterSecret, SecretFile};
 use std::convert::Infallible;
 use std::io::Write;
@@ -55,11 +55,25 @@ pub(super) fn members_in(text: &str, current: &ClusterSecret) -> anyhow::Result<
     Ok(file.wanted().clone())
 }
 
-/// Writes the marker before the member reports that it is ready.
-pub(in crate::start) fn record_join(applied: Option<&Applied>, name: &str) {
+/// Writes the marker before the member reports that it is ready. Any earlier, the bootstrap could still be abandoned,
+/// and the marker would block the next attempt.
+pub(in crate::start) fn record_join(applied: Option<&Applied>, name: &str, process: &ServerProcess) {
     if let Some(applied) = applied {
+        process.forbid_bootstrap();
         // `follow` logs a failure and retries, because a member must start on a full disk too.
         let _ = applied.update_marker(name);
+    }
+}
+
+/// Follows the cluster file while `server` runs.
+pub(in crate::start) async fn follow_server(
+    applied: Option<&Applied>,
+    name: &str,
+    server: &Server,
+) -> Infallible {
+    tokio::select! {
+        () = server.ready() => follow(applied, name, Phase::Joined).await,
+        never = follow(applied, name, Phase::Starting) => never,
     }
 }
 
@@ -138,9 +152,8 @@ impl Applied {
     pub(super) fn poll(&self, name: &str, phase: Phase) -> Vec<String> {
         let shown = self.path.display();
         let mut warnings = Vec::new();
-        if phase == Phase::Joined
-            && let Err(error) = self.update_marker(name)
-        {
+        let has_joined = phase == Phase::Joined || marker::path(&self.path, name).exists();
+        if has_joined && let Err(error) = self.update_marker(name) {
             warnings.push(format!(
                 "failed to record this member's state beside {shown}: {}",
                 error.root_cause()
