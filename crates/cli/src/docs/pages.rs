@@ -41,6 +41,7 @@ pub(super) static PAGES: &[Page] = &[
         "2-concepts/overload-protection.md"
     ),
     page!("deployment", "docs/", "3-run/deployment.md"),
+    page!("custom-deployment", "docs/", "3-run/custom-deployment.md"),
     page!("helm", "docs/", "3-run/helm.md"),
     page!(
         "kubernetes-control-plane",
@@ -104,7 +105,7 @@ pub(super) const MOVED_PAGES: &[(&str, &str)] = &[
     ("docs/2-concepts/budget.md", "overload-protection"),
     ("docs/2-concepts/members.md", "membership"),
     ("docs/3-run/control-plane.md", "kubernetes-control-plane"),
-    ("docs/3-run/machines.md", "deployment"),
+    ("docs/3-run/machines.md", "custom-deployment"),
     ("docs/3-run/migrating.md", "migration"),
     ("docs/3-run/recovery.md", "disaster-recovery"),
     ("docs/5-learn/lab.md", "laboratory"),
