@@ -44,6 +44,22 @@ def test_large_backlog_is_loaded_from_a_snapshot(single: Migration) -> None:
     single.cutover()
 
 
+def test_missed_large_deletion_is_loaded_from_a_snapshot(single: Migration) -> None:
+    etcd, quorate, _ = single.machine(0)
+    fill(single, "many/", 20_000)
+    single.wait_until_verified()
+    quorate.kill()
+    single.wait("etcd to close the watch", lambda: metric(etcd, "etcd_debugging_mvcc_watcher_total") == 0)
+    delete_prefix(etcd, "many/")
+    put(etcd, "survivor")
+    events = metric(etcd, SENT_EVENTS)
+
+    single.start(quorate)
+
+    assert_same_data(single)
+    assert metric(etcd, SENT_EVENTS) - events < 100
+
+
 def test_compacted_history_is_loaded_from_a_snapshot(triple: Migration) -> None:
     etcd = triple.etcd.listed[0]
     grant_leases(etcd, 3)

@@ -79,6 +79,33 @@ impl Pair {
         Ok(())
     }
 
+    /// Estimates how many of the new cluster's keys the old cluster has deleted. It looks up a sample, because etcd
+    /// blocks writes while it counts keys.
+    pub(super) async fn estimate_deleted_keys(&self) -> Result<i64> {
+        let mut start = Bytes::from_static(b"\0");
+        let mut deleted = 0;
+        loop {
+            let request = RangeRequest {
+                limit: KEYS_PER_SAMPLE,
+                keys_only: true,
+                ..keys_from(start, 0)
+            };
+            let page = self.new.range(request).await?;
+            let Some(sample) = page.kvs.last().filter(|_| page.more) else {
+                return Ok(deleted);
+            };
+            let lookup = RangeRequest {
+                key: sample.key.clone(),
+                count_only: true,
+                ..RangeRequest::default()
+            };
+            if self.old.range(lookup).await?.count == 0 {
+                deleted += KEYS_PER_SAMPLE;
+            }
+            start = successor(&sample.key);
+        }
+    }
+
     async fn compare_page(&self, revision: i64, start: Bytes) -> Result<Page> {
         let mut request = RangeRequest {
             limit: PAGE_KEYS,
@@ -244,6 +271,7 @@ fn quote(key: &[u8]) -> String {
 
 /// A page has at most 100 MB with values of the largest default size.
 const PAGE_KEYS: i64 = 64;
+const KEYS_PER_SAMPLE: i64 = 2000;
 const PAGE_LEASES: usize = 1000;
 /// The old cluster works on a comparison for at most a quarter of the time.
 const PAUSE_FACTOR: u32 = 3;

@@ -2,7 +2,7 @@
 
 use super::Replication;
 use super::replay::{Replay, resumable_revision};
-use super::schedule::{Backlog, CatchUp, Schedule};
+use super::schedule::{Backlog, CatchUp, MAX_BACKLOG, Schedule};
 use super::snapshot::Snapshot;
 use crate::cluster::MAX_COMMANDS;
 use crate::{Error, Result};
@@ -124,7 +124,12 @@ impl<'a> Replication<'a> {
         if replay.is_none() && revision < source.oldest_revision().await? {
             return Ok(Backlog::Unwatchable);
         }
-        Ok(Backlog::Revisions(source.revision().await? - revision))
+        let mut changes = source.revision().await? - revision;
+        // One revision can delete any number of keys. An open watch has received them without a scan of the history.
+        if replay.is_none() && (1..=MAX_BACKLOG).contains(&changes) {
+            changes += self.pair.estimate_deleted_keys().await?;
+        }
+        Ok(Backlog::Changes(changes))
     }
 
     async fn load(&self, pairing: &Pairing, kept: &mut Option<Arc<dyn Snapshot>>) -> Result<()> {

@@ -6,8 +6,8 @@ use tokio::time::Instant;
 /// What the replica lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Backlog {
-    /// This many revisions, which a watch can deliver.
-    Revisions(i64),
+    /// About this many changes, which a watch can deliver.
+    Changes(i64),
     /// Data that only a snapshot has.
     Unwatchable,
 }
@@ -33,15 +33,15 @@ impl Schedule {
     pub(super) fn decide(&mut self, backlog: Backlog, now: Instant) -> CatchUp {
         let is_due = self.not_before.is_none_or(|due| now >= due);
         match backlog {
-            Backlog::Revisions(..=MAX_BACKLOG) => {
+            Backlog::Changes(..=MAX_BACKLOG) => {
                 if is_due {
                     *self = Schedule::default();
                 }
                 CatchUp::Watch
             }
-            Backlog::Revisions(_) | Backlog::Unwatchable if is_due => CatchUp::Snapshot,
-            Backlog::Revisions(count) if self.is_converging(count) => CatchUp::Snapshot,
-            Backlog::Revisions(_) => CatchUp::Watch,
+            Backlog::Changes(_) | Backlog::Unwatchable if is_due => CatchUp::Snapshot,
+            Backlog::Changes(count) if self.is_converging(count) => CatchUp::Snapshot,
+            Backlog::Changes(_) => CatchUp::Watch,
             Backlog::Unwatchable => CatchUp::Wait,
         }
     }
@@ -62,7 +62,7 @@ impl Schedule {
     /// A backlog can be halved only a few times, so such loads need no pause.
     fn is_converging(&self, count: i64) -> bool {
         match self.loaded {
-            Some(Backlog::Revisions(before)) => count < before / 2,
+            Some(Backlog::Changes(before)) => count < before / 2,
             Some(Backlog::Unwatchable) => true,
             None => false,
         }
@@ -90,17 +90,17 @@ mod tests {
         let now = Instant::now();
         let mut schedule = Schedule::default();
         assert_eq!(
-            schedule.decide(Backlog::Revisions(MAX_BACKLOG), now),
+            schedule.decide(Backlog::Changes(MAX_BACKLOG), now),
             CatchUp::Watch
         );
         assert_eq!(
-            schedule.decide(Backlog::Revisions(100_000), now),
+            schedule.decide(Backlog::Changes(100_000), now),
             CatchUp::Snapshot
         );
-        schedule.record(Some(Backlog::Revisions(100_000)), now, now);
-        assert_eq!(schedule.decide(Backlog::Revisions(60_000), now), CatchUp::Watch);
+        schedule.record(Some(Backlog::Changes(100_000)), now, now);
+        assert_eq!(schedule.decide(Backlog::Changes(60_000), now), CatchUp::Watch);
         assert_eq!(
-            schedule.decide(Backlog::Revisions(40_000), now),
+            schedule.decide(Backlog::Changes(40_000), now),
             CatchUp::Snapshot
         );
     }
@@ -130,12 +130,12 @@ mod tests {
             let early = now - Duration::from_millis(1);
             assert_eq!(schedule.decide(Backlog::Unwatchable, early), CatchUp::Wait);
             assert_eq!(
-                schedule.decide(Backlog::Revisions(100_000), early),
+                schedule.decide(Backlog::Changes(100_000), early),
                 CatchUp::Watch
             );
             assert_eq!(schedule.decide(Backlog::Unwatchable, now), CatchUp::Snapshot);
         }
-        schedule.decide(Backlog::Revisions(0), now);
+        schedule.decide(Backlog::Changes(0), now);
         schedule.record(None, now, now);
         assert_eq!(
             schedule.decide(Backlog::Unwatchable, now + MIN_PAUSE),
