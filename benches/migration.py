@@ -38,6 +38,7 @@ def main() -> None:
     parser.add_argument("--revisions", type=int, default=100_000, help="size of the backlog (default: %(default)s)")
     parser.add_argument("--keys", type=int, default=150_000, help="size of the deletion (default: %(default)s)")
     parser.add_argument("--leases", type=int, default=20_000, help="number of leases (default: %(default)s)")
+    parser.add_argument("--reads", type=int, default=0, help="reads per second that etcd also serves (default: none)")
     options = parser.parse_args()
 
     missed = []
@@ -65,7 +66,7 @@ def measure_backlog(migration: Migration, options: argparse.Namespace) -> bool:
     migration.evaluate()
     migration.quorate.kill_all()
     write_revisions(migration, options.revisions)
-    return measure_catch_up(migration, f"backlog of {options.revisions:,} revisions")
+    return measure_catch_up(migration, f"backlog of {options.revisions:,} revisions", options.reads)
 
 
 def measure_deletion(migration: Migration, options: argparse.Namespace) -> bool:
@@ -73,10 +74,13 @@ def measure_deletion(migration: Migration, options: argparse.Namespace) -> bool:
     migration.evaluate()
     migration.quorate.kill_all()
     delete_prefix(migration.etcd.listed[0], "many/")
-    return measure_catch_up(migration, f"deletion of {options.keys:,} keys")
+    return measure_catch_up(migration, f"deletion of {options.keys:,} keys", options.reads)
 
 
-def measure_catch_up(migration: Migration, title: str) -> bool:
+def measure_catch_up(migration: Migration, title: str, reads: int) -> bool:
+    if reads:
+        flags = ["--rate", str(reads), "--clients", "1", "--key-space", "1", "--duration", "1h", "--prefix", "read/"]
+        migration.spawn("bench", "range", *flags, *migration.client_flags(*migration.etcd.listed))
     # This run absorbs etcd's own work after the preparation.
     p99_during(migration, lambda: time.sleep(3))
     started = time.monotonic()

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Streaming;
 
 /// A directory for downloaded snapshots.
@@ -27,6 +27,15 @@ pub(crate) struct Downloads {
     reserved_bytes: u64,
     remedy: &'static str,
     received_bytes: Arc<AtomicU64>,
+}
+
+/// The disk space and bandwidth for one download.
+struct Budget {
+    /// The volume must have space for this multiple of the snapshot's size.
+    copies: u64,
+    write_bytes: usize,
+    /// The minimum time between two writes.
+    write_interval: Duration,
 }
 
 impl Downloads {
@@ -50,22 +59,25 @@ impl Downloads {
         }
     }
 
-    /// Receives and verifies a snapshot. The volume must have space for `copies` times its size.
-    async fn receive(&self, mut stream: Streaming<SnapshotResponse>, copies: u64) -> io::Result<Backup> {
+    /// Receives and verifies a snapshot.
+    async fn receive(&self, mut stream: Streaming<SnapshotResponse>, budget: Budget) -> io::Result<Backup> {
         let first = next_message(&mut stream)
             .await?
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         let size = first.remaining_bytes.saturating_add(first.blob.len() as u64);
         let downloads = self.clone();
-        let created = spawn_blocking(move || downloads.create(size.saturating_mul(copies))).await?;
+        let created = spawn_blocking(move || downloads.create(size.saturating_mul(budget.copies))).await?;
         let mut file = created.map_err(|error| self.cannot_store(&error))?;
 
         let mut buffer = first.blob.to_vec();
+        let mut next_write = Instant::now();
         while let Some(message) = next_message(&mut stream).await? {
             buffer.extend_from_slice(&message.blob);
             self.received_bytes
                 .fetch_add(message.blob.len() as u64, Ordering::Relaxed);
-            if buffer.len() >= WRITE_BYTES {
+            if buffer.len() >= budget.write_bytes {
+                sleep_until(next_write).await;
+                next_write = Instant::now() + budget.write_interval;
                 file = self.append(file, std::mem::take(&mut buffer)).await?;
             }
         }
@@ -120,7 +132,7 @@ impl SnapshotStore for Downloads {
         stream: Streaming<SnapshotResponse>,
     ) -> LocalBoxFuture<'_, io::Result<Vec<(String, String)>>> {
         Box::pin(async {
-            let backup = self.receive(stream, 1).await?;
+            let backup = self.receive(stream, FOR_HASHES).await?;
             spawn_blocking(move || backup.password_hashes())
                 .await?
                 .map_err(io::Error::other)
@@ -136,8 +148,7 @@ impl SnapshotStore for Downloads {
         stream: Streaming<SnapshotResponse>,
     ) -> LocalBoxFuture<'_, io::Result<Arc<dyn Snapshot>>> {
         Box::pin(async {
-            // The member stores the contents on the same volume while the file exists.
-            let backup = self.receive(stream, 2).await?;
+            let backup = self.receive(stream, FOR_LOAD).await?;
             let read = move || backup.head().map(|head| Downloaded { backup, head });
             let downloaded = spawn_blocking(read).await?.map_err(io::Error::other)?;
             Ok(Arc::new(downloaded) as Arc<dyn Snapshot>)
@@ -168,7 +179,19 @@ async fn next_message(stream: &mut Streaming<SnapshotResponse>) -> io::Result<Op
     message.map_err(|status| io::Error::other(reason(&status)))
 }
 
-const WRITE_BYTES: usize = 4 << 20;
+/// A cutover may be waiting for the hashes, so this download is not throttled.
+const FOR_HASHES: Budget = Budget {
+    copies: 1,
+    write_bytes: 4 << 20,
+    write_interval: Duration::ZERO,
+};
+/// The member stores the contents on the same volume while the file exists. The rate is about 25 MB/s, because sending
+/// a snapshot at full speed triples the latency of etcd's clients.
+const FOR_LOAD: Budget = Budget {
+    copies: 2,
+    write_bytes: 256 << 10,
+    write_interval: Duration::from_millis(10),
+};
 const MEMBER_RESERVE_BYTES: u64 = 256 << 20;
 /// A Quorate member reads its whole state once before it sends the first byte.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);

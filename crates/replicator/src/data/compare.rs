@@ -79,12 +79,12 @@ impl Pair {
         Ok(())
     }
 
-    /// Estimates how many of the new cluster's keys the old cluster has deleted. It looks up a sample, because etcd
-    /// blocks writes while it counts keys.
-    pub(super) async fn estimate_deleted_keys(&self) -> Result<i64> {
+    /// Estimates how many of the new cluster's keys the old cluster has deleted, and stops at `limit`. It looks up a
+    /// sample, because etcd blocks writes while it counts keys.
+    pub(super) async fn estimate_deleted_keys(&self, limit: i64) -> Result<i64> {
         let mut start = Bytes::from_static(b"\0");
         let mut deleted = 0;
-        loop {
+        while deleted < limit {
             let request = RangeRequest {
                 limit: KEYS_PER_SAMPLE,
                 keys_only: true,
@@ -92,7 +92,7 @@ impl Pair {
             };
             let page = self.new.range(request).await?;
             let Some(sample) = page.kvs.last().filter(|_| page.more) else {
-                return Ok(deleted);
+                break;
             };
             let lookup = RangeRequest {
                 key: sample.key.clone(),
@@ -104,6 +104,7 @@ impl Pair {
             }
             start = successor(&sample.key);
         }
+        Ok(deleted)
     }
 
     async fn compare_page(&self, revision: i64, start: Bytes) -> Result<Page> {

@@ -127,7 +127,7 @@ impl<'a> Replication<'a> {
         let mut changes = source.revision().await? - revision;
         // One revision can delete any number of keys. An open watch has received them without a scan of the history.
         if replay.is_none() && (1..=MAX_BACKLOG).contains(&changes) {
-            changes += self.pair.estimate_deleted_keys().await?;
+            changes += self.pair.estimate_deleted_keys(MAX_BACKLOG).await?;
         }
         Ok(Backlog::Changes(changes))
     }

@@ -93,16 +93,10 @@ mod tests {
             schedule.decide(Backlog::Changes(MAX_BACKLOG), now),
             CatchUp::Watch
         );
-        assert_eq!(
-            schedule.decide(Backlog::Changes(100_000), now),
-            CatchUp::Snapshot
-        );
+        assert_eq!(schedule.decide(Backlog::Changes(100_000), now), CatchUp::Snapshot);
         schedule.record(Some(Backlog::Changes(100_000)), now, now);
         assert_eq!(schedule.decide(Backlog::Changes(60_000), now), CatchUp::Watch);
-        assert_eq!(
-            schedule.decide(Backlog::Changes(40_000), now),
-            CatchUp::Snapshot
-        );
+        assert_eq!(schedule.decide(Backlog::Changes(40_000), now), CatchUp::Snapshot);
     }
 
     #[test]
@@ -129,10 +123,7 @@ mod tests {
             now += MIN_PAUSE * factor;
             let early = now - Duration::from_millis(1);
             assert_eq!(schedule.decide(Backlog::Unwatchable, early), CatchUp::Wait);
-            assert_eq!(
-                schedule.decide(Backlog::Changes(100_000), early),
-                CatchUp::Watch
-            );
+            assert_eq!(schedule.decide(Backlog::Changes(100_000), early), CatchUp::Watch);
             assert_eq!(schedule.decide(Backlog::Unwatchable, now), CatchUp::Snapshot);
         }
         schedule.decide(Backlog::Changes(0), now);
