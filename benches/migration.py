@@ -79,8 +79,9 @@ def measure_deletion(migration: Migration, options: argparse.Namespace) -> bool:
 
 def measure_catch_up(migration: Migration, title: str, reads: int) -> bool:
     if reads:
-        flags = ["--rate", str(reads), "--clients", "1", "--key-space", "1", "--duration", "1h", "--prefix", "read/"]
-        migration.spawn("bench", "range", *flags, *migration.client_flags(*migration.etcd.listed))
+        flags = ["--clients", "1", "--key-space", "1", "--prefix", "read/", *migration.client_flags(*migration.etcd.listed)]
+        migration.run("bench", "fill", *flags)
+        migration.spawn("bench", "range", "--rate", str(reads), "--duration", "1h", *flags)
     # This run absorbs etcd's own work after the preparation.
     p99_during(migration, lambda: time.sleep(3))
     started = time.monotonic()

@@ -24,8 +24,9 @@ from isolated_machine import (
     Machine,
     require_programs,
 )
-from launcher import Failure, Json, Unanswered, encode
+from launcher import Failure, Json, Node, Unanswered, encode
 from live_migration import Migration, Security, endpoints, private
+from migration_data import ALL_KEYS
 from operator_tools import Output
 
 # The duration depends on the options.
@@ -121,7 +122,8 @@ def cut_over_under_load(migration: Migration, api_log: Path, rounds: int, rate: 
     load.print_times(spans)
     print(f"the API server has compacted {compactions(migration) - compacted} times")
     last = verified_status(migration)
-    print(migration.run("ctl", "follow", "compare", "--old", endpoints(migration.etcd.listed), *migration.client_flags()).stdout, end="")
+    quorate_keys, etcd_keys = (key_versions(node, last["equalRevision"]) for node in sources.values())
+    assert quorate_keys == etcd_keys
     written = sorted(
         (key["mod_revision"], base64.b64decode(key["key"]).decode().split("/")[-1])
         for key in stored(migration, "/registry/configmaps/large/w")
@@ -235,6 +237,10 @@ def verified_status(migration: Migration) -> Json:
 def stored(migration: Migration, prefix: str) -> list[Json]:
     """The keys in the source itself, where no cache can hide a loss."""
     return list(ctl(migration, "get", "--prefix", prefix, "-w", "json").json.get("kvs", []))
+
+
+def key_versions(node: Node, revision: int) -> list[Json]:
+    return list(node.call("kv/range", ALL_KEYS | {"revision": revision, "keys_only": True})["kvs"])
 
 
 def hold_lease(migration: Migration) -> None:
