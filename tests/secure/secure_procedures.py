@@ -82,10 +82,16 @@ def configure_own_authority(cluster: SecureCluster) -> None:
             node.flags += [f"{prefix}trusted-ca-file", f"{authority}.pem", f"{prefix}client-cert-auth"]
 
 
+def transition_flags(node: Node) -> list[str]:
+    """With its own certificates, a member serves plaintext clients only on an http:// URL."""
+    urls = [f"--listen-client-urls=http://{node.host}:{node.client_port}"] if "--cert-file" in node.flags else []
+    return ["--allow-plaintext", *urls]
+
+
 def allow_plaintext(cluster: SecureCluster) -> None:
     """The first rolling restart, throughout which the clients use plaintext."""
     for node in cluster.listed:
-        node.flags.append("--allow-plaintext")
+        node.flags += transition_flags(node)
         cluster.restart(node)
         cluster.wait_for_warning(node, "plaintext_allowed")
         cluster.write(node)
@@ -95,7 +101,7 @@ def refuse_plaintext(cluster: SecureCluster) -> None:
     """Moves the clients to TLS, and performs the second rolling restart."""
     cluster.connect_as(cluster.admin)
     for node in cluster.listed:
-        node.flags.remove("--allow-plaintext")
+        node.flags = [flag for flag in node.flags if flag not in transition_flags(node)]
         cluster.restart(node)
         cluster.wait_for_no_warning(node, "plaintext_allowed")
         cluster.write(node)

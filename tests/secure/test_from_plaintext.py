@@ -51,6 +51,41 @@ def test_move_to_own_authority(secure: SecureCluster, release: Path, managed: bo
     assert not secure.call(nodes[0], "auth/status", {}).get("enabled")
 
 
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
+def test_https_client_url_with_own_certificates_stays_protected(secure: SecureCluster) -> None:
+    (a,) = start_plaintext(secure, "a")
+    configure_own_authority(secure)
+    secure.connect_as(secure.admin)
+    a.flags.append("--allow-plaintext")
+    secure.restart(a)
+    secure.wait_for_warning(a, "plaintext_allowed")
+
+    with pytest.raises(Unanswered):
+        client_of(a, None).call("kv/put", put_request("plaintext"))
+    assert_certificate_rejected(secure, a, CLIENT_PORT, None)
+    secure.verify()
+
+
+def test_premature_authentication_can_be_undone(secure: SecureCluster) -> None:
+    a, b, _ = start_plaintext(secure)
+    configure_cluster_file(secure)
+    allow_plaintext(secure)
+    secure.connect_as(secure.admin)
+    a.flags.remove("--allow-plaintext")
+    secure.restart(a)
+    forgotten = client_of(b, None)
+    secure.wait_for_rejection(forgotten, "user name is empty")
+
+    a.flags.append("--allow-plaintext")
+    secure.restart(a)
+    secure.retry("ctl", "--credentials", secure.admin / "credentials.conf", "auth", "disable")
+    secure.write(forgotten)
+
+    refuse_plaintext(secure)
+    assert secure.call(a, "auth/status", {})["enabled"]
+    secure.verify()
+
+
 def test_skipping_the_transition_is_refused_and_can_be_undone(secure: SecureCluster) -> None:
     a, _, _ = start_plaintext(secure)
     secure.write(a)

@@ -300,7 +300,19 @@ moves_to_tls() {
     succeeds quorate install cluster.conf --allow-plaintext
     await plain admin_value
     check "both kinds of client are served" "plain plain" "$(value) $(admin_value)"
+
+    local connection pid
+    pid=$(property MainPID)
+    exec {connection}<>/dev/tcp/127.0.0.1/2379
+    printf 'GET /version HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n' >&"$connection"
+    read -r -t 60 -u "$connection" _
+    check_like "a plaintext client blocks the last step" "plaintext clients at 127.0.0.1" \
+        "$(quorate install cluster.conf 2>&1)"
+    check "the member was not stopped" "$pid" "$(property MainPID)"
+    exec {connection}>&-
     succeeds quorate install cluster.conf
+    check_like "a secure member is not opened again" "already uses TLS" \
+        "$(quorate install cluster.conf --allow-plaintext 2>&1)"
     check_like "only the administrator is served" "^[1-9] plain$" "$(anonymous_code) $(admin_value)"
 
     systemctl stop quorate

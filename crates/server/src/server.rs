@@ -338,7 +338,7 @@ impl Server {
         }
         let for_clients = ListenerSettings {
             tls: ports.tls.clone(),
-            is_plain_served: allows_plaintext,
+            is_plain_served: self.node.serves_plaintext_on_https(),
             clients: Arc::clone(&self.node.security_report.clients),
             ..common.clone()
         };

@@ -1,7 +1,7 @@
 //! Member discovery while a cluster moves from plaintext to TLS.
 //!
 //! A client that discovers members takes the scheme from their URLs, so each client must see the scheme that it uses.
-//! A member that allows plaintext publishes `http://` URLs, because members that have not been restarted yet pass them
+//! A port that serves both is published as an `http://` URL, because members that have not been restarted yet pass it
 //! on unchanged. A client that asks over TLS gets `https://`, so discovery does not downgrade it.
 
 use http::Extensions;
@@ -12,10 +12,16 @@ use crate::pages::web::ByTls;
 use crate::url::{Scheme, Url};
 
 impl Node {
+    /// True if `https://` client URLs also accept plaintext. With the operator's own certificates they never do,
+    /// because a cluster that only adds peer TLS must keep its client port protected.
+    pub(crate) fn serves_plaintext_on_https(&self) -> bool {
+        self.allows_plaintext && self.config().cluster_secret().is_some()
+    }
+
     /// Returns this member's client URLs in the form in which it publishes them.
     pub(crate) fn published_urls(&self, urls: &[Url]) -> Vec<String> {
         let published = |url: &Url| {
-            let scheme = if self.allows_plaintext {
+            let scheme = if self.serves_plaintext_on_https() {
                 Scheme::Http
             } else {
                 url.scheme()

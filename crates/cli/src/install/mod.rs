@@ -11,6 +11,7 @@
 
 mod environment;
 mod host;
+mod plaintext_clients;
 mod plan;
 
 use crate::local_member::service;
@@ -50,6 +51,10 @@ pub(crate) struct Options {
     /// Never bootstrap an empty cluster. Use this on new machines before `quorate recover`
     #[arg(long)]
     existing: bool,
+    /// Finish the move to TLS even if clients may still use plaintext. With --allow-plaintext, open a member that
+    /// already uses TLS
+    #[arg(long)]
+    force: bool,
 }
 
 /// Installs the cluster file.
@@ -62,6 +67,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         let host = Host::read()?;
         let plan = Plan::new(options, &bytes, &host)?;
         host::check(&plan)?;
+        if plan.needs_tls_clients {
+            crate::block_on(plaintext_clients::check(&plan, &host))?;
+        }
         anyhow::Ok((bytes, host, plan))
     };
     let (bytes, host, plan) = validate().context("nothing was installed")?;

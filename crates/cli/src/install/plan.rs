@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) needs_restart: bool,
     /// True if the member has data and is about to start without plaintext, so its peers must support TLS.
     pub(super) needs_tls_peers: bool,
+    /// True if the member stops accepting plaintext, so no client may depend on it.
+    pub(super) needs_tls_clients: bool,
     /// The backup location, if the service has not used it yet.
     pub(super) new_backup_url: Option<String>,
     /// The operator's file may be a pipe, or have permissions that `quorate start` refuses.
@@ -74,9 +76,11 @@ impl Plan {
         let url = file.settings.backup_url.as_deref();
         let previous_url = installed.and_then(|installed| installed.settings.backup_url.as_deref());
         let backup = member.options.backup.as_ref().filter(|_| url != previous_url);
+        let ends_plaintext = host.has_data && !options.allow_plaintext && !requires_tls(&current);
         Ok(Self {
             needs_restart,
-            needs_tls_peers: needs_restart && host.has_data && !options.allow_plaintext,
+            needs_tls_peers: ends_plaintext,
+            needs_tls_clients: ends_plaintext && allows_plaintext(&current) && !options.force,
             new_backup_url: backup.map(|backup| backup.url()),
             name,
             file,
@@ -99,12 +103,46 @@ fn check_current_settings(
         );
     }
     let is_converted = host.is_ready && host.has_data && current.setting("CLUSTER_FILE").is_none();
+    if host.has_data && requires_tls(current) {
+        ensure!(
+            !options.allow_plaintext || options.force,
+            "this member already uses TLS, and --allow-plaintext would open its ports to clients and peers without \
+             a certificate; omit the flag, or add --force if you intend that"
+        );
+        ensure!(
+            !is_converted || options.allow_plaintext,
+            "this member uses TLS with its own certificates, so a cluster file would lock out its peers and \
+             clients; keep those certificates, or stop all members and remove the certificate settings from {} first",
+            service::FILE
+        );
+    }
     ensure!(
         !is_converted || options.allow_plaintext,
         "this machine runs a member without a cluster file, whose peers and clients would be locked out; install \
-         the file with --allow-plaintext on every machine first (see `quorate docs tls`)"
+         the file with --allow-plaintext on every machine first (see `quorate docs deployment`)"
     );
     Ok(())
+}
+
+/// True if the service has a port that accepts only TLS.
+fn requires_tls(current: &ServiceEnvironment) -> bool {
+    if current.setting("CLUSTER_FILE").is_some() {
+        return !allows_plaintext(current);
+    }
+    [
+        "LISTEN_PEER_URLS",
+        "LISTEN_CLIENT_URLS",
+        "LISTEN_CLIENT_HTTP_URLS",
+    ]
+    .into_iter()
+    .filter_map(|setting| current.setting(setting))
+    .any(|urls| urls.contains("https://") || urls.contains("unixs://"))
+}
+
+fn allows_plaintext(current: &ServiceEnvironment) -> bool {
+    current
+        .setting("ALLOW_PLAINTEXT")
+        .is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "true" | "t" | "1"))
 }
 
 /// The move to TLS must neither disconnect a member from its peers nor expose a plaintext port that was private.

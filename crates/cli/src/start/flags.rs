@@ -66,7 +66,8 @@ pub(super) struct Cluster {
     #[arg(long, value_name = "FILE")]
     pub(super) cluster_file: Option<PathBuf>,
     /// Accept plaintext as well as TLS from peers and clients, to move an existing cluster to TLS with rolling
-    /// restarts. Remove this flag once all members and clients use TLS
+    /// restarts. Without --cluster-file, only http:// client URLs accept both, and https:// client URLs still require
+    /// TLS. Remove this flag once all members and clients use TLS
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value_t = false,
         default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(super) allow_plaintext: bool,

@@ -380,7 +380,27 @@ impl Options {
         Ok(config)
     }
 
+    /// A port that is listed with both schemes serves both. An `https://` URL never gains plaintext here.
+    fn listen_client_urls(&self) -> anyhow::Result<Vec<Url>> {
+        let mut urls = [
+            &self.member.listen_client_urls[..],
+            &self.member.listen_client_http_urls,
+        ]
+        .concat();
+        if self.cluster.allow_plaintext && self.security.client_tls()?.is_some() {
+            for url in urls.clone() {
+                let can_share_port = url.socket().is_none() && url.port() != 0;
+                let secured = url.with_scheme(Scheme::Https);
+                if can_share_port && !urls.contains(&secured) {
+                    urls.push(secured);
+                }
+            }
+        }
+        Ok(urls)
+    }
+
     fn config_from_flags(self) -> anyhow::Result<ServerConfig> {
+        let listen_client_urls = self.listen_client_urls()?;
         let (member, cluster) = (self.member, self.cluster);
         let peer_urls = match self.applied {
             Some(applied) => vec![applied.peer_url],
@@ -395,15 +415,7 @@ impl Options {
         let data_dir = member
             .data_dir
             .map_or_else(|| default_data_dir(&member.name), Ok)?;
-        let has_members = cluster.members_file.is_some() || cluster.initial_cluster.is_some();
-        let is_told = has_members || cluster.initial_cluster_token != DEFAULT_TOKEN;
-        let state = match cluster.initial_cluster_state {
-            // A node that has data knows its cluster, so it can be started again without flags about the
-            // cluster.
-            State::New if !is_told && data_dir.join("IDENTITY").exists() => ClusterState::Existing,
-            State::New => ClusterState::New,
-            State::Existing => ClusterState::Existing,
-        };
+        let state = cluster.state(&data_dir);
         let alone = || alone(&member.name, &peer_urls);
         let initial_cluster = cluster.initial_cluster.unwrap_or_else(alone);
         let peer_urls = initial_cluster
@@ -413,7 +425,7 @@ impl Options {
         let millis = |millis: NonZeroU64| Duration::from_millis(millis.get());
         Ok(without_unused_tls(ServerConfig {
             listen_peer_urls: member.listen_peer_urls,
-            listen_client_urls: [member.listen_client_urls, member.listen_client_http_urls].concat(),
+            listen_client_urls,
             listen_metrics_urls: member.listen_metrics_urls,
             reuse_port: self.connections.socket_reuse_port,
             initial_advertise_peer_urls: peer_urls,
@@ -457,6 +469,19 @@ impl Options {
 }
 
 impl flags::Cluster {
+    /// The effective `--initial-cluster-state`.
+    fn state(&self, data_dir: &Path) -> ClusterState {
+        let has_members = self.members_file.is_some() || self.initial_cluster.is_some();
+        let is_told = has_members || self.initial_cluster_token != DEFAULT_TOKEN;
+        match self.initial_cluster_state {
+            // A node that has data knows its cluster, so it can be started again without flags about the
+            // cluster.
+            State::New if !is_told && data_dir.join("IDENTITY").exists() => ClusterState::Existing,
+            State::New => ClusterState::New,
+            State::Existing => ClusterState::Existing,
+        }
+    }
+
     /// The URLs to advertise to peers. A list of members overrides them.
     fn peer_urls(&self, listen: &[Url]) -> anyhow::Result<Vec<Url>> {
         if self.members_file.is_none() {
@@ -640,6 +665,17 @@ mod tests {
             open.check().is_err(),
             "clients without certificates would be served"
         );
+    }
+
+    #[test]
+    fn allow_plaintext_adds_tls_to_plaintext_client_urls() {
+        let flags = "--allow-plaintext --auto-tls --listen-client-urls http://a:1,https://a:2";
+        let config = config(flags).unwrap();
+        assert_eq!(
+            join(&config.listen_client_urls),
+            "http://a:1,https://a:2,https://a:1"
+        );
+        assert_eq!(join(&config.advertise_client_urls), "http://a:1,https://a:2");
     }
 
     #[test]

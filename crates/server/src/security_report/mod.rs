@@ -124,11 +124,15 @@ pub(crate) async fn report(node: &Node, audience: Audience) -> Value {
 
     let is_permitted = audience == Audience::Administrator;
     let stage = acceptor(node).and_then(Acceptor::secret_stage);
+    let recent = node.security_report.clients.plaintext(now());
+    let connected = recent.into_iter().filter(|(_, connections)| *connections > 0);
+    let plaintext = Vec::from_iter(connected.map(|(address, _)| address));
     json!({
         "secret": stage.map(|stage| stage.to_string()),
         "secretProblem": acceptor(node).and_then(Acceptor::secret_problem).filter(|_| is_permitted),
         "allowsPlaintext": allows_plaintext(node),
         "clients": (is_permitted || clients.is_empty()).then_some(clients),
+        "plaintextClients": (is_permitted || plaintext.is_empty()).then_some(plaintext),
         "isTruncated": node.security_report.clients.is_truncated(),
     })
 }

@@ -96,8 +96,8 @@ pub(super) fn insecure(gaps: &[&str]) -> Option<Warning> {
     Some(Warning {
         cause: INSECURE,
         text: format!("other machines can connect without {missing}"),
-        advice: "Secure the cluster with `quorate init` or with your own certificates (see `quorate docs \
-                 security`).",
+        advice: "Secure the cluster with `quorate init` (see `quorate docs deployment`), or with your own \
+                 certificates (see `quorate docs security`).",
         details: Vec::new(),
     })
 }

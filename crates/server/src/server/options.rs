@@ -28,8 +28,9 @@ pub struct StartOptions {
     /// until that replicator has loaded it.
     #[doc(hidden)]
     pub hosts_replicator: bool,
-    /// Accepts plaintext in addition to TLS on the client and peer ports, while a cluster moves to TLS. Meanwhile, a
-    /// member with a cluster secret does not enable authentication.
+    /// Accepts plaintext in addition to TLS on the peer port, while a cluster moves to TLS. A member with a cluster
+    /// secret also accepts it on the client port, and does not enable authentication. Any other member serves both
+    /// protocols only on a client port that is listed with both schemes.
     pub allow_plaintext: bool,
     /// Additional host names for the server certificate that is issued from a cluster secret.
     pub client_hosts: Vec<String>,

@@ -92,6 +92,34 @@ fn plaintext_member_moves_to_tls_in_two_steps() {
     assert!(second.needs_restart && second.needs_tls_peers);
     assert!(!second.member.options.allow_plaintext);
     assert_eq!(second.member.recovery_client().peers.len(), 2);
+
+    let forced = plan("--force", &file, &running(&first.environment.text, Some(&file))).unwrap();
+    assert!(second.needs_tls_clients && !first.needs_tls_clients);
+    assert!(forced.needs_tls_peers && !forced.needs_tls_clients);
+}
+
+#[test]
+fn member_with_tls_is_opened_only_by_force() {
+    let file = new_file();
+    let installed = plan("--name a", &file, &empty_host()).unwrap();
+    let own_certificates = running(
+        &format!("{PLAINTEXT}ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:2379\n"),
+        None,
+    );
+    let error = plan("", &file, &own_certificates).err().unwrap();
+    assert!(
+        error.contains("own certificates") && !error.contains("--allow-plaintext"),
+        "{error}"
+    );
+
+    for host in [
+        own_certificates,
+        running(&installed.environment.text, Some(&file)),
+    ] {
+        let error = plan("--allow-plaintext", &file, &host).err().unwrap();
+        assert!(error.contains("already uses TLS"), "{error}");
+        assert!(plan("--allow-plaintext --force", &file, &host).is_ok());
+    }
 }
 
 #[test]

@@ -95,12 +95,12 @@ impl fmt::Display for Wait {
             ),
             Self::Declared(declared) => write!(
                 f,
-                "no member has data; refusing to bootstrap an empty cluster because \
-                 `--initial-cluster-state existing`, `Config::join` or the backup location on {} indicates \
-                 that a cluster may already exist. If you expected existing data, check the data directory \
-                 path and mount, or {RUN_RECOVERY}. Otherwise, remove that setting to start an empty \
-                 cluster. With a cluster file, the cause is usually `--allow-plaintext`, or the `.state` \
-                 file that a member writes beside the cluster file when it joins",
+                "no member has data; refusing to bootstrap an empty cluster because an existing cluster is \
+                 expected by {}. If you expected existing data, check the data directory path and mount, or \
+                 {RUN_RECOVERY}. To start an empty cluster instead, remove whichever of these applies: the \
+                 `.state` file beside a cluster file, `--allow-plaintext` with a cluster file, \
+                 `--initial-cluster-state existing`, `Config::join`, or a backup location that is in use or \
+                 unreadable",
                 join_quoted(declared, ", ")
             ),
             Self::ForBackup(reason) => write!(

@@ -16,6 +16,7 @@ use quorate::timeouts::LOG_PERIOD;
 use quorate_kv::{AuthCommand, Caller, Command, Credentials, UserName};
 use tonic::Status;
 
+use crate::keyspace::allowlist::Authentication;
 use crate::keyspace::machine::Query;
 use crate::node::{Node, answer};
 use plan::{Goal, MARKER_PREFIX, Observed};
@@ -57,10 +58,12 @@ pub(crate) fn check_enabled(node: &Node) -> Result<(), Status> {
 
 /// Refuses a client's command that would undo the bootstrap, and orders revocations after it.
 pub(crate) async fn protect(node: &Node, command: &AuthCommand) -> Result<(), Status> {
-    if node.shared().authentication.is_none() {
+    let Some(authentication) = node.shared().authentication else {
         return Ok(());
-    }
-    if *command == AuthCommand::Disable {
+    };
+    // A member that allows plaintext lets root undo a premature end of the move to TLS. Any member that requires
+    // authentication enables it again, and serves no client until then.
+    if *command == AuthCommand::Disable && authentication == Authentication::Required {
         return Err(Status::failed_precondition(CANNOT_DISABLE));
     }
     if matches!(command, AuthCommand::RoleDelete { role } if role.as_str().starts_with(MARKER_PREFIX)) {
