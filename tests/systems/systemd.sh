@@ -315,6 +315,10 @@ moves_to_tls() {
         "$(quorate install cluster.conf --allow-plaintext 2>&1)"
     check_like "only the administrator is served" "^[1-9] plain$" "$(anonymous_code) $(admin_value)"
 
+    sed -i 's/^client-hosts =.*/client-hosts = db.example/' /etc/quorate/cluster.conf
+    check_like "an edit in place restarts the member" "Changed settings: client-hosts.*Started the service" \
+        "$(quorate install /etc/quorate/cluster.conf 2>&1)"
+
     systemctl stop quorate
     rm -r /var/lib/quorate
     check_like "a member without its data waits" "not ready yet" "$(quorate install cluster.conf 2>&1)"

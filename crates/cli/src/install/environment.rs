@@ -11,6 +11,8 @@ pub(super) struct Environment {
     pub(super) text: String,
     /// The variables that have been commented out.
     pub(super) replaced: Vec<String>,
+    /// The recorded settings of the cluster file that differ from the previous installation.
+    pub(super) changed: Vec<&'static str>,
 }
 
 impl Environment {
@@ -18,6 +20,7 @@ impl Environment {
         Self {
             text: text.to_owned(),
             replaced: Vec::new(),
+            changed: Vec::new(),
         }
     }
 
@@ -40,11 +43,31 @@ impl Environment {
             return;
         }
         self.unset(setting);
+        self.append(&format!("QUORATE_{setting}={value}"));
+    }
+
+    /// Records a setting of the cluster file in a comment. The installed file cannot tell what the member was started
+    /// with, because the operator may have edited it in place.
+    pub(super) fn record(&mut self, setting: &'static str, value: &str) {
+        let prefix = format!("# Recorded by quorate install: {setting} ");
+        let line = format!("{prefix}{value:?}");
+        match self.text.lines().find(|found| found.starts_with(&prefix)) {
+            Some(previous) if previous == line => {}
+            Some(previous) => {
+                self.text = self.text.replace(previous, &line);
+                self.changed.push(setting);
+            }
+            None => self.append(&line),
+        }
+    }
+
+    fn append(&mut self, line: &str) {
         // An unfinished last line would swallow the new one.
         while !self.text.is_empty() && (!self.text.ends_with('\n') || self.text.ends_with("\\\n")) {
             self.text.push('\n');
         }
-        self.text += &format!("QUORATE_{setting}={value}\n");
+        self.text += line;
+        self.text.push('\n');
     }
 
     /// Comments out a variable under both prefixes, including its continuation lines.

@@ -13,6 +13,7 @@ mod environment;
 mod host;
 mod plaintext_clients;
 mod plan;
+mod quorum;
 
 use crate::local_member::service;
 use anyhow::{Context, bail, ensure};
@@ -51,8 +52,8 @@ pub(crate) struct Options {
     /// Never bootstrap an empty cluster. Use this on new machines before `quorate recover`
     #[arg(long)]
     existing: bool,
-    /// Finish the move to TLS even if clients may still use plaintext. With --allow-plaintext, open a member that
-    /// already uses TLS
+    /// Install even if that may cost the quorum, lock out clients, or leave URL variables that override a new address.
+    /// With --allow-plaintext, open a member that already uses TLS
     #[arg(long)]
     force: bool,
 }
@@ -69,6 +70,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         host::check(&plan)?;
         if plan.needs_tls_clients {
             crate::block_on(plaintext_clients::check(&plan, &host))?;
+        }
+        if plan.needs_restart && host.is_ready && !options.force {
+            crate::block_on(quorum::check(&plan, &host))?;
         }
         anyhow::Ok((bytes, host, plan))
     };
@@ -90,6 +94,15 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     if !plan.environment.replaced.is_empty() {
         let names = plan.environment.replaced.join(", ");
         say(&format!("Replaced these settings in {}: {names}.", service::FILE))?;
+    }
+    if !plan.environment.changed.is_empty() {
+        say(&format!(
+            "Changed settings: {}.",
+            plan.environment.changed.join(", ")
+        ))?;
+    }
+    for name in &plan.removed {
+        say(&format!("This file removes member {name:?} from the cluster."))?;
     }
     if plan.needs_restart {
         say(&await_start(&host)?)?;
@@ -117,8 +130,9 @@ fn await_start(before: &Host) -> anyhow::Result<String> {
             bail!("the member failed to start, and systemd keeps retrying; {SEE_LOG}");
         }
 
-        // In a rolling restart, success tells the operator that the next member can be stopped.
-        let may_wait = !before.is_ready && started.elapsed() >= JOIN_PATIENCE;
+        // In a rolling restart, success tells the operator that the next member can be stopped. That also applies
+        // to a repeated command, which finds a member that has data but is not ready.
+        let may_wait = !before.is_ready && !before.has_data && started.elapsed() >= JOIN_PATIENCE;
         if may_wait && unit.is_waiting() {
             return Ok(format!(
                 "Started the service. The member is not ready yet: {}",
@@ -127,7 +141,8 @@ fn await_start(before: &Host) -> anyhow::Result<String> {
         }
         ensure!(
             started.elapsed() < START_TIMEOUT,
-            "the member is not ready after {START_TIMEOUT:?}, so do not restart other members yet; {SEE_LOG}"
+            "the member is not ready after {START_TIMEOUT:?}, so do not restart other members yet, but start any \
+             that are stopped; {SEE_LOG}"
         );
         std::thread::sleep(POLL_INTERVAL);
     }

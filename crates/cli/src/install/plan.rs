@@ -7,8 +7,10 @@ use crate::local_member::LocalMember;
 use crate::local_member::service::{self, ServiceEnvironment};
 use crate::{args, start};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_ctl::cluster_file::{ClusterFile, ListedMember};
+use quorate_ctl::cluster_file::{ClusterFile, ListedMember, client_port};
+use quorate_server::Url;
 use std::io::Write;
+use std::net::IpAddr;
 use std::path::Path;
 use tempfile::NamedTempFile;
 
@@ -21,6 +23,8 @@ pub(super) struct Plan {
     /// The member as it will run, except that it refers to `_copy`.
     pub(super) member: LocalMember,
     pub(super) needs_restart: bool,
+    /// The members of the installed file that the new one does not list.
+    pub(super) removed: Vec<String>,
     /// True if the member has data and is about to start without plaintext, so its peers must support TLS.
     pub(super) needs_tls_peers: bool,
     /// True if the member stops accepting plaintext, so no client may depend on it.
@@ -50,9 +54,15 @@ impl Plan {
             && current.setting("CLUSTER_FILE").is_none()
             && host.has_data
         {
-            check_present_addresses(listed, &current)?;
+            check_present_port(listed, &current)?;
         }
-        let environment = new_environment(options, &name, host);
+        let environment = new_environment(options, &file, &name, host);
+        if let Some(listed) = &listed
+            && environment.changed.contains(&ADDRESS)
+            && !options.force
+        {
+            check_new_address(listed, &current)?;
+        }
 
         let mut copy = NamedTempFile::new().context(NO_TEMPORARY_FILE)?;
         copy.write_all(bytes).context(NO_TEMPORARY_FILE)?;
@@ -75,10 +85,18 @@ impl Plan {
         let needs_restart = !host.is_ready || !can_reload || environment.text != host.environment;
         let url = file.settings.backup_url.as_deref();
         let previous_url = installed.and_then(|installed| installed.settings.backup_url.as_deref());
-        let backup = member.options.backup.as_ref().filter(|_| url != previous_url);
+        let is_new_url = url != previous_url || environment.changed.contains(&BACKUP_URL);
+        let backup = member.options.backup.as_ref().filter(|_| is_new_url);
+        let previous_names = installed
+            .into_iter()
+            .flat_map(ClusterFile::members)
+            .map(|member| member.name);
         let ends_plaintext = host.has_data && !options.allow_plaintext && !requires_tls(&current);
         Ok(Self {
             needs_restart,
+            removed: previous_names
+                .filter(|name| file.member(name).is_none())
+                .collect(),
             needs_tls_peers: ends_plaintext,
             needs_tls_clients: ends_plaintext && allows_plaintext(&current) && !options.force,
             new_backup_url: backup.map(|backup| backup.url()),
@@ -102,24 +120,29 @@ fn check_current_settings(
             service::FILE
         );
     }
-    let is_converted = host.is_ready && host.has_data && current.setting("CLUSTER_FILE").is_none();
-    if host.has_data && requires_tls(current) {
+    if !host.has_data || options.force {
+        return Ok(());
+    }
+    let has_cluster_file = current.setting("CLUSTER_FILE").is_some();
+    if requires_tls(current) {
         ensure!(
-            !options.allow_plaintext || options.force,
+            has_cluster_file,
+            "this member already uses TLS with its own certificates, and only a plaintext cluster can adopt a \
+             cluster file with rolling restarts; keep those certificates, or stop all members, remove the \
+             certificate settings from {}, and pass --force",
+            service::FILE
+        );
+        ensure!(
+            !options.allow_plaintext,
             "this member already uses TLS, and --allow-plaintext would open its ports to clients and peers without \
              a certificate; omit the flag, or add --force if you intend that"
         );
-        ensure!(
-            !is_converted || options.allow_plaintext,
-            "this member uses TLS with its own certificates, so a cluster file would lock out its peers and \
-             clients; keep those certificates, or stop all members and remove the certificate settings from {} first",
-            service::FILE
-        );
     }
     ensure!(
-        !is_converted || options.allow_plaintext,
-        "this machine runs a member without a cluster file, whose peers and clients would be locked out; install \
-         the file with --allow-plaintext on every machine first (see `quorate docs deployment`)"
+        has_cluster_file || options.allow_plaintext,
+        "this machine has the data of a member without a cluster file, whose peers and clients would be locked \
+         out; install the file with --allow-plaintext on every machine first (see `quorate docs deployment`). If \
+         nothing uses plaintext, for example after a restore, pass --force instead"
     );
     Ok(())
 }
@@ -145,14 +168,9 @@ fn allows_plaintext(current: &ServiceEnvironment) -> bool {
         .is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "true" | "t" | "1"))
 }
 
-/// The move to TLS must neither disconnect a member from its peers nor expose a plaintext port that was private.
-fn check_present_addresses(listed: &ListedMember, current: &ServiceEnvironment) -> anyhow::Result<()> {
-    let ListedMember {
-        name,
-        host,
-        peer_port,
-        ..
-    } = listed;
+/// The move to TLS must not disconnect a member from its peers.
+fn check_present_port(listed: &ListedMember, current: &ServiceEnvironment) -> anyhow::Result<()> {
+    let ListedMember { name, peer_port, .. } = listed;
     let peer_urls = current
         .setting("INITIAL_ADVERTISE_PEER_URLS")
         .or(current.setting("LISTEN_PEER_URLS"));
@@ -162,11 +180,29 @@ fn check_present_addresses(listed: &ListedMember, current: &ServiceEnvironment) 
          cluster file",
         service::FILE
     );
-    for setting in ["LISTEN_PEER_URLS", "LISTEN_CLIENT_URLS"] {
+    Ok(())
+}
+
+/// URL variables override the cluster file, so they would keep a member at its previous address.
+fn check_new_address(listed: &ListedMember, current: &ServiceEnvironment) -> anyhow::Result<()> {
+    for (setting, port) in [
+        ("LISTEN_PEER_URLS", listed.peer_port),
+        ("LISTEN_CLIENT_URLS", client_port(listed.peer_port)),
+        ("ADVERTISE_CLIENT_URLS", client_port(listed.peer_port)),
+    ] {
+        let Some(urls) = current.setting(setting) else {
+            continue;
+        };
+        let covers_address = |url: Url| {
+            let is_wildcard = url.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+            url.port() == port && (is_wildcard || url.host() == listed.host)
+        };
         ensure!(
-            current.setting(setting).is_some() || start::is_loopback_host(host),
-            "member {name:?} has a port that is open only on localhost, and --allow-plaintext would open it on \
-             {host} without authentication; set QUORATE_{setting} in {} to choose its addresses",
+            urls.split(',')
+                .any(|url| url.trim().parse().is_ok_and(covers_address)),
+            "the {setting} variable overrides the member's new address {}; update or remove it in {}, or pass \
+             --force to keep it",
+            Url::new(&listed.host, port).authority(),
             service::FILE
         );
     }
@@ -197,7 +233,7 @@ fn member_name(
         .with_context(|| format!("this machine has the data of member {name:?}"))
 }
 
-fn new_environment(options: &Options, name: &str, host: &Host) -> Environment {
+fn new_environment(options: &Options, file: &ClusterFile, name: &str, host: &Host) -> Environment {
     let mut environment = Environment::new(&host.environment);
     environment.adopt_cluster_file(CLUSTER_FILE);
     environment.set("NAME", name);
@@ -208,6 +244,15 @@ fn new_environment(options: &Options, name: &str, host: &Host) -> Environment {
     }
     if options.existing {
         environment.set("INITIAL_CLUSTER_STATE", "existing");
+    }
+
+    let settings = &file.settings;
+    let retention = settings.auto_compaction_retention.as_deref();
+    environment.record(BACKUP_URL, settings.backup_url.as_deref().unwrap_or_default());
+    environment.record("auto-compaction-retention", retention.unwrap_or_default());
+    environment.record("client-hosts", &settings.client_hosts.join(","));
+    if let Some(own) = file.member(name) {
+        environment.record(ADDRESS, &Url::new(own.host, own.peer_port).authority());
     }
     environment
 }
@@ -231,6 +276,8 @@ fn can_reload(installed: &ClusterFile, new: &ClusterFile, name: &str) -> bool {
     !has_moved && new.settings == installed.settings && new.secret.check_follows(&installed.secret).is_ok()
 }
 
+const ADDRESS: &str = "address";
+const BACKUP_URL: &str = "backup-url";
 const NO_TEMPORARY_FILE: &str = "cannot write a temporary file; set TMPDIR to a writable directory";
 
 #[cfg(test)]

@@ -151,3 +151,57 @@ fn conversion_that_would_break_the_member_is_refused() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn edit_of_the_installed_file_restarts_the_member_once() {
+    let mut file = new_file();
+    let first = plan("--name a", &file, &empty_host()).unwrap();
+    file.settings.backup_url = Some("/srv/backup".to_owned());
+    let edited = plan("", &file, &running(&first.environment.text, Some(&file))).unwrap();
+    assert!(edited.needs_restart && edited.new_backup_url.is_some());
+    assert_eq!(edited.environment.changed, ["backup-url"]);
+
+    let repeated = plan("", &file, &running(&edited.environment.text, Some(&file))).unwrap();
+    assert!(!repeated.needs_restart && repeated.environment.changed.is_empty());
+}
+
+#[test]
+fn removed_members_are_reported() {
+    let file = new_file();
+    let first = plan("--name a", &file, &empty_host()).unwrap();
+    let host = running(&first.environment.text, Some(&file));
+    let smaller = file_with("a=127.0.0.1", &file.secret);
+    assert_eq!(plan("", &smaller, &host).unwrap().removed, ["b"]);
+}
+
+#[test]
+fn variables_cannot_silently_override_a_new_address() {
+    let file = new_file();
+    let converted = plan("--force", &file, &running(PLAINTEXT, None)).unwrap();
+    let moved = file_with("a=127.0.0.2", &file.secret);
+    let listening_on = |host| {
+        let text = converted.environment.text.replace("//127.0.0.1", host);
+        running(&text, Some(&file))
+    };
+    let error = plan("", &moved, &listening_on("//127.0.0.1")).err().unwrap();
+    assert!(error.contains("LISTEN_PEER_URLS variable overrides"), "{error}");
+    for (flags, host) in [("--force", "//127.0.0.1"), ("", "//127.0.0.2"), ("", "//0.0.0.0")] {
+        assert!(plan(flags, &moved, &listening_on(host)).unwrap().needs_restart);
+    }
+}
+
+#[test]
+fn stopped_plaintext_member_skips_the_transition_only_by_force() {
+    let file = new_file();
+    let host = Host {
+        is_ready: false,
+        ..running(PLAINTEXT, None)
+    };
+    assert!(
+        plan("", &file, &host)
+            .err()
+            .unwrap()
+            .contains("would be locked out")
+    );
+    assert!(plan("--force", &file, &host).unwrap().needs_tls_peers);
+}

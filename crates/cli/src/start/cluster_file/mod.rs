@@ -85,6 +85,7 @@ impl Options {
         }
 
         let addresses = hosts.listen_addresses(&member.name, peer_url.host());
+        let is_private = is_loopback_host(peer_url.host()) && addresses.iter().all(IpAddr::is_loopback);
         for (flag, urls, port) in [
             ("listen-peer-urls", &mut member.listen_peer_urls, peer_url.port()),
             (
@@ -97,10 +98,10 @@ impl Options {
                 continue;
             }
             ensure!(
-                !self.cluster.allow_plaintext || !addresses.iter().any(IpAddr::is_unspecified),
-                "--allow-plaintext would accept unauthenticated connections on all interfaces, because {} does \
-                 not resolve to a network address of this machine; set --{flag} to the member's present URLs",
-                peer_url.host()
+                !self.cluster.allow_plaintext || is_private,
+                "--allow-plaintext could expose a port that has been open only on localhost to unauthenticated \
+                 clients; set --{flag} or QUORATE_{} to the member's present URLs",
+                flag.to_ascii_uppercase().replace('-', "_")
             );
             *urls = addresses
                 .iter()
@@ -167,8 +168,9 @@ impl Options {
         };
         ensure!(
             backup.backup_url.is_none() && backup.backup_key_file.is_none(),
-            "--backup-url and --backup-key-file cannot be combined with backup-url in {shown}; remove either \
-             the flags or that setting"
+            "--backup-url and --backup-key-file cannot be combined with backup-url in {shown}; to continue an \
+             existing backup, keep the flags and clear backup-url in the file. To use the cluster secret's backup \
+             key instead, set backup-url to an empty location and remove the flags"
         );
         backup.backup_url = Some(url.clone());
         backup.backup_key_file = Some(path.to_owned());
@@ -212,22 +214,27 @@ fn https(host: &str, port: u16) -> Url {
 }
 
 fn refuse_conflicts(given: &BTreeSet<String>) -> anyhow::Result<()> {
-    for (flags, reason) in [
-        (MEMBERSHIP_FLAGS, "the cluster file defines the members"),
+    let remove = "remove the conflicting flags or their environment variables";
+    for (flags, reason, advice) in [
+        // First, so that a member with its own CA is not told to remove any other flags.
         (
             CERTIFICATE_FLAGS,
             "all certificates are issued from the cluster secret",
+            "only a plaintext cluster can adopt a cluster file with rolling restarts. If the cluster already uses \
+             these certificates, keep them and do not use a cluster file, which would disconnect this member. \
+             Otherwise, remove the flags or their environment variables",
         ),
+        (MEMBERSHIP_FLAGS, "the cluster file defines the members", remove),
         (
             &["replicate-from"],
             "a live migration keeps etcd's users and client certificates",
+            remove,
         ),
     ] {
         let found = Vec::from_iter(flags.iter().copied().filter(|flag| given.contains(*flag)));
         if !found.is_empty() {
             bail!(
-                "--cluster-file cannot be combined with --{}, because {reason}; remove the conflicting flags or \
-                 their environment variables",
+                "--cluster-file cannot be combined with --{}, because {reason}; {advice}",
                 found.join(", --")
             );
         }

@@ -125,6 +125,11 @@ fn contradicting_flags_are_refused() {
             "--name a --backup-url s3://id:hunter2@bucket",
             "combined with backup-url",
         ),
+        ("--name a --backup-url /backups", "keep the flags"),
+        (
+            "--name a --members-file m --peer-auto-tls",
+            "only a plaintext cluster",
+        ),
         ("--name a --auto-compaction-mode revision", "is a duration"),
     ] {
         machine.assert_refused(flags, expected);
@@ -212,4 +217,16 @@ fn only_changes_that_need_a_restart_are_reported() {
     assert!(warnings_after(":2380", ":2390").ends_with("this member's address"));
     assert!(warnings_after("client-hosts =", "client-hosts = db").ends_with(": client-hosts"));
     assert!(warnings_after("retention =", "retention = soon").contains("not be able to restart"));
+}
+
+#[test]
+fn plaintext_beyond_loopback_requires_both_listen_flags() {
+    let machine = Machine::new();
+    machine.edit("127.0.0.1", "192.0.2.1");
+    let base = "--name a --allow-plaintext";
+    let peer = "--listen-peer-urls http://192.0.2.1:2380";
+    let client = "--listen-client-urls http://127.0.0.1:2379";
+    machine.assert_refused(&format!("{base} {peer}"), "QUORATE_LISTEN_CLIENT_URLS");
+    machine.assert_refused(&format!("{base} {client}"), "--listen-peer-urls");
+    assert!(machine.options(&format!("{base} {peer} {client}")).is_ok());
 }
