@@ -4,6 +4,7 @@ import http.client
 import json
 import shutil
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from launcher import CLIENT_PORT, TIMEOUT_SECONDS, Unanswered, encode
@@ -31,7 +32,7 @@ def test_revoked_credentials_are_rejected_by_every_member(secure: SecureCluster)
 def test_revoking_one_serial_ends_its_watch_and_keeps_other_certificates(secure: SecureCluster) -> None:
     (a,) = secure.bootstrap("a")
     first = client_of(a, secure.issue("app", "--prefix", "app/"))
-    listed = json.loads(secure.retry("credentials", "list", "-w", "json").stdout)
+    listed = secure.retry("credentials", "list", "-w", "json").json["certificates"]
     (serial,) = [entry["serial"] for entry in listed if entry["user"] == "app"]
     second = client_of(a, secure.issue("app", "--prefix", "app/", directory="second"))
 
@@ -97,3 +98,10 @@ def test_commands_need_only_one_file_or_variable(secure: SecureCluster) -> None:
     for command in commands:
         secure.retry(*command.split(), "--credentials", "only.conf")
         secure.retry(*command.split(), wrapper=["env", "QUORATE_CREDENTIALS=only.conf"])
+
+
+def test_revoke_prefers_the_cluster_file_and_refuses_foreign_credentials(secure: SecureCluster, foreign: Path) -> None:
+    secure.bootstrap("a")
+    assert "different clusters" in secure.refusal("credentials", "revoke", "root", "--credentials", foreign / "admin")
+    secure.retry("credentials", "revoke", "root")
+    assert "no certificates" in secure.retry("credentials", "revoke", "root", "--credentials", "admin").text

@@ -109,6 +109,22 @@ def test_retire_disconnects_a_client_only_if_forced(secure: SecureCluster) -> No
             watch.read()
 
 
+def test_retire_waits_for_a_periodic_client_to_use_its_new_credentials(secure: SecureCluster) -> None:
+    (a,) = secure.bootstrap("a")
+    old = client_of(a, secure.issue("billing", "--prefix", "app/"))
+    printed = secure.retry("secret", "rotate", "--cluster-file", "cluster.conf").text
+    assert "issue billing --cluster-file cluster.conf" in printed
+    assert "secret retire --cluster-file cluster.conf" in printed
+    secure.distribute()
+    secure.connect_as(secure.issue("root", directory="admin"))
+    new = client_of(a, secure.issue("billing", directory="renewed"))
+
+    secure.call(old, "kv/put", put_request("app/key"))
+    secure.wait("the client's name", lambda: "billing" in secure.refusal("secret", "retire"))
+    secure.call(new, "kv/put", put_request("app/key"))
+    secure.retry("secret", "retire")
+
+
 def test_backups_of_all_generations_restore_with_the_latest_file(secure: SecureCluster, foreign: Path) -> None:
     a, _, _ = secure.bootstrap(backup=True)
     old = shutil.copy(secure.file, secure.home / "old.conf")

@@ -7,7 +7,7 @@ use quorate_ctl::admin::Admin;
 use quorate_ctl::cluster_file::{self, ClusterFile};
 use quorate_ctl::credentials::{self, Credentials};
 use quorate_ctl::list;
-use quorate_tls::ClusterSecret;
+use quorate_ctl::output::shell_word;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ pub(crate) struct SecretFlags {
 pub(super) struct AdminFlags {
     #[command(flatten)]
     secret: SecretFlags,
-    /// Credentials file of an administrator, to use instead of the cluster file
+    /// Credentials file of an administrator, to use if there is no cluster file
     #[arg(long, value_name = "FILE", env = credentials::VARIABLE)]
     credentials: Option<PathBuf>,
 }
@@ -42,13 +42,25 @@ pub(crate) struct Session {
 }
 
 impl SecretFlags {
-    pub(crate) fn open(&self) -> anyhow::Result<(Session, ClusterSecret)> {
+    pub(crate) fn open(&self) -> anyhow::Result<(Session, ClusterFile)> {
         let path = self.cluster_file.clone().or_else(default_cluster_file);
         let path = path
             .context("found no cluster.conf in this directory; pass the cluster file with --cluster-file")?;
         let file = ClusterFile::read(&path)?;
         let session = self.session(&path, Credentials::for_operator(&file)?)?;
-        Ok((session, file.secret))
+        Ok((session, file))
+    }
+
+    /// Returns the flags that a suggested command needs to select the same cluster, each with a leading space.
+    pub(crate) fn to_arguments(&self) -> String {
+        let mut text = String::new();
+        if let Some(path) = &self.cluster_file {
+            text += &format!(" --cluster-file {}", shell_word(&path.to_string_lossy()));
+        }
+        if !self.endpoints.is_empty() {
+            text += &format!(" --endpoints {}", shell_word(&self.endpoints.join(",")));
+        }
+        text
     }
 
     fn session(&self, file: &Path, mut credentials: Credentials) -> anyhow::Result<Session> {
@@ -70,19 +82,20 @@ impl AdminFlags {
             return Ok(self.secret.open()?.0);
         };
         let credentials = Credentials::read(path)?;
-        if self.secret.cluster_file.is_none() {
+        if self.secret.cluster_file.is_none() && !Path::new(cluster_file::FILE_NAME).exists() {
             return self.secret.session(path, credentials);
         }
 
-        // Either value may come from a forgotten variable, which must not select the cluster.
-        let (session, secret) = self.secret.open()?;
+        // A forgotten variable must not select another cluster than `issue` would. The credentials only identify
+        // the cluster here, so they may have expired.
+        let (session, file) = self.secret.open()?;
         let issuer = credentials
             .certificate()
             .and_then(|certificate| certificate.secret_stage());
         ensure!(
-            issuer.is_some_and(|stage| stage.id == secret.stage().id),
-            "{} and {} belong to different clusters; set only one of --credentials (QUORATE_CREDENTIALS) and \
-             --cluster-file (QUORATE_CLUSTER_FILE)",
+            issuer.is_some_and(|stage| stage.id == file.secret.stage().id),
+            "{} and {} belong to different clusters; unset --credentials (QUORATE_CREDENTIALS) to use the cluster \
+             file, or run the command in another directory and without --cluster-file (QUORATE_CLUSTER_FILE)",
             path.display(),
             session.file.display()
         );

@@ -7,7 +7,7 @@ use super::survey::{Survey, WrongCopy};
 use anyhow::{Context, ensure};
 use clap::Args;
 use quorate_ctl::admin::Admin;
-use quorate_ctl::credentials::{Credentials, FILE_NAME, VARIABLE, format_expiry};
+use quorate_ctl::credentials::{Credentials, format_expiry};
 use quorate_ctl::moment;
 use quorate_ctl::output::{self, shell_word};
 use quorate_tls::{CertificateRecord, SecretStage};
@@ -47,7 +47,8 @@ enum Refusal {
 impl Issue {
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         let directory = self.directory()?;
-        let (session, secret) = self.cluster.open()?;
+        let (session, file) = self.cluster.open()?;
+        let secret = file.secret;
         let (pem, record) = secret.issue_client(&self.name, self.valid_for)?;
         let credentials = Credentials {
             endpoints: session.credentials.endpoints.clone(),
@@ -122,7 +123,7 @@ impl Issue {
             format!("  Serial:  {}", record.serial),
             format!("  Expires: {}", format_expiry(record.expires)),
             format!("  Roles:   {roles}"),
-            format!("\nFor quorate commands:\n  export {VARIABLE}={}", path(FILE_NAME)),
+            format!("\nFor quorate commands:\n  {}", super::export_command(directory)),
             format!(
                 "For etcd clients:\n  --cacert {} --cert {} --key {}",
                 path("ca.pem"),

@@ -11,10 +11,11 @@ use access::{AdminFlags, Session};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
-use quorate_ctl::credentials::{format_expiry, unix_now};
+use quorate_ctl::credentials::{FILE_NAME, VARIABLE, format_expiry, unix_now};
 use quorate_ctl::output;
 use records::State;
 use serde_json::json;
+use std::path::Path;
 
 /// The arguments of `quorate credentials`.
 #[derive(Args)]
@@ -66,6 +67,16 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             cluster,
         } => revoke(&cluster.open()?, &name, serial.as_deref()).await,
     }
+}
+
+/// Returns the shell command that selects the credentials in `directory`, also after a change of directory.
+pub(crate) fn export_command(directory: &Path) -> String {
+    let file = directory.join(FILE_NAME);
+    let file = std::path::absolute(&file).unwrap_or(file);
+    format!(
+        "export {VARIABLE}={}",
+        output::shell_word(&file.to_string_lossy())
+    )
 }
 
 async fn list(session: &Session, format: Output) -> anyhow::Result<()> {

@@ -32,12 +32,16 @@ pub(crate) struct Report {
 }
 
 /// A client certificate that is in use.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Client {
     pub(crate) user: String,
     pub(crate) serial: String,
     pub(crate) generation: Option<u32>,
     pub(crate) address: String,
+    pub(crate) connections: usize,
+    /// The seconds since the latest connection was opened. Unlike timestamps, ages are comparable between members.
+    pub(crate) handshake_age: f64,
 }
 
 /// The evidence that a copy of the cluster file is not the one that the cluster uses.

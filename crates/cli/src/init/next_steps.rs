@@ -1,9 +1,9 @@
 //! The instructions that `quorate init` prints.
 
 use super::{ADMIN_DIRECTORY, ADMIN_VALID_DAYS};
+use crate::credentials::export_command;
 use crate::start::is_loopback_host;
 use quorate_ctl::cluster_file::{ClusterFile, FILE_NAME, ListedMember};
-use quorate_ctl::credentials;
 use quorate_ctl::output::shell_word;
 use std::path::Path;
 
@@ -12,9 +12,8 @@ pub(super) fn text(file: &ClusterFile, directory: &Path) -> String {
     let word = |path: &Path| shell_word(&path.to_string_lossy());
     let path = word(&directory.join(FILE_NAME));
     let admin = directory.join(ADMIN_DIRECTORY);
-    let admin_file = word(&admin.join(credentials::FILE_NAME));
+    let export = export_command(&admin);
     let admin = word(&admin);
-    let variable = credentials::VARIABLE;
     let members = file.members();
     let table = table(&members);
     let start = start_step(&members, &path);
@@ -33,7 +32,7 @@ Created {admin}/, which contains the administrator's credentials (valid for {ADM
 Next steps:
 1. {start}
 2. Check the cluster:
-     export {variable}={admin_file}
+     {export}
      quorate status
 3. Issue credentials for each application:
      quorate credentials issue myapp --prefix /myapp/{file_flag}

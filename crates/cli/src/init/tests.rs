@@ -73,3 +73,11 @@ fn bad_input_is_named_and_writes_nothing() {
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
     }
 }
+
+#[test]
+fn exported_path_is_absolute() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = init(directory.path(), "a=localhost").unwrap();
+    let text = next_steps::text(&file, Path::new(".")).replace('\'', "");
+    assert!(text.contains("export QUORATE_CREDENTIALS=/"), "{text}");
+}

@@ -3,7 +3,7 @@
 //! Members accept each other if they are at most one stage apart. The file therefore advances only when every member
 //! has its present stage, after which the new file can be copied to the members in any order.
 
-use crate::credentials::survey::{Survey, WrongCopy};
+use crate::credentials::survey::{Client, Survey, WrongCopy};
 use quorate_tls::{CertificateRecord, SecretStage};
 use std::collections::BTreeSet;
 
@@ -28,6 +28,11 @@ pub(super) enum Blocker {
     NoResponse(String),
     #[error("member {0:?} is unreachable; start it, or remove it from the cluster file")]
     Unreachable(String),
+    #[error(
+        "member {0:?} is not in this file, so distributing the file would remove it; use a member's current \
+         cluster file, or finish removing the member first"
+    )]
+    Unlisted(String),
     #[error("member {0:?} runs without a cluster file; restart it with --cluster-file")]
     NoSecret(String),
     #[error("member {0:?} has an earlier version of the secret; copy the cluster file to it")]
@@ -38,7 +43,7 @@ pub(super) enum Blocker {
     UnknownClients(String),
     #[error(
         "user {user:?} at {address} still uses old credentials (serial {serial}); renew them with `quorate \
-         credentials issue` and restart the client, or revoke them"
+         credentials issue` and restart the client, or revoke them with `quorate credentials revoke --serial`"
     )]
     OldClient {
         user: String,
@@ -47,11 +52,16 @@ pub(super) enum Blocker {
     },
 }
 
-/// Decides a step for a cluster file at stage `file`.
+/// Decides a step for a cluster file that is at stage `file` and has the `listed` members.
 ///
 /// # Errors
 /// If the file is not the cluster's latest. Nothing overrides that, because members would reject the result.
-pub(super) fn decide(step: Step, file: SecretStage, survey: &Survey) -> Result<Decision, WrongCopy> {
+pub(super) fn decide(
+    step: Step,
+    file: SecretStage,
+    listed: &[String],
+    survey: &Survey,
+) -> Result<Decision, WrongCopy> {
     survey.check_copy(file)?;
     let mut blockers = member_blockers(file, survey);
     match (step, file.rotating) {
@@ -59,6 +69,11 @@ pub(super) fn decide(step: Step, file: SecretStage, survey: &Survey) -> Result<D
         (Step::Rotate, false) => {}
         (Step::Retire, true) => blockers.extend(client_blockers(file, survey)),
     }
+    let unlisted = survey
+        .members
+        .iter()
+        .filter(|member| !listed.contains(&member.name));
+    blockers.extend(unlisted.map(|member| Blocker::Unlisted(member.name.clone())));
     Ok(if blockers.is_empty() {
         Decision::Advance
     } else {
@@ -112,7 +127,7 @@ fn client_blockers(file: SecretStage, survey: &Survey) -> Vec<Blocker> {
         for client in report
             .clients
             .iter()
-            .filter(|client| client.generation == previous)
+            .filter(|client| client.generation == previous && !has_switched(client, survey))
         {
             blockers.push(Blocker::OldClient {
                 user: client.user.clone(),
@@ -124,11 +139,25 @@ fn client_blockers(file: SecretStage, survey: &Survey) -> Vec<Blocker> {
     blockers
 }
 
+/// True if the user has since connected with newer credentials. A member cannot see that on another member.
+fn has_switched(old: &Client, survey: &Survey) -> bool {
+    let mut clients = survey.reports().flat_map(|(_, report)| &report.clients);
+    old.connections == 0
+        && clients.any(|new| {
+            new.user == old.user && new.generation > old.generation && new.handshake_age < old.handshake_age
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::credentials::survey::Report;
     use crate::credentials::survey::tests::{rotating, stable, survey};
-    use crate::credentials::survey::{Client, Report};
+
+    /// Decides for a file that lists members "a" and "b".
+    fn decide(step: Step, file: SecretStage, survey: &Survey) -> Result<Decision, WrongCopy> {
+        super::decide(step, file, &["a".into(), "b".into()], survey)
+    }
 
     fn blocked(blocker: Blocker) -> Result<Decision, WrongCopy> {
         Ok(Decision::Blocked([blocker].into()))
@@ -204,6 +233,7 @@ mod tests {
             serial: generation.to_string(),
             generation: Some(generation),
             address: "::1".into(),
+            ..Client::default()
         };
         let expected = Blocker::OldClient {
             user: "app".into(),
@@ -214,6 +244,39 @@ mod tests {
             retire_with(|report| report.clients.extend([1, 2, 3].map(client))),
             blocked(expected)
         );
+    }
+
+    #[test]
+    fn copy_that_lacks_a_member_blocks() {
+        for (step, file) in [(Step::Rotate, stable(1)), (Step::Retire, rotating(2))] {
+            assert_eq!(
+                decide(step, file, &survey(&[Some(file); 3])),
+                blocked(Blocker::Unlisted("c".into()))
+            );
+        }
+    }
+
+    #[test]
+    fn idle_client_stops_blocking_when_another_member_sees_its_replacement() {
+        let client = |user: &str, generation, connections, handshake_age| Client {
+            user: user.into(),
+            generation: Some(generation),
+            connections,
+            handshake_age,
+            ..Client::default()
+        };
+        for (connections, user, age, advances) in [
+            (0, "app", 1.0, true),
+            (0, "app", 9.0, false),
+            (0, "other", 1.0, false),
+            (1, "app", 1.0, false),
+        ] {
+            let mut survey = survey(&[Some(rotating(2)); 2]);
+            survey.members[0].report.as_mut().unwrap().clients = vec![client("app", 1, connections, 5.0)];
+            survey.members[1].report.as_mut().unwrap().clients = vec![client(user, 2, 0, age)];
+            let decision = decide(Step::Retire, rotating(2), &survey);
+            assert_eq!(decision == Ok(Decision::Advance), advances, "{decision:?}");
+        }
     }
 
     #[test]

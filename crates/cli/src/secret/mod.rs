@@ -45,12 +45,15 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
         Action::Rotate(flags) => (Step::Rotate, flags),
         Action::Retire(flags) => (Step::Retire, flags),
     };
-    let (session, secret) = flags.cluster.open()?;
+    let (session, cluster) = flags.cluster.open()?;
+    let listed = Vec::from_iter(cluster.members().into_iter().map(|member| member.name));
+    let secret = cluster.secret;
+    let arguments = flags.cluster.to_arguments();
     let file = session.file.display();
     let survey = session.survey().await?;
     let unchanged = format!("{file} was not changed");
 
-    match decide(step, secret.stage(), &survey).context(unchanged.clone())? {
+    match decide(step, secret.stage(), &listed, &survey).context(unchanged.clone())? {
         Decision::Advance => {}
         Decision::Blocked(blockers) if flags.force => {
             output::print_to_stderr(&format!(
@@ -66,32 +69,51 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             if pending.is_empty() {
                 records::clean_up(&session, &survey).await;
             }
-            return output::print(&format!("{unchanged}: {}\n", progress(secret.stage(), &pending)));
+            return output::print(&format!(
+                "{unchanged}: {}\n",
+                progress(secret.stage(), &pending, &arguments)
+            ));
         }
     }
 
-    let (next, done, next_steps) = match step {
-        Step::Rotate => (secret.rotate()?, "Added a new secret to", AFTER_ROTATE),
-        Step::Retire => (secret.retire(), "Removed the old secret from", AFTER_RETIRE),
+    let (next, done) = match step {
+        Step::Rotate => (secret.rotate()?, "Added a new secret to"),
+        Step::Retire => (secret.retire(), "Removed the old secret from"),
     };
     // The list is advice, so a failure to fetch it does not prevent the step. It is fetched first because a member
     // may be reading this very file.
     let renewals = if survey.members.is_empty() {
         String::new()
     } else {
-        renewal_commands(&session, next.stage()).await.unwrap_or_default()
+        renewal_commands(&session, next.stage(), &arguments)
+            .await
+            .unwrap_or_default()
     };
     next.replace_in(&session.file)?;
+    let next_steps = final_steps(step, &arguments);
     output::print(&format!(
         "{done} {file}.\n\nNext steps:\n{DISTRIBUTE}{next_steps}{renewals}"
     ))
 }
 
-fn progress(stage: SecretStage, pending: &BTreeSet<Blocker>) -> String {
+fn final_steps(step: Step, arguments: &str) -> String {
+    let retire = format!("`quorate secret retire{arguments}`");
+    match step {
+        Step::Rotate => format!(
+            "  3. Issue new credentials for every client, and restart the clients with them.\n  \
+             4. Run {retire}. Until then, the old secret is still valid.\n"
+        ),
+        Step::Retire => {
+            format!("  3. Run {retire} again to confirm that no member accepts the old secret.\n")
+        }
+    }
+}
+
+fn progress(stage: SecretStage, pending: &BTreeSet<Blocker>, arguments: &str) -> String {
     let state = if stage.rotating {
-        "a rotation is already in progress. Finish it with `quorate secret retire`."
+        format!("a rotation is already in progress. Finish it with `quorate secret retire{arguments}`.")
     } else {
-        "it contains no old secret."
+        "it contains no old secret.".to_owned()
     };
     if pending.is_empty() {
         format!("{state}\nEvery member has {}.", stage.describe())
@@ -103,7 +125,7 @@ fn progress(stage: SecretStage, pending: &BTreeSet<Blocker>) -> String {
     }
 }
 
-async fn renewal_commands(session: &Session, stage: SecretStage) -> anyhow::Result<String> {
+async fn renewal_commands(session: &Session, stage: SecretStage, arguments: &str) -> anyhow::Result<String> {
     let records = records::fetch(session).await?;
     let users = users_to_renew(&records, stage.generation, unix_now());
     if users.is_empty() {
@@ -112,7 +134,10 @@ async fn renewal_commands(session: &Session, stage: SecretStage) -> anyhow::Resu
     let mut text = "\nThese users have no credentials from the new secret yet:\n".to_owned();
     for user in users {
         let directory = if user == "root" { " --output-dir admin" } else { "" };
-        text += &format!("  quorate credentials issue {}{directory}\n", shell_word(user));
+        text += &format!(
+            "  quorate credentials issue {}{directory}{arguments}\n",
+            shell_word(user)
+        );
     }
     Ok(text)
 }
@@ -129,9 +154,3 @@ const DISTRIBUTE: &str = concat!(
     "  2. Copy the file to every member, which reloads it without a restart.\n",
     "     With the Debian package, run `sudo quorate install FILE` there.\n",
 );
-const AFTER_ROTATE: &str = concat!(
-    "  3. Issue new credentials for every client, and restart the clients with them.\n",
-    "  4. Run `quorate secret retire`. Until then, the old secret is still valid.\n",
-);
-const AFTER_RETIRE: &str =
-    "  3. Run `quorate secret retire` again to confirm that no member accepts the old secret.\n";

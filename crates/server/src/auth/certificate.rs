@@ -88,6 +88,14 @@ impl CertificateCheck {
             .await;
     }
 
+    /// True if the local state lists a newer certificate of the same user.
+    pub(crate) fn has_replacement(&self) -> bool {
+        let allowlist = self.node.shared().allowlist.borrow();
+        self.registration
+            .as_ref()
+            .is_some_and(|registration| allowlist.has_replacement(registration))
+    }
+
     fn is_listed(&self, allowlist: &Allowlist) -> bool {
         self.registration
             .as_ref()

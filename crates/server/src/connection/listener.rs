@@ -193,7 +193,7 @@ impl Common {
                 return tracing::debug!(%peer, %error, "client connection closed before its first request");
             }
         };
-        let _tracked = self.settings.clients.track(&stream, peer);
+        let _tracked = self.settings.clients.track(&stream, peer, check.as_deref());
         let calls = Calls {
             handler: Arc::clone(&self.handler),
             account: Arc::clone(account),

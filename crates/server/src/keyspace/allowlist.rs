@@ -48,4 +48,15 @@ impl Allowlist {
     pub(crate) fn contains(&self, registration: &Registration) -> bool {
         self.0.contains(registration)
     }
+
+    /// True if the same user has a certificate that comes from a newer secret or expires later.
+    pub(crate) fn has_replacement(&self, registration: &Registration) -> bool {
+        let (user, own) = registration;
+        let is_same_user = |other: &&Registration| other.0 == *user;
+        let before = self.0.range(..registration).rev().take_while(is_same_user);
+        let after = self.0.range(registration..).take_while(is_same_user);
+        before
+            .chain(after)
+            .any(|(_, other)| (other.generation, other.expires) > (own.generation, own.expires))
+    }
 }

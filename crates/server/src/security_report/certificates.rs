@@ -30,6 +30,11 @@ pub(super) struct UsedCertificate {
     pub(super) address: IpAddr,
     pub(super) connections: usize,
     pub(super) last_seen: i64,
+    /// The seconds since the latest connection was opened.
+    pub(super) handshake_age: f64,
+    /// True if a newer certificate of the user was already registered at that time.
+    #[serde(skip)]
+    pub(super) had_replacement: bool,
 }
 
 impl Certificate {
@@ -80,13 +85,27 @@ impl UsedCertificate {
     /// True if an issued certificate was revoked or replaced, given the user's `registered` certificates.
     ///
     /// An open connection proves that a client still depends on the certificate, even if a newer one exists.
-    pub(super) fn is_revoked_or_reissued(&self, registered: &[CertificateRecord]) -> bool {
+    /// So does a connection that was opened after the reissue, until a replacement is `seen` later than it.
+    pub(super) fn is_revoked_or_reissued<'a>(
+        &self,
+        registered: &[CertificateRecord],
+        seen: impl IntoIterator<Item = &'a UsedCertificate>,
+    ) -> bool {
         let own = &self.certificate;
         let is_registered = registered.iter().any(|record| record.serial == own.serial);
-        let has_newer = registered
+        let replacements: Vec<&String> = registered
             .iter()
-            .any(|record| (Some(record.generation), record.expires) > (own.generation, own.expires));
-        !is_registered || (has_newer && self.connections == 0)
+            .filter(|record| (Some(record.generation), record.expires) > (own.generation, own.expires))
+            .map(|record| &record.serial)
+            .collect();
+        let is_replaced = if self.had_replacement {
+            seen.into_iter().any(|other| {
+                other.handshake_age < self.handshake_age && replacements.contains(&&other.certificate.serial)
+            })
+        } else {
+            !replacements.is_empty()
+        };
+        !is_registered || (is_replaced && self.connections == 0)
     }
 
     /// True if this certificate has no connection, and `other` is a newer one with the same name.
@@ -115,6 +134,8 @@ pub(super) mod tests {
             address: [10, 0, 0, 7].into(),
             connections: 0,
             last_seen: 0,
+            handshake_age: 5.0,
+            had_replacement: false,
         }
     }
 
@@ -146,15 +167,30 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn reissued_certificate_is_in_use_only_while_connected() {
+    fn certificate_presented_before_the_reissue_is_in_use_only_while_connected() {
         let mut old = used(10, Some(1));
-        assert!(!old.is_revoked_or_reissued(&[record(10, 1), record(5, 1)]));
-        assert!(old.is_revoked_or_reissued(&[record(10, 1), record(365, 1)]));
-        assert!(old.is_revoked_or_reissued(&[record(10, 1), record(5, 2)]));
+        assert!(!old.is_revoked_or_reissued(&[record(10, 1), record(5, 1)], []));
+        assert!(old.is_revoked_or_reissued(&[record(10, 1), record(365, 1)], []));
+        assert!(old.is_revoked_or_reissued(&[record(10, 1), record(5, 2)], []));
 
         old.connections = 1;
-        assert!(!old.is_revoked_or_reissued(&[record(10, 1), record(365, 1)]));
-        assert!(old.is_revoked_or_reissued(&[record(365, 1)]));
+        assert!(!old.is_revoked_or_reissued(&[record(10, 1), record(365, 1)], []));
+        assert!(old.is_revoked_or_reissued(&[record(365, 1)], []));
+    }
+
+    #[test]
+    fn certificate_presented_after_the_reissue_is_in_use_until_the_replacement_is_seen() {
+        let registered = [record(10, 1), record(365, 1)];
+        let mut old = used(10, Some(1));
+        old.had_replacement = true;
+        assert!(!old.is_revoked_or_reissued(&registered, [&old]));
+        assert!(old.is_revoked_or_reissued(&registered[1..], [&old]));
+
+        for (days, age, is_replaced) in [(365, 1.0, true), (365, 9.0, false), (400, 1.0, false)] {
+            let mut other = used(days, Some(1));
+            other.handshake_age = age;
+            assert_eq!(old.is_revoked_or_reissued(&registered, [&other]), is_replaced);
+        }
     }
 
     #[test]

@@ -32,7 +32,9 @@ pub(super) async fn certificates(
             Some(stage) if used.certificate.is_retired_at(stage) => true,
             Some(_) => registered(node, &used.certificate.user, deadline)
                 .await
-                .is_some_and(|records| used.is_revoked_or_reissued(&records)),
+                .is_some_and(|records| {
+                    used.is_revoked_or_reissued(&records, seen.iter().map(|(other, _)| other))
+                }),
             None => {
                 let is_replaced = seen
                     .iter()

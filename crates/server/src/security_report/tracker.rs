@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_tls::{ShownChain, Stream};
@@ -9,6 +10,7 @@ use quorate_tls::{ShownChain, Stream};
 use super::certificates::{Certificate, UsedCertificate};
 use super::now;
 use super::recent::RecentClients;
+use crate::auth::CertificateCheck;
 
 /// The clients of one member.
 #[derive(Default)]
@@ -21,6 +23,8 @@ pub(crate) struct ClientTracker {
 struct Handshake {
     address: IpAddr,
     chain: Arc<ShownChain>,
+    time: Instant,
+    had_replacement: bool,
 }
 
 /// Counts as an open connection until it is dropped.
@@ -36,14 +40,24 @@ enum Key {
 
 impl ClientTracker {
     /// Records a connection. Ignores a TLS client that has no certificate, or an operator certificate.
-    pub(crate) fn track(&self, stream: &Stream, peer: SocketAddr) -> Option<TrackedConnection<'_>> {
+    pub(crate) fn track(
+        &self,
+        stream: &Stream,
+        peer: SocketAddr,
+        check: Option<&CertificateCheck>,
+    ) -> Option<TrackedConnection<'_>> {
         let address = peer.ip().to_canonical();
         let key = if matches!(stream, Stream::Plain(_)) {
             Key::Plaintext(self.plaintext.lock().connect(address, (), now()))
         } else {
             let certificate = Arc::new(Certificate::of(&stream.peer_certificate()?)?);
             let chain = Arc::new(stream.shown_chain()?);
-            let handshake = Handshake { address, chain };
+            let handshake = Handshake {
+                address,
+                chain,
+                time: Instant::now(),
+                had_replacement: check.is_some_and(CertificateCheck::has_replacement),
+            };
             let mut table = self.certificates.lock();
             Key::Certificate(table.connect(certificate, handshake, now()))
         };
@@ -54,12 +68,15 @@ impl ClientTracker {
     pub(super) fn certificates(&self, now: i64) -> Vec<(UsedCertificate, Arc<ShownChain>)> {
         let mut table = self.certificates.lock();
         table.forget(|certificate, entry| now - entry.last_seen > certificate.retention_seconds());
+        let instant = Instant::now();
         let entries = table.iter().map(|(certificate, entry)| {
             let used = UsedCertificate {
                 certificate: Certificate::clone(certificate),
                 address: entry.latest.address,
                 connections: entry.connections,
                 last_seen: entry.last_seen,
+                handshake_age: (instant - entry.latest.time).as_secs_f64(),
+                had_replacement: entry.latest.had_replacement,
             };
             (used, Arc::clone(&entry.latest.chain))
         });

@@ -53,7 +53,7 @@ impl Facts {
         expiring.sort_by_key(|used| used.certificate.expires);
         let advice = if expiring.first()?.certificate.generation.is_some() {
             "Run `quorate credentials issue USER`, and restart the client with the new credentials. If the \
-             client is no longer needed, run `quorate credentials revoke USER`."
+             certificate is no longer needed, run `quorate credentials revoke USER --serial SERIAL`."
         } else {
             "Renew the certificate, and make sure that the client reconnects with the new one."
         };
