@@ -288,11 +288,14 @@ impl Connector for Dialer {
         self.request_timeout
     }
 
-    fn login_flags(&self) -> &'static str {
+    fn login_flags(&self) -> (&'static str, &'static str) {
         if self.is_in_server {
-            "--replicate-user and --replicate-password-file, or --replicate-cert,"
+            (
+                "--replicate-user and --replicate-password-file",
+                "--replicate-cert",
+            )
         } else {
-            "--user or --cert"
+            ("--user", "--cert")
         }
     }
 }

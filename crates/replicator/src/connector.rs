@@ -36,8 +36,8 @@ pub trait Connector {
     /// Returns the timeout of one request.
     fn request_timeout(&self) -> Duration;
 
-    /// Returns the flags that set the credentials, for error messages.
-    fn login_flags(&self) -> &'static str;
+    /// Returns the flags that set a password and a certificate, for error messages.
+    fn login_flags(&self) -> (&'static str, &'static str);
 
     /// Returns the TLS settings, which include any client certificate.
     fn tls(&self) -> Option<&quorate_tls::Connector> {

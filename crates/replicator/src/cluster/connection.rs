@@ -153,15 +153,15 @@ impl Cluster {
                 outcome => return outcome,
             }
         }
-        let flags = self.connector.login_flags();
+        let (password, certificate) = self.connector.login_flags();
         let remedy = if reason.contains(EtcdError::AuthFailed.message()) {
-            "check the name and password, and use"
+            format!("check the user name and password in {password}")
         } else {
-            "use"
+            format!("use {password} or {certificate} to authenticate as a user with the root role")
         };
         Err(Error::Login {
             side: self.side,
-            reason: format!("{reason}; {remedy} {flags} to authenticate as a user with the root role"),
+            reason: format!("{reason}; {remedy}"),
         })
     }
 

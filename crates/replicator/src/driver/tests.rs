@@ -50,7 +50,7 @@ impl Connector for Unresponsive {
         Duration::from_secs(1)
     }
 
-    fn login_flags(&self) -> &'static str {
-        "--user"
+    fn login_flags(&self) -> (&'static str, &'static str) {
+        ("--user", "--cert")
     }
 }
