@@ -15,8 +15,9 @@ FOREIGN = "another cluster"
 
 @pytest.mark.quick
 def test_init_creates_private_files_and_never_overwrites_them(secure: SecureCluster) -> None:
-    (a,) = secure.enlist("a")
-    steps = secure.run("init", member_line(a), wrapper=["sh", "-c", 'umask 0; exec "$@"', "-"]).text
+    # A loopback address would omit the steps for other machines. `init` does not contact the member.
+    member = "a=192.0.2.1"
+    steps = secure.run("init", member, wrapper=["sh", "-c", 'umask 0; exec "$@"', "-"]).text
     for words in ("quorate start", "quorate install", "QUORATE_CREDENTIALS", "offline"):
         assert words in steps
     assert "\nauto-compaction-retention = 24h\n" in secure.file.read_text()
@@ -24,11 +25,11 @@ def test_init_creates_private_files_and_never_overwrites_them(secure: SecureClus
     assert [path.stat().st_mode & 0o777 for path in private] == [0o600] * 3
 
     before = [path.read_bytes() for path in private]
-    assert "cluster.conf" in secure.refusal("init", member_line(a))
+    assert "cluster.conf" in secure.refusal("init", member)
     assert [path.read_bytes() for path in private] == before
 
     secure.file.unlink()
-    assert "admin" in secure.refusal("init", member_line(a))
+    assert "admin" in secure.refusal("init", member)
     assert not secure.file.exists()
     assert [path.read_bytes() for path in private[1:]] == before[1:]
 
@@ -39,7 +40,7 @@ def test_init_creates_private_files_and_never_overwrites_them(secure: SecureClus
     [
         ("a=127.0.0.7 b=127.0.0.7", "127.0.0.7"),
         ("a=127.0.0.7 b=127.0.0.7:2380", "127.0.0.7"),
-        ("a=127.0.0.7:2380 b=127.0.0.7:2381", "2380"),
+        ("a=127.0.0.7:2380 b=127.0.0.7:2381 c=127.0.0.8", "2380"),
         ("twin=127.0.0.7 twin=127.0.0.8", "twin"),
         ("a=127.0.0.7:99999", "99999"),
     ],
