@@ -21,6 +21,7 @@ def test_revoked_credentials_are_rejected_by_every_member(secure: SecureCluster)
     secure.retry("credentials", "revoke", "app")
     for node in nodes:
         secure.wait_for_rejection(client_of(node, app), "revoked")
+    secure.wait("the reason in the status", lambda: "revoked" in secure.refusal("status", "--credentials", app))
 
     # Neither new credentials for the same user nor a restart may make the old ones valid again.
     replacement = secure.issue("app", "--prefix", "app/", directory="replacement")

@@ -83,12 +83,20 @@ def test_total_loss_is_recovered_from_cluster_file_and_backup(secure: SecureClus
 
     (cluster_id,) = secure.writer.revisions
     secure.writer.kept_until[cluster_id] = revision
-    secure.run("recover", "--data-dir", nodes[-1].data, "--yes")
+    assert "credentials are restored too" in secure.run("recover", "--data-dir", nodes[-1].data, "--yes").text
     secure.connect_as(secure.issue("root", directory="admin"))
     secure.verify()
     secure.call(client_of(nodes[0], valid), "kv/put", put_request("app/key"))
     secure.wait_for_rejection(client_of(nodes[0], revoked), "revoked")
     secure.wait_for_backup(secure.write(nodes[0]))
+
+
+def test_incomplete_first_start_is_not_reported_as_data_loss(secure: SecureCluster) -> None:
+    a, b, _ = secure.prepare()
+    for node in (a, b):
+        secure.start(node)
+
+    secure.wait("the advice", lambda: "Start every member" in secure.refusal("status", "--data-dir", a.data))
 
 
 def edit(secure: SecureCluster, old: str, new: str) -> None:

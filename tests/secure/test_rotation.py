@@ -103,6 +103,7 @@ def test_retire_disconnects_a_client_only_if_forced(secure: SecureCluster) -> No
         assert json.loads(watch.readline())["result"]["events"]
 
         secure.run("secret", "retire", "--force")
+        assert "may still accept the old secret" in secure.refusal("secret", "retire")
         secure.distribute()
         # If the watch stays open, this raises TimeoutError.
         with suppress(http.client.IncompleteRead, ConnectionError):
@@ -123,6 +124,15 @@ def test_retire_waits_for_a_periodic_client_to_use_its_new_credentials(secure: S
     secure.wait("the client's name", lambda: "billing" in secure.refusal("secret", "retire"))
     secure.call(new, "kv/put", put_request("app/key"))
     secure.retry("secret", "retire")
+
+
+def test_renewal_from_the_old_secret_does_not_hide_a_client(secure: SecureCluster) -> None:
+    (a,) = secure.bootstrap("a")
+    secure.call(client_of(a, secure.issue("billing", "--prefix", "app/")), "kv/put", put_request("app/key"))
+    secure.issue("billing", "--valid-for", "400d")
+    rotate(secure)
+
+    secure.wait("the client's name", lambda: "billing" in secure.refusal("secret", "retire"))
 
 
 def test_backups_of_all_generations_restore_with_the_latest_file(secure: SecureCluster, foreign: Path) -> None:

@@ -109,7 +109,12 @@ async fn public_view(
         body("/readyz/linearizable_read")
     );
 
-    let mut view = Some(field(&health?, "verdict"))
+    let health = health?;
+    // A member that rejects the client certificate answers every request with the reason.
+    if let Value::String(refusal) = field(&health, "message") {
+        return Err(anyhow!(refusal));
+    }
+    let mut view = Some(field(&health, "verdict"))
         .filter(Value::is_object)
         .context("the server does not report Quorate's health status")?;
     view["version"] = field(&version.unwrap_or_default(), "quorate");

@@ -165,18 +165,20 @@ async fn dialer_falls_back_only_if_allowed_and_the_peer_lacks_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn managed_members_find_each_other_during_the_transition() {
-    let mut cluster = Cluster::prepare(2, 2, |config| config);
-    let list = format!("a={}\nb={}", cluster.address(1), cluster.address(2));
+    let mut cluster = Cluster::prepare(3, 3, |config| config);
+    let [a, b, c] = [1, 2, 3].map(|node| cluster.address(node));
+    let list = format!("a={a}\nb={b}\nc={c}");
     let start = async |name: &str, config: Config| {
         let managed = Managed::new(name, list.parse().unwrap());
         let started = tokio::time::timeout(TIMEOUT, managed.start(&config, Typed::<Journal>::default));
         started.await.unwrap().unwrap()
     };
-    let (a, b) = tokio::join!(
+    let (a, b, c) = tokio::join!(
         start("a", transitional(cluster.config(1))),
-        start("b", cluster.config(2))
+        start("b", cluster.config(2)),
+        start("c", cluster.config(3))
     );
-    cluster.nodes.extend([(1, a), (2, b)]);
+    cluster.nodes.extend([(1, a), (2, b), (3, c)]);
     cluster.write(1, 1).await;
     cluster.all_hold(&[1]).await;
 }

@@ -161,6 +161,9 @@ impl Recovery<'_> {
             self.options,
             &show::plan(&self.plan, &self.survey, &self.settings, target.as_deref()),
         );
+        if self.restores_credentials() {
+            say(self.options, RESTORED_CREDENTIALS);
+        }
         if self.options.dry_run {
             let ending = Ending::new(Kind::Planned, "This was a dry run, so nothing was changed.");
             return Ok(ending.suggest("To execute the plan", self.options.repeated_with("")));
@@ -224,6 +227,12 @@ impl Recovery<'_> {
             restored.with_context(|| format!("cannot restore from {}", show::label(&rebuild.source.id)))?,
         );
         Ok(())
+    }
+
+    /// True if the plan takes the list of valid client certificates from a backup.
+    fn restores_credentials(&self) -> bool {
+        let source = self.plan.rebuild().map(|rebuild| &rebuild.source.id);
+        self.member.cluster_secret().is_some() && source.is_some_and(|id| !matches!(id, SourceId::Member(..)))
     }
 
     fn must_watch_backup(&self) -> bool {
@@ -335,3 +344,6 @@ const MAX_SURVEY_AGE: Duration = Duration::from_secs(2);
 const REPEATED: &str = "
 The same command has already created this cluster, so the plan only completes that recovery.
 To discard the writes since then, add --start-over.";
+const RESTORED_CREDENTIALS: &str = "
+Client credentials are restored too. Those issued after the restore point stop working, and those revoked since then
+work again. Afterwards, check `quorate credentials list`, and repeat any `issue` or `revoke` commands.";

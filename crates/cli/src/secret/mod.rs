@@ -69,10 +69,14 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
             if pending.is_empty() {
                 records::clean_up(&session, &survey).await;
             }
-            return output::print(&format!(
-                "{unchanged}: {}\n",
-                progress(secret.stage(), &pending, &arguments)
-            ));
+            let progress = progress(secret.stage(), &pending, &arguments);
+            output::print(&format!("{unchanged}: {progress}\n"))?;
+            if step == Step::Retire && !pending.is_empty() {
+                bail!(
+                    "a member may still accept the old secret; fix the problems above, and repeat this command"
+                );
+            }
+            return Ok(());
         }
     }
 

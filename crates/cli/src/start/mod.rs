@@ -24,7 +24,8 @@ mod unserved;
 mod values;
 
 pub(crate) use cluster_file::{
-    DEFAULT_RETENTION, check_cluster_file, check_shared_settings, is_loopback_host, local_name,
+    DEFAULT_RETENTION, awaits_bootstrap, check_cluster_file, check_shared_settings, is_loopback_host,
+    local_name,
 };
 
 use crate::logging;

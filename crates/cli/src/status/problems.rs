@@ -84,6 +84,20 @@ pub(super) fn list(evidence: &Evidence, members: &[Member]) -> Vec<Problem> {
         for (purpose, command) in next_commands(&evidence.survey, &evidence.local_flags) {
             problem.commands.push(Suggestion { purpose, command });
         }
+        let is_new = evidence
+            .local
+            .as_ref()
+            .is_some_and(|local| crate::start::awaits_bootstrap(&local.config));
+        if is_new && problem.is_any_of(&[Cause::NoData]) {
+            problem = Problem {
+                advice: START_ALL_MEMBERS.to_owned(),
+                ..Problem::new(
+                    Cause::NoData,
+                    None,
+                    "this member has never joined a cluster".to_owned(),
+                )
+            };
+        }
         problems.insert(0, problem);
     } else if is_unexplained {
         let text = "no member could confirm that the cluster has a leader with a quorum".to_owned();
@@ -167,6 +181,8 @@ const KNOWN_TO_SOME: [Cause; 3] = [
 ];
 
 /// `quorate recover` waits longer for the backup than this command can.
+const START_ALL_MEMBERS: &str =
+    "Start every member in the cluster file. A new cluster forms when all are running.";
 const BACKUP_UNREAD: &str =
     "no reachable member has usable data, and the continuous backup could not be examined";
 

@@ -30,9 +30,13 @@ pub(super) async fn certificates(
         }
         let is_obsolete = match acceptor.secret_stage() {
             Some(stage) if used.certificate.is_retired_at(stage) => true,
-            Some(_) => registered(node, &used.certificate.user, deadline)
+            Some(stage) => registered(node, &used.certificate.user, deadline)
                 .await
-                .is_some_and(|records| {
+                .is_some_and(|mut records| {
+                    // A certificate from the old secret is no replacement, because it is about to be retired too.
+                    records.retain(|it| {
+                        it.generation >= stage.generation || it.serial == used.certificate.serial
+                    });
                     used.is_revoked_or_reissued(&records, seen.iter().map(|(other, _)| other))
                 }),
             None => {

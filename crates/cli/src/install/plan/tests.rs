@@ -2,7 +2,7 @@ use super::*;
 use quorate_ctl::cluster_file::{Settings, parse_members};
 use quorate_tls::ClusterSecret;
 
-const MEMBERS: &str = "a=127.0.0.1\nb=192.0.2.2";
+const MEMBERS: &str = "a=127.0.0.1\nb=192.0.2.2\nc=192.0.2.3";
 const PLAINTEXT: &str = "ETCD_NAME=a\nQUORATE_MEMBERS_FILE=/members\nETCD_INITIAL_CLUSTER_STATE=existing\n\
     ETCD_LISTEN_PEER_URLS=http://127.0.0.1:2380\nETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379\n";
 
@@ -91,7 +91,7 @@ fn plaintext_member_moves_to_tls_in_two_steps() {
     let second = plan("", &file, &running(&first.environment.text, Some(&file))).unwrap();
     assert!(second.needs_restart && second.needs_tls_peers);
     assert!(!second.member.options.allow_plaintext);
-    assert_eq!(second.member.recovery_client().peers.len(), 2);
+    assert_eq!(second.member.recovery_client().peers.len(), 3);
 
     let forced = plan("--force", &file, &running(&first.environment.text, Some(&file))).unwrap();
     assert!(second.needs_tls_clients && !first.needs_tls_clients);
@@ -171,7 +171,7 @@ fn removed_members_are_reported() {
     let first = plan("--name a", &file, &empty_host()).unwrap();
     let host = running(&first.environment.text, Some(&file));
     let smaller = file_with("a=127.0.0.1", &file.secret);
-    assert_eq!(plan("", &smaller, &host).unwrap().removed, ["b"]);
+    assert_eq!(plan("", &smaller, &host).unwrap().removed, ["b", "c"]);
 }
 
 #[test]

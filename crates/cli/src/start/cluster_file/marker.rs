@@ -5,7 +5,7 @@
 
 use anyhow::Context;
 use quorate_ctl::cluster_file::ClusterFile;
-use quorate_server::Url;
+use quorate_server::{ClusterState, ServerConfig, Url};
 use quorate_tls::SecretStage;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -29,6 +29,14 @@ pub(crate) fn check_cluster_file(cluster_file: &Path, file: &ClusterFile, name: 
         );
     }
     Ok(())
+}
+
+/// True if a member with a cluster file has never joined, and may bootstrap a new cluster.
+pub(crate) fn awaits_bootstrap(config: &ServerConfig) -> bool {
+    let has_never_joined = config
+        .cluster_secret()
+        .is_some_and(|file| matches!(Marker::read(&path(file, &config.name)), Ok(None)));
+    has_never_joined && config.initial_cluster_state == ClusterState::New
 }
 
 pub(super) fn path(cluster_file: &Path, name: &str) -> PathBuf {

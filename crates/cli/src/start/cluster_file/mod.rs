@@ -12,7 +12,7 @@ mod running;
 mod tests;
 
 pub(crate) use addresses::{is_loopback_host, local_name};
-pub(crate) use marker::check_cluster_file;
+pub(crate) use marker::{awaits_bootstrap, check_cluster_file};
 pub(super) use running::{Phase, follow, follow_server, open_process, record_join};
 
 use super::{Options, values};
@@ -48,7 +48,7 @@ impl Options {
             return Ok(());
         };
         refuse_conflicts(given)?;
-        let file = ClusterFile::read(&path)?;
+        let file = ClusterFile::read(&path).context("--cluster-file")?;
         let shown = path.display();
         check_shared_settings(&file.settings).with_context(|| format!("invalid cluster file {shown}"))?;
 
