@@ -155,7 +155,7 @@ impl Cluster {
         }
         let (password, certificate) = self.connector.login_flags();
         let remedy = if reason.contains(EtcdError::AuthFailed.message()) {
-            format!("check the user name and password in {password}")
+            format!("check the user name and password in {password}, and use a user with the root role")
         } else {
             format!("use {password} or {certificate} to authenticate as a user with the root role")
         };
