@@ -164,13 +164,28 @@ start_etcd() {
     client auth enable
 }
 
+start_watcher() { launch watcher "${application[@]}" --endpoints "$urls" watch --prefix written/ --rev "$1"; }
+
+# A restart of etcd 3.4 sometimes ends a watch with one of these errors, also without Quorate. This is called only after
+# such restarts. The watch must survive everything else, including cutovers and rollbacks.
+resume_watcher_after_etcd_restarts() {
+    local key revision
+    [ -v 'running[watcher]' ] && grep -q 'missing content-type\|etcdserver: no leader' "$scratch/watcher.err" || return 0
+    finish watcher
+    cat "$scratch/watcher" >>"$scratch/earlier-events"
+    rm "$scratch"/watcher{,.err}
+    key=$(grep ^written/ "$scratch/earlier-events" | tail -1)
+    revision=$(client get "$key" -w fields | sed -n 's/^"ModRevision" : //p')
+    start_watcher $((revision + 1))
+}
+
 start_clients() {
     local machine=1
     lease=$(client lease grant 3000 | cut -d' ' -f2)
     client put kept yes --lease "$lease" >/dev/null
-    touch "$scratch/acknowledged"
+    touch "$scratch"/{acknowledged,earlier-events}
     systemctl start my-service
-    launch watcher "${application[@]}" --endpoints "$urls" watch --prefix written/ --rev 1
+    start_watcher 1
     launch holder "${application[@]}" --endpoints "$urls" lock --ttl 30 mutex
     serves "at first" etcd
 }
@@ -183,11 +198,13 @@ evaluate_and_prepare() {
     section "Live migration" 2
     shows 2
     serves "behind the proxies" etcd
+    resume_watcher_after_etcd_restarts
 }
 
 cancel() {
     section "Canceling a live migration"
     serves "after canceling" etcd
+    resume_watcher_after_etcd_restarts
     check "canceling leaves no settings behind" "" "$(grep -rl '^[^#]' "$scratch"/[123]/etc | grep -v default/etcd)"
 }
 
@@ -227,6 +244,7 @@ lost_quorate() {
     kill -CONT "${running[my-service]}"
     section "Troubleshooting a live migration" 1
     serves "after the forced rollback" etcd
+    check "the watch has survived" "" "$(grep canceled "$scratch/watcher.err")"
     cancel
 }
 
@@ -247,12 +265,13 @@ finished_migration() {
     serves "after finishing" quorate start
 }
 
-missed_events() { grep ^written/ "$scratch/watcher" | sort | comm -13 - "$scratch/expected"; }
+seen_events() { grep -h ^written/ "$scratch"/{earlier-events,watcher} | sort; }
+missed_events() { seen_events | comm -13 - "$scratch/expected"; }
 
 check_connected_clients() {
     await "" missed_events
-    check "one watch has seen every write" "" "$(missed_events)"
-    check "it has seen none twice" "" "$(grep ^written/ "$scratch/watcher" | sort | uniq -d)"
+    check "the watcher has seen every write $(<"$scratch/watcher.err")" "" "$(missed_events)"
+    check "it has seen none twice" "" "$(seen_events | uniq -d)"
     check_like "the lock is still held" "^$(head -1 "$scratch/holder") mutex/" "$(client get --prefix mutex --keys-only) $(<"$scratch/holder")"
     finish watcher TERM
     finish holder TERM
