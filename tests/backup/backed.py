@@ -85,14 +85,6 @@ class BackedCluster(Cluster):
     def variables(self) -> dict[str, str]:
         return self.store.environment | self.environment
 
-    def move_leader(self, node: Node) -> None:
-        def leads() -> bool:
-            if (leader := self.leader()) is not node:
-                leader.call("maintenance/transfer-leadership", {"targetID": node.status()["header"]["member_id"]})
-            return leader is node
-
-        self.wait(f"{node.name} to lead", leads)
-
     def put(self, key: str, value: str | bytes = "value") -> int:
         body = {"key": encode(key), "value": encode(value)}
         return int(self.call(self.leader(), "kv/put", body)["header"]["revision"])

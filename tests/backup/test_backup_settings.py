@@ -33,7 +33,7 @@ def test_shorter_retention_applies_only_when_all_members_agree(scenario: Scenari
     first, second, third = cluster.bootstrap("abc")
     cluster.flags = ["--backup-retention", "2s"]
     restart(cluster, first)
-    cluster.move_leader(first)
+    cluster.transfer_leadership(first)
     for node in cluster.listed:
         assert_reports(cluster, node, "retention is 2s", "7days")
     write_objects(cluster, 1)
@@ -67,9 +67,9 @@ def test_follower_with_different_settings_is_reported(scenario: Scenario) -> Non
     ):
         cluster.url = url
         cluster.key = key
-        cluster.move_leader(leader)
+        cluster.transfer_leadership(leader)
         restart(cluster, follower)
-        cluster.move_leader(leader)
+        cluster.transfer_leadership(leader)
 
         def is_reported(words: str = words) -> bool:
             return words in leader.probe("/health?verbose")[1]

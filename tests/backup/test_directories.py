@@ -41,13 +41,13 @@ def test_unshared_directories_are_reported(scenario: Scenario) -> None:
     first = cluster.put("first")
     owner = cluster.wait("a backup", lambda: next((node for node in nodes if folders[node].names()), None))
     cluster.url = folders[owner].url
-    cluster.move_leader(owner)
+    cluster.transfer_leadership(owner)
     cluster.wait_for_backup()
     others = [node for node in nodes if node is not owner]
     for other in others:
         cluster.wait(f"{other.name} to miss the backup", partial(reports, other, "cannot access the backup"))
     for other in others:
-        cluster.move_leader(other)
+        cluster.transfer_leadership(other)
         cluster.wait(f"{other.name} to refuse its folder", partial(reports, other, "to start a new backup"))
         for node in nodes:
             assert_reports(cluster, node, "is empty", "the same backup volume on all members")
@@ -180,7 +180,7 @@ def freeze_between_objects(cluster: BackedCluster, folder: Path) -> bool:
 def rotate_leader_and_restore(cluster: BackedCluster, written_in_place: Path | None = None) -> None:
     """Lets each member lead until it has deleted the full backups of the one before, and restores the last state."""
     for node in cluster.listed:
-        cluster.move_leader(node)
+        cluster.transfer_leadership(node)
         revision = cluster.put("leader", node.name)
 
         def has_expired(revision: int = revision) -> bool:

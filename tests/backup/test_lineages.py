@@ -126,7 +126,7 @@ def test_rolling_upgrade_continues_lineage(scenario: Scenario, old_binary: Path)
         cluster.start(upgrading)
         cluster.settle()
         for leader in (upgrading, nodes[-1]):
-            cluster.move_leader(leader)
+            cluster.transfer_leadership(leader)
             history.write(10)
             cluster.wait_for_backup()
     last = cluster.wait_for_backup()

@@ -136,7 +136,7 @@ def test_new_leaders_do_not_download_full_backup_again(scenario: Scenario) -> No
     requests: list[Request] = []
     cloud.fault = requests.append
     for node in nodes:
-        cluster.move_leader(node)
+        cluster.transfer_leadership(node)
         write_objects(cluster, 1)
         cluster.wait_for_no_finding()
     parts = [request.name for request in requests if ".part-" in request.name]

@@ -104,6 +104,8 @@ class Node:
     root_password: str | None = None
     token: str | None = None
     client_port: int = CLIENT_PORT
+    # If set, the node runs this binary instead of the cluster's.
+    binary: Path | None = None
 
     @property
     def data(self) -> Path:
@@ -312,8 +314,9 @@ class Cluster:
 
     def launch(self, node: Node, flags: list[str]) -> None:
         """Starts a node with these flags in place of its list of members."""
-        start = ["--advertise-client-urls", node.client_url] if self.binary.name.startswith("etcd") else ["start"]
-        command = [*node.wrapper, str(self.binary), *start, "--name", node.name, "--data-dir", str(node.data)]
+        binary = node.binary or self.binary
+        start = ["--advertise-client-urls", node.client_url] if binary.name.startswith("etcd") else ["start"]
+        command = [*node.wrapper, str(binary), *start, "--name", node.name, "--data-dir", str(node.data)]
         node.spawn([*command, *node.listen_flags(), *flags, *node.flags], self.variables())
 
     def variables(self) -> dict[str, str]:
@@ -388,3 +391,14 @@ class Cluster:
             return next((node for node, its in statuses if its.get("leader") == its["header"]["member_id"]), None)
 
         return self.wait("a leader", attempt)
+
+    def transfer_leadership(self, target: Node) -> None:
+        """Waits until `target` is the leader, and retries transfers that fail."""
+
+        def attempt() -> bool:
+            leader = self.leader()
+            if leader is not target:
+                leader.call("maintenance/transfer-leadership", {"targetID": target.status()["header"]["member_id"]})
+            return leader is target
+
+        self.wait(f"{target.name} to become the leader", attempt)
