@@ -217,12 +217,18 @@ pub(crate) fn encode_plain(position: Position, record: &[u8], buf: &mut Vec<u8>)
 
 /// Checks the record with which `bytes` begin, and returns it as it is stored.
 pub(crate) fn split_record(bytes: &[u8]) -> Option<(Position, RecordHeader, &[u8])> {
+    let (position, stored) = split_unverified_record(bytes)?;
+    Some((position, decode_record(position, stored)?, stored))
+}
+
+/// Like [`split_record`], but does not verify the checksum.
+pub(crate) fn split_unverified_record(bytes: &[u8]) -> Option<(Position, &[u8])> {
     let header = bytes.first_chunk::<RECORD_HEADER>()?;
     let position = Position::new(get_u64(header, 8), get_u32(header, 16));
     let stored = bytes
         .get(..get_u32(header, 4) as usize)
-        .filter(|stored| stored.len() <= MAX_STORED)?;
-    Some((position, decode_record(position, stored)?, stored))
+        .filter(|stored| (RECORD_HEADER..=MAX_STORED).contains(&stored.len()))?;
+    Some((position, stored))
 }
 
 /// Checks a record that should be the one at `position`. Returns `None` if any byte of it has changed.

@@ -18,7 +18,10 @@ use bytes::Bytes;
 use crate::dead::DeadSet;
 use crate::draft::{Batch, Draft};
 use crate::error::{ReadError, SegmentsError};
-use crate::layout::{MAX_DICTIONARY, Packing, RECORD_HEADER, decode_record, encode_plain, split_record};
+use crate::layout::{
+    MAX_DICTIONARY, Packing, RECORD_HEADER, decode_record, encode_plain, split_record,
+    split_unverified_record,
+};
 use crate::list::{Living, SegmentList};
 use crate::packing::CAN_UNPACK;
 use crate::place::Place;
@@ -55,6 +58,17 @@ impl Segments {
         self.pack(gap, budget, &mut |handle| handle.read().map(Some))
     }
 
+    /// Returns the part of `gap` that a [`Receiver`] requests next, after it has taken `records`, or `None` if they
+    /// complete the gap. `records` must come from a [`Packed`] batch that this view returned for `gap`.
+    pub fn rest_of_gap(&self, gap: Gap, records: &[u8]) -> Option<Gap> {
+        let start = positions_in(records).last()?.next()?;
+        let state = self.state.lock();
+        let mut segments = state.segments.iter().skip(state.segment_of(start)?);
+        let from = segments.find_map(|segment| segment.from(start).next())?.position;
+        let is_in_gap = gap.before.is_none_or(|end| from < end);
+        is_in_gap.then_some(Gap { from, ..gap })
+    }
+
     /// Returns all records in `list` in batches of approximately `budget` bytes, suitable for a [`Receiver`] that
     /// has no existing segments.
     pub fn all_packed(
@@ -71,7 +85,7 @@ impl Segments {
                 can_unpack: true,
             };
             Some(own.packed(gap, budget).inspect(|packed| {
-                let further = count_records(&packed.records).saturating_sub(1);
+                let further = positions_in(&packed.records).count().saturating_sub(1);
                 living.by_ref().take(further).for_each(drop);
             }))
         })
@@ -154,10 +168,13 @@ impl Segments {
     }
 }
 
-/// The number of records that lie one after the other, as they are stored.
-fn count_records(records: &[u8]) -> usize {
-    let rests = std::iter::successors(Some(records), |rest| Some(&rest[split_record(rest)?.2.len()..]));
-    rests.count() - 1
+/// The positions of the records in a batch that this member has packed, including the lost records.
+fn positions_in(mut records: &[u8]) -> impl Iterator<Item = Position> {
+    std::iter::from_fn(move || {
+        let (position, stored) = split_unverified_record(records)?;
+        records = &records[stored.len()..];
+        Some(position)
+    })
 }
 
 /// The bytes that stand for a lost record: an empty one with an inverted checksum.

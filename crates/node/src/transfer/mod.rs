@@ -11,6 +11,7 @@
 //! <-  SnapshotDone            <-  SnapshotDone
 //! ```
 //!
+//! - The sender [answers ahead](Sender::answer_ahead) of the requests that it can predict, which hides the round trips.
 //! - The receiver's core hears of a snapshot once all of it is durable.
 //! - A transfer that breaks is resumed, but only from the same file of the same sender.
 //! - A newer offer replaces the transfer under way, so nobody waits for a sender that is gone. The
@@ -27,6 +28,7 @@
 )]
 
 mod compat;
+mod pipeline;
 mod receiver;
 mod search;
 mod sender;

@@ -1,7 +1,7 @@
 //! The receiving end of all transfers to one node.
 //!
 //! - One snapshot is received at a time. An incomplete one is kept for a while, so that its sender can resume.
-//! - One request is under way at a time, which bounds the memory of both ends.
+//! - Each answer belongs to the latest request, even if it was sent in advance. Only one answer is in memory at a time.
 //! - A snapshot cannot be compared with the log. So a node that has refused a leader takes none, even after a restart.
 //! - A full disk refuses the snapshot, and older snapshots give way, so that the next offer may succeed.
 //! - A leader change does not restart the transfer to a new member. The snapshot files of two members differ, so the new

@@ -12,6 +12,7 @@ use quorate_raft::{
 };
 
 use super::compat::Exported;
+use super::pipeline::Pipeline;
 use super::{TransferError, unexpected};
 use crate::codec::frame::{CHANGES_SINCE, LISTS_SINCE, LOSSES_SINCE, SnapshotOffer};
 use crate::codec::{Fetch, Frame, Refusal};
@@ -37,8 +38,7 @@ pub struct Sender {
     lost: usize,
     /// The number of streams that have broken.
     failures: u32,
-    /// The bytes of all answers on the present stream.
-    answered_bytes: usize,
+    pipeline: Pipeline,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Sender {
             exported: None,
             lost: 0,
             failures: 0,
-            answered_bytes: 0,
+            pipeline: Pipeline::default(),
         })
     }
 
@@ -152,7 +152,7 @@ impl Sender {
     /// # Errors
     /// If the snapshot cannot be read, or `out` fails.
     pub fn offer(&mut self, version: u32, out: Out<'_>) -> Result<Sent, TransferError> {
-        self.answered_bytes = 0;
+        self.pipeline = Pipeline::default();
         let offer = self.offer.clone();
         let frame = if !self.has_data || !self.outgoing.is_listed() {
             self.form = Form::Whole;
@@ -194,19 +194,30 @@ impl Sender {
                     .expect("an export is counted before it is offered");
                 exported.send(&self.outgoing, next, out)?;
             }
-            (Frame::Fetch(fetch), Form::Listed { takes_losses }) => {
-                // An answer that is cut off is lost. Answers start small and grow with what has arrived, so that a
-                // slow link makes progress even if its senders keep failing.
-                let budget = budget.min(FIRST_ANSWER_BYTES.max(self.answered_bytes / 4));
-                let parts = self.answer(&fetch, budget, takes_losses)?;
-                self.answered_bytes = self
-                    .answered_bytes
-                    .saturating_add(parts.iter().map(Bytes::len).sum());
-                out(Frame::Fetched(parts)).map_err(TransferError::Broken)?;
+            (Frame::Fetch(fetch), Form::Listed { .. }) => {
+                if let Some(fetch) = self.pipeline.on_request(fetch)? {
+                    self.answer(&fetch, budget, out)?;
+                }
             }
             (other, _) => return Err(unexpected(other)),
         }
         Ok(Sent::Waiting)
+    }
+
+    /// Answers one request that the peer is certain to make, without waiting for it. Returns `false`, and sends nothing,
+    /// if the sender needs another frame from the peer first.
+    ///
+    /// To keep a high-latency link busy, call this method after [`Self::on_frame`] until it returns `false`. Without
+    /// these calls, each answer takes one round trip.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be read, or `out` fails.
+    pub fn answer_ahead(&mut self, budget: usize, out: Out<'_>) -> Result<bool, TransferError> {
+        let Some(fetch) = self.pipeline.take_predicted() else {
+            return Ok(false);
+        };
+        self.answer(&fetch, budget, out)?;
+        Ok(true)
     }
 
     /// A stream could not be opened or has ended early, because of `error` if that came from here. Returns the
@@ -229,13 +240,16 @@ impl Sender {
         Ok(())
     }
 
-    fn answer(
-        &mut self,
-        fetch: &Fetch,
-        budget: usize,
-        takes_losses: bool,
-    ) -> Result<Vec<Bytes>, TransferError> {
-        if takes_losses {
+    fn answer(&mut self, fetch: &Fetch, budget: usize, out: Out<'_>) -> Result<(), TransferError> {
+        let parts = self.read_parts(fetch, budget.min(self.pipeline.budget()))?;
+        let bytes = parts.iter().map(Bytes::len).sum();
+        let predicted = self.outgoing.next_request(fetch, &parts);
+        self.pipeline.on_answer(bytes, predicted);
+        out(Frame::Fetched(parts)).map_err(TransferError::Broken)
+    }
+
+    fn read_parts(&mut self, fetch: &Fetch, budget: usize) -> Result<Vec<Bytes>, TransferError> {
+        if matches!(self.form, Form::Listed { takes_losses: true }) {
             let parts = self.outgoing.answer_despite_losses(fetch, budget, &mut self.lost);
             return parts.map_err(TransferError::Damaged);
         }
@@ -244,5 +258,3 @@ impl Sender {
             .map_err(|error| self.outgoing.unreadable(error))
     }
 }
-
-const FIRST_ANSWER_BYTES: usize = 256 << 10;

@@ -20,6 +20,7 @@ pub(super) struct Line {
     sender: Sender,
     stream: Stream,
     frames: VecDeque<Frame>,
+    is_pipelined: bool,
 }
 
 impl Line {
@@ -61,6 +62,7 @@ impl Line {
             sender,
             stream,
             frames,
+            is_pipelined: true,
         })
     }
 
@@ -70,8 +72,23 @@ impl Line {
         if let Received::Ask(request) = &received {
             self.sender
                 .on_frame(request.clone(), 2000, &mut queue(&mut self.frames))?;
+            while self.is_pipelined && self.sender.answer_ahead(2000, &mut queue(&mut self.frames))? {}
         }
         Ok(received)
+    }
+
+    /// Completes the transfer, and returns the frames that the receiver got in each round trip.
+    fn round_trips(&mut self, receiver: &mut Receiver) -> Vec<Vec<Frame>> {
+        let mut trips = Vec::new();
+        let mut last = Received::Waiting;
+        while !self.frames.is_empty() {
+            trips.push(Vec::from(self.frames.clone()));
+            for _ in 0..self.frames.len() {
+                last = self.step(receiver).unwrap();
+            }
+        }
+        assert!(matches!(last, Received::Complete(_)), "{last:?}");
+        trips
     }
 
     /// Returns the number of frames that it took.
@@ -123,6 +140,95 @@ fn a_transfer_is_resumed_by_its_sender_even_if_the_old_stream_is_not_closed() {
         restore(&mut member);
         assert_eq!(numbers(&member.segments()), after(4));
     }
+}
+
+/// Transfers a snapshot to two equal members, with and without pipelining, and checks that they get the same frames.
+/// Returns the number of frames in each round trip of the pipelined transfer.
+fn check_pipelining(sender: &Member, member: impl Fn() -> Member) -> Vec<usize> {
+    let [sequential, pipelined] = [false, true].map(|is_pipelined| {
+        let member = member();
+        let mut line = Line::offer(&sender.snapshots, (1, 1), 1, frame::VERSION);
+        line.is_pipelined = is_pipelined;
+        line.round_trips(&mut Receiver::new(RECEIVER, member.snapshots.clone()))
+    });
+    assert!(sequential.iter().all(|frames| frames.len() == 1));
+    assert_eq!(pipelined.concat(), sequential.concat());
+    pipelined.iter().map(Vec::len).collect()
+}
+
+#[test]
+fn sixteen_answers_are_in_flight_until_the_last_record() {
+    let sender = Member::with(&[(2000, 2)]);
+    let trips = check_pipelining(&sender, || Member::with(&[]));
+    let [1, 2..=16, records @ .., 1..=16] = trips.as_slice() else {
+        panic!("expected the offer, all chunks and then the records: {trips:?}");
+    };
+    assert!(!records.is_empty());
+    assert!(records.iter().all(|answers| *answers == 16), "{trips:?}");
+}
+
+#[test]
+fn answers_in_advance_stop_before_a_segment_that_the_receiver_keeps() {
+    let sender = Member::with(&[(300, 1), (320, 1)]);
+    let trips = check_pipelining(&sender, || {
+        let member = damaged();
+        // A segment with known corruption is fetched again, which leaves a gap before the other segments.
+        assert!(member.segments().place(at(1)).unwrap().unwrap().read().is_err());
+        member
+    });
+    assert_eq!(
+        trips.len(),
+        4,
+        "expected the offer, the chunks and two gaps: {trips:?}"
+    );
+}
+
+#[test]
+fn pipelining_changes_no_frame_if_records_are_removed_or_lost() {
+    let sender = Member::with(&HISTORY);
+    for applied in 0..HISTORY.len() {
+        check_pipelining(&sender, || Member::with(&HISTORY[..applied]));
+    }
+    check_pipelining(&damaged(), || Member::with(&[]));
+}
+
+#[test]
+fn sender_resumes_after_losing_the_answers_in_flight() {
+    let sender = Member::with(&HISTORY);
+    let offer = || Line::offer(&sender.snapshots, (1, 1), 1, frame::VERSION);
+    let total = offer().finish(&mut empty().1).unwrap();
+    for delivered in 1..total {
+        let (mut member, mut receiver) = empty();
+        let mut line = offer();
+        for _ in 0..delivered {
+            line.step(&mut receiver).unwrap();
+        }
+
+        line.frames.clear();
+        line.stream.number += 1;
+        line.sender
+            .offer(frame::VERSION, &mut queue(&mut line.frames))
+            .unwrap();
+        // Only the offer is delivered twice.
+        assert_eq!(delivered + line.finish(&mut receiver).unwrap(), total + 1);
+        restore(&mut member);
+        assert_eq!(numbers(&member.segments()), after(4));
+    }
+}
+
+#[test]
+fn request_that_contradicts_an_answer_in_flight_ends_the_stream() {
+    let sender = Member::with(&HISTORY);
+    let (_member, mut receiver) = empty();
+    let mut line = Line::offer(&sender.snapshots, (1, 1), 1, frame::VERSION);
+    let Received::Ask(request) = line.step(&mut receiver).unwrap() else {
+        panic!("the offer was not accepted");
+    };
+    let repeated = line.sender.on_frame(request, 2000, &mut queue(&mut line.frames));
+    assert!(
+        matches!(repeated, Err(TransferError::Unexpected(_))),
+        "{repeated:?}"
+    );
 }
 
 #[test]

@@ -107,16 +107,26 @@ async fn offer(connection: &mut Connection, sender: &OffLoop<Sender>) -> Result<
             sender.on_frame(frame, FETCH_BYTES, out)
         })
         .await?;
+        if sent == Sent::Waiting {
+            answer_ahead(connection, sender).await?;
+        }
     }
     Ok(sent)
 }
 
+/// Fills the sender's window. Each answer is written before the next one is read, so only one is in memory.
+async fn answer_ahead(connection: &mut Connection, sender: &OffLoop<Sender>) -> Result<(), ConnectionError> {
+    let answer = |sender: &mut Sender, out: Out<'_>| sender.answer_ahead(FETCH_BYTES, out);
+    while step(connection, sender, answer).await? {}
+    Ok(())
+}
+
 /// Runs one step of a sender, and writes its frames as they come.
-async fn step(
+async fn step<T: Send + 'static>(
     connection: &mut Connection,
     sender: &OffLoop<Sender>,
-    step: impl FnOnce(&mut Sender, Out<'_>) -> Result<Sent, TransferError> + Send + 'static,
-) -> Result<Sent, ConnectionError> {
+    step: impl FnOnce(&mut Sender, Out<'_>) -> Result<T, TransferError> + Send + 'static,
+) -> Result<T, ConnectionError> {
     let (out, mut frames) = mpsc::channel(2);
     let stepped = sender.with(move |sender| {
         let closed = |_| io::Error::from(io::ErrorKind::BrokenPipe);
@@ -138,8 +148,11 @@ pub(super) async fn receive(
     mut connection: Connection,
     from: NodeId,
 ) -> Result<Infallible, ConnectionError> {
+    let mut has_refused = false;
     loop {
         match connection.read_patiently(SLOW_PEER).await? {
+            // These answers were sent in advance. Closing the connection would keep the sender from reading the refusal.
+            Frame::Fetched(_) if has_refused => {}
             Frame::Fetch(Fetch::Copies(positions)) if connection.has_lists() => {
                 let (snapshots, members) = (
                     shared.snapshots.clone(),
@@ -160,7 +173,10 @@ pub(super) async fn receive(
                     shared.take_in(from, &mut vec![announcement]);
                     connection.write(&Frame::SnapshotDone).await?;
                 }
-                Err(ConnectionError::Refused(refusal)) => connection.write(&Frame::Refusal(refusal)).await?,
+                Err(ConnectionError::Refused(refusal)) => {
+                    has_refused = true;
+                    connection.write(&Frame::Refusal(refusal)).await?;
+                }
                 Err(error) => return Err(error),
             },
         }
@@ -190,7 +206,11 @@ pub(super) async fn take(
                 Received::Waiting => {}
                 Received::Ask(request) => {
                     transfer.get_or_insert_with(begin);
-                    connection.write(&request).await?;
+                    match connection.write(&request).await {
+                        // Answers that arrived before the connection broke are still stored. The read after them fails.
+                        Ok(()) | Err(ConnectionError::Io(_)) => {}
+                        Err(error) => return Err(error),
+                    }
                 }
                 Received::Complete(announcement) => {
                     transfer.get_or_insert_with(begin).outcome = Delivery::Delivered;

@@ -135,6 +135,21 @@ impl Outgoing {
         }
     }
 
+    /// Predicts [`Incoming::wanted`] after the receiver has taken `parts` as the answer to `fetch`. Returns `None` after
+    /// the list and at the end of a gap, where the next request depends on the segments that the receiver has.
+    pub(crate) fn next_request(&self, fetch: &Fetch, parts: &[Bytes]) -> Option<Fetch> {
+        match (fetch, parts) {
+            (Fetch::Chunks { first }, [_, ..]) => {
+                let sent = u32::try_from(parts.len()).ok()?;
+                Some(Fetch::Chunks { first: first + sent })
+            }
+            (Fetch::Records(gap), [_dictionary, records]) => {
+                self.segments()?.rest_of_gap(*gap, records).map(Fetch::Records)
+            }
+            _ => None,
+        }
+    }
+
     /// Everything that a receiver without any data asks for, as answers of about `budget` bytes in the order of its
     /// questions. Of a snapshot without a list, each answer is one chunk.
     pub fn into_answers(self, budget: usize) -> impl Iterator<Item = io::Result<Vec<Bytes>>> {
@@ -236,6 +251,7 @@ enum Stage {
 impl Incoming {
     /// The next request to the sender, or `None` if it is time for [`Self::finish`].
     pub fn wanted(&mut self) -> Option<Fetch> {
+        // Senders predict these requests (`Outgoing::next_request`), so their sequence is part of the peer protocol.
         match &mut self.stage {
             Stage::Chunks { next, .. } => Some(Fetch::Chunks { first: *next }),
             Stage::Records(receiver) => receiver.gap().map(Fetch::Records),

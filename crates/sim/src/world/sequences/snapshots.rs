@@ -195,9 +195,11 @@ impl World {
         match (self.transfers.take_incoming(id, end), end) {
             (None, _) => Ok(()),
             (Some(Incoming::Break), _) => self.break_stream(id, None),
-            (Some(Incoming::Frame(frame)), End::Sender) => {
-                self.step_sender(id, |sender, budget, out| sender.on_frame(frame, budget, out))
-            }
+            (Some(Incoming::Frame(frame)), End::Sender) => self.step_sender(id, |sender, budget, out| {
+                let sent = sender.on_frame(frame, budget, out)?;
+                while sent == Sent::Waiting && sender.answer_ahead(budget, out)? {}
+                Ok(sent)
+            }),
             (Some(Incoming::Frame(frame)), End::Receiver) => self.step_receiver(id, frame),
         }
     }
