@@ -178,7 +178,10 @@ impl Budget {
 /// The memory of an open connection: the buffers of HTTP/2 and TLS, and its task.
 const CONNECTION_BYTES: usize = 48 << 10;
 /// The buffer in which a connection collects its writes. It exists only while the client has not taken them.
-pub(crate) const WRITE_BUFFER_BYTES: usize = 64 << 10;
+///
+/// Linux passes at most 64 KiB through its network stack at once, including headers. The buffer leaves room for the
+/// headers of TLS, TCP and IP, because otherwise each full write would need a second packet for its last few bytes.
+pub(crate) const WRITE_BUFFER_BYTES: usize = 60 << 10;
 /// No member runs in less. A smaller `--memory-limit` only bounds the keyspace.
 const LEAST_MEMORY: usize = 128 << 20;
 /// Keeps the sums of an unknown memory from overflowing.

@@ -1,7 +1,8 @@
 //! A connection that collects small writes, so that many answers leave in one system call and one TLS record.
 //!
 //! The HTTP/2 library flushes after every body of some hundred bytes. So its flushes are ignored here, and the
-//! owner of the [`Cork`] sends the bytes when the library has no more.
+//! owner of the [`Cork`] sends the bytes when the library has no more. A write that is larger than the buffer gains
+//! nothing from being collected, so it goes directly to the stream once all earlier bytes have been written.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A handle of a connection whose writes wait for [`Cork::poll_send`]. All handles belong to one task.
+/// A handle of a connection whose small writes wait for [`Cork::poll_send`]. All handles belong to one task.
 pub(super) struct Cork<S>(Arc<Mutex<Buffered<S>>>);
 
 struct Buffered<S> {
@@ -91,6 +92,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
         for slice in slices {
             let count = slice.len().min(MAX_BYTES - buffered.bytes.len());
             if count > KEPT_BYTES {
+                // An empty buffer also means that this call has not accepted any bytes of an earlier slice.
+                if slice.len() > MAX_BYTES && buffered.bytes.is_empty() {
+                    return Pin::new(&mut buffered.stream).poll_write(context, slice);
+                }
                 // More large frames usually follow, and growing by steps would copy them.
                 let room = MAX_BYTES - buffered.bytes.len();
                 buffered.bytes.reserve_exact(room);
@@ -140,11 +145,32 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_large_write_bypasses_the_buffer() {
+        let mut cork = Cork::new(Vec::new());
+        let payload = vec![7; 2 * MAX_BYTES];
+        cork.write_all(&payload).await.unwrap();
+        let buffered = cork.0.lock();
+        assert!(buffered.stream == payload);
+        assert_eq!(buffered.bytes.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_large_write_does_not_overtake_buffered_bytes() {
+        let mut cork = Cork::new(Vec::new());
+        let frame: Vec<u8> = (0..251).cycle().take(3 * MAX_BYTES).collect();
+        let (header, payload) = frame.split_at(9);
+        let slices = [IoSlice::new(header), IoSlice::new(payload)];
+        let accepted = cork.write_vectored(&slices).await.unwrap();
+        cork.write_all(&frame[accepted..]).await.unwrap();
+        assert!(cork.0.lock().stream == frame);
+    }
+
+    #[tokio::test]
     async fn a_slow_client_holds_up_the_writer_and_gets_every_byte() {
         let (near, mut far) = duplex(1000);
         let mut cork = Cork::new(near);
         let sent: Vec<u8> = (0..251).cycle().take(3 * MAX_BYTES + 7).collect();
-        assert_eq!(cork.write(&sent).await.unwrap(), MAX_BYTES);
+        assert_eq!(cork.write(&sent[..MAX_BYTES]).await.unwrap(), MAX_BYTES);
         assert!(cork.write(&sent[MAX_BYTES..]).now_or_never().is_none());
         let write = async {
             cork.write_all(&sent[MAX_BYTES..]).await?;
